@@ -48,7 +48,7 @@ Servers: TypeAlias = Annotated[
         metavar="URL",
         envvar="RAFTQ_SERVER",
         show_default=DEFAULT_ENDPOINT,
-        help="URL of an agent or of the agents' Service (repeatable).",
+        help="URL of an agent or of the agents' Service (repeatable). With a kubeconfig, the name of an agent's pod.",
     ),
 ]
 TokenFile: TypeAlias = Annotated[
@@ -68,7 +68,8 @@ CaFile: TypeAlias = Annotated[
         metavar="FILE",
         envvar="RAFTQ_CA_FILE",
         parser=_parse_path,
-        help="File with the CA certificate that verifies https servers (default: the system's CAs).",
+        help="File with the CA certificate that verifies https servers. The default is the agents' CA with a "
+        "kubeconfig or in an agent's pod, and otherwise the system's CAs.",
     ),
 ]
 AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
@@ -177,8 +178,8 @@ def make_client(
             ca_pem=access.ca_pem,
             server_name=access.server_name,
         )
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="'--server'") from error
+    except ValueError as error:  # `find_access` has checked the addresses and the CA
+        raise typer.BadParameter(str(error), param_hint="RAFTQ_TOKEN") from error
 
 
 async def read_elections(
@@ -204,8 +205,8 @@ async def read_elections(
     except KubeError as error:
         message = (
             "the agents require a token to list singletons, and no service account token could be created in the "
-            f"namespace {namespace} ({error}); your Kubernetes account needs permission to create "
-            "serviceaccounts/token there, which the role edit includes"
+            f"namespace {namespace} ({error}); creating one requires permission to create "
+            "serviceaccounts/token there, which the ClusterRole edit includes"
         )
         if not is_given:
             message += "; to select another namespace, use --in NAMESPACE"

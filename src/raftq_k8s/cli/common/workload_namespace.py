@@ -27,7 +27,8 @@ NamespaceOption: TypeAlias = Annotated[
         "--namespace",
         "-n",
         metavar="NAME",
-        help="With NAMESPACE/NAME, the namespace of the agents. With a bare NAME, the namespace of that name.",
+        help="Namespace of the agents if the argument is NAMESPACE/NAME. If the argument has no namespace, this option "
+        "supplies it.",
     ),
 ]
 """The `--namespace` after a subcommand. With `NAMESPACE/NAME`, `app.py` turns it into the global option."""

@@ -9,13 +9,14 @@ from typing import NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.cli.common.client_options import error_message, token_advice
+from raftq_k8s.cli.common.client_options import chosen_cluster, error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.status import describe_slow_disks
 from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized, Unreachable
+from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import NodeStatus
@@ -27,6 +28,7 @@ _MAX_CLOCK_DIFFERENCE_S = 2.0
 _MAX_LAG_ENTRIES = 10_000
 _QUORUM_LOST_AFTER_S = 60.0
 """Seconds for which a cluster must be without a leader before `raftq doctor` suggests `raftq recover`."""
+_READ_LOGS = "read the agents' logs"
 
 
 class MemberTiming(NamedTuple):
@@ -45,20 +47,32 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     """
     try:
         cluster = await fetch_cluster(client)
-    except Unauthorized as error:
-        return Finding.error("cluster", error_message(error), token_advice())
     except ClientError as error:
-        if isinstance(error, Unreachable) and error.tls_failed:
-            return Finding.error("cluster", str(error), "fix the TLS problem that is described above")
-        advice = (
-            "check the agent's address (--server URL), check that the agent is running, and read its log; on "
-            "Kubernetes, run: raftq --namespace AGENTS_NAMESPACE doctor"
+        return Finding.error("cluster", error_message(error), _advise_on_failure(error))
+    if cluster.cluster is not None:
+        return cluster
+    if cluster.waiting_for is None:  # for example, the view was built from the pods alone
+        return Finding.error(
+            "cluster", "no cluster ID was found, so the agents may not have formed a cluster yet", _READ_LOGS
         )
-        return Finding.error("cluster", str(error), advice)
-    if cluster.cluster is None:
-        found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
-        return Finding.error("cluster", found, "start any missing members, or fix the problem that is described above")
-    return cluster
+    found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
+    return Finding.error("cluster", found, "start any missing members, or fix the problem that is described above")
+
+
+def _advise_on_failure(error: ClientError) -> str:
+    """Return the remedy for a failed request for the state of the cluster."""
+    if isinstance(error, TokenUnreadable):
+        return "correct the token file, or select another one with --token-file FILE"
+    if isinstance(error, Unauthorized):  # no other token would help with `forbidden`
+        return "fix the problem that is described above" if error.problem.kind == "forbidden" else token_advice()
+    if isinstance(error, Unreachable) and error.tls_failed:
+        return "fix the TLS problem that is described above"
+    if chosen_cluster() is not None:
+        return f"check that the Kubernetes API server can reach the agents' pods, and {_READ_LOGS}"
+    return (
+        "check the agent's address (--server URL), check that the agent is running, and read its log; on "
+        "Kubernetes, run: raftq --namespace AGENTS_NAMESPACE doctor"
+    )
 
 
 async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext) -> list[Finding]:
@@ -124,7 +138,7 @@ def check_members(
     if unreachable := [member.name for member in present if member.name not in reports]:
         yield Finding.skipped(
             "http",
-            f"cannot reach {', '.join(unreachable)} directly from this machine, so clocks and event loop stalls "
+            f"could not query {', '.join(unreachable)} directly from this machine, so clocks and event loop stalls "
             "were not checked there",
         )
     if reports:
@@ -132,7 +146,7 @@ def check_members(
     if full := [member.name for member in members if member.volume_full]:
         advice = (
             "enlarge these volumes; a member with a full disk cannot store new writes. If that member is the leader, "
-            "it transfers leadership as soon as another member can take over"
+            "it transfers leadership to a voter with free space, unless the cluster is paused"
         )
         yield Finding.error("volumes", f"the disk is full on {', '.join(full)}", advice)
     if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
@@ -147,8 +161,8 @@ def check_members(
             f"since each agent started: {', '.join(stalled)}"
         )
         advice = (
-            "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; or "
-            "switch to the steady profile, which has longer timeouts"
+            "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; if "
+            "the agents use the fast profile, you can also switch to the steady profile, which has longer timeouts"
         )
         yield Finding.warning("stalls", found, advice)
     if cluster.label is not None:
@@ -174,6 +188,8 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     """
     if cluster.leader is not None:
         return Finding.ok("leader", f"{cluster.leader}, term {cluster.term}")
+    if cluster.version is None and not cluster.leaderless_s:  # the view was built from the pods alone
+        return Finding.error("leader", "no pod has the leader label, so the cluster may have no leader", _READ_LOGS)
     found = f"no leader for {format_seconds(cluster.leaderless_s)} (according to {cluster.asked})"
     missing = [
         member.name
@@ -183,18 +199,13 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     if 2 * len(missing) < cluster.voters:
         slow = any(member.slow_sync_ms for member in cluster.members)
         advice = "a majority of the voters is running, so wait for them to elect a leader; "
-        advice += (
-            "this takes longer than usual because of slow disks (see below)"
-            if slow
-            else "if they do not, read their logs"
-        )
-    elif cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
-        advice = f"start {', '.join(missing)}: electing a leader requires a majority of the voters"
+        advice += "slow disks (see below) may delay the Raft election" if slow else "if they do not, read their logs"
+        return Finding.error("leader", found, advice)
+    advice = f"start {', '.join(missing)}, or repair the network between the members"
+    if cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
+        advice += "; electing a leader requires a majority of the voters"
     else:
-        advice = (
-            f"start {', '.join(missing)}; if the quorum is permanently lost, see docs/recovery.md and raftq recover "
-            "--help"
-        )
+        advice += "; if the quorum is permanently lost, see docs/recovery.md and raftq recover --help"
     return Finding.error("leader", found, advice)
 
 
@@ -203,12 +214,12 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     spare, voters = cluster.tolerates, cluster.voters
     if away:
         tolerance = f"the cluster tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
+        advice = "check that these voters are running, and that the other members can reach them"
         if spare < 0:
             tolerance = "there is no quorum, so writes fail"
-        advice = (
-            "check the pods of these voters; if a member and its volume are permanently lost, remove it with: "
-            f"{place.raftq('members remove NAME')}"
-        )
+        else:  # removing a member requires a quorum
+            remove = place.raftq("members remove NAME")
+            advice += f"; if a member and its volume are permanently lost, remove it with: {remove}"
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
         return Finding.error("voters", f"{found}; {tolerance}", advice)
     if voters > 1 and spare == 0:

@@ -55,7 +55,7 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
     except ConfigError as error:
         unset = "" if flags else ", or unset the RAFTQ_* environment variables if no agent should run here"
         return None, Finding.error("settings", str(error), f"correct the setting{unset}")
-    members = f"this agent is {planned.name}, one of {len(planned.bootstrap_rule.expected)} members"
+    members = f"this agent is {planned.name}, and the initial cluster size is {len(planned.bootstrap_rule.expected)}"
     if planned.warnings:
         return planned, Finding.warning("settings", f"{members}; {'; '.join(planned.warnings)}")
     return planned, Finding.ok("settings", members)
@@ -150,11 +150,11 @@ async def check_dns(planned: ResolvedConfig) -> list[Finding]:
             return [Finding.error("DNS", str(error), "check /etc/resolv.conf and the cluster's DNS")]
         advice = (
             f"check that these pods exist, and that the Service {settings.service} is headless and sets "
-            "publishNotReadyAddresses"
+            "publishNotReadyAddresses; ignore any pod that you have removed by scaling down"
         )
     if missing:
-        return [Finding.error("DNS", f"DNS has no address for {', '.join(missing)}", advice)]
-    return [Finding.ok("DNS", "the addresses of all members resolve")]
+        return [Finding.error("DNS", f"DNS returned no address for {', '.join(missing)}", advice)]
+    return [Finding.ok("DNS", "the addresses of all initial members resolve")]
 
 
 async def _unresolved(planned: ResolvedConfig) -> list[str]:
@@ -182,7 +182,10 @@ async def check_peers(planned: ResolvedConfig) -> list[Finding]:
     errors = await asyncio.gather(*(_connection_error(host, port) for host, port in others.values()))
     failed = [f"{member}: {error}" for member, error in zip(others, errors, strict=True) if error]
     if failed:
-        advice = "check that these agents are running, and that your NetworkPolicies allow traffic to the Raft port"
+        advice = (
+            "check that these agents are running, and that firewalls and NetworkPolicies allow traffic to the Raft "
+            "port; ignore any member that you have removed"
+        )
         return [Finding.error("peers", "; ".join(failed), advice)]
     return [Finding.ok("peers", f"the Raft ports of {', '.join(others)} accept connections")]
 
@@ -209,7 +212,8 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
             found = "the members' certificates are not checked, because members authenticate with a shared secret"
             return [Finding.skipped("certificates", found)]
         advice = (
-            "create certificates (see raftq certs --help), or restrict access to the Raft port with a NetworkPolicy"
+            "configure a shared secret or certificates (see docs/security.md), or restrict access to the Raft port, "
+            "for example with a NetworkPolicy"
         )
         return [Finding.warning("certificates", "members do not authenticate each other", advice)]
     files = TlsFiles(Path(settings.tls_cert), Path(settings.tls_key), Path(settings.tls_ca))
@@ -228,10 +232,11 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
 def check_expiry(expires_at: float, now_s: float) -> Finding:
     """Check whether a certificate has expired or expires soon. Both arguments are in seconds since the epoch."""
     remaining_s = expires_at - now_s
+    subject = "this member's certificate for the Raft port"
     renew = "renew the certificate; the agents load the new file without a restart"
     if remaining_s <= 0:
-        return Finding.error("certificates", f"the certificate expired {format_seconds(-remaining_s)} ago", renew)
-    found = f"the certificate expires in {format_seconds(remaining_s)}"
+        return Finding.error("certificates", f"{subject} expired {format_seconds(-remaining_s)} ago", renew)
+    found = f"{subject} expires in {format_seconds(remaining_s)}"
     if remaining_s < _RENEW_BEFORE_S:
         return Finding.warning("certificates", found, renew)
     return Finding.ok("certificates", found)

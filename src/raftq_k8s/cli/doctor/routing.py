@@ -120,9 +120,9 @@ def _check_standbys(
         f"{each.name} {'is not ready' if each.pod_ready is False else 'fails its health check'}" for each in reported
     ]
     standbys = [each.name for each in followers if each.kind == "voter" and each not in broken]
-    consequence = f"only {', '.join(standbys)} can" if standbys else "no standby can"
+    remaining = f"healthy standbys: {', '.join(standbys) or 'none'}"
     advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
         advice += "; also check the Helm value applicationHealthCheck"
     commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
-    yield Finding.warning("standby", f"{', '.join(states)}; {consequence} take over", with_commands(advice, commands))
+    yield Finding.warning("standby", f"{', '.join(states)}; {remaining}", with_commands(advice, commands))

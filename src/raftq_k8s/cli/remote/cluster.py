@@ -120,6 +120,7 @@ class RemoteCluster(AbstractResolver):
         self._api, self._run, self._wait_for, self.disconnect = thread.api, thread.run, thread.wait_for, thread.close
         self._namespace = self._api.namespace
         self._ports: dict[tuple[str, int], int] = {}
+        self._has_found_token = False
         try:
             self._found = self._run(self._pods() if needs_pods else self._pods_if_any())
             self._found.sort(key=lambda pod: pod.is_ready, reverse=True)
@@ -276,10 +277,14 @@ class RemoteCluster(AbstractResolver):
 
         Return `None` if there is none or it cannot be read.
         """
-        return self._run(read_agent_token(self._api, self._found))
+        token = self._run(read_agent_token(self._api, self._found))
+        self._has_found_token = token is not None
+        return token
 
     def token_advice(self) -> str:
         """Return what the user can do if the agents reject a request because of its token."""
+        if self._way is _Way.PORT_FORWARD and self._has_found_token:  # that token replaces the environment variables
+            return "the token in the Helm release's Secret is used unless you pass another one with --token-file FILE"
         if self._way is _Way.PORT_FORWARD:
             return (
                 f"{SET_TOKEN}; to use the token in the Helm release's Secret instead, your Kubernetes account needs "

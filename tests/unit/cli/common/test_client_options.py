@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
 
 from raftq_k8s.cli.common import client_options
 from raftq_k8s.client import Client
@@ -112,3 +113,10 @@ def test_command_in_the_background_of_a_script_ignores_ctrl_c(closed_address):
         process.send_signal(signal.SIGINT)
         assert reader.read().endswith(b"for a reader\n")
         assert process.wait(30) == 0
+
+
+def test_invalid_token_is_not_blamed_on_the_server(monkeypatch):
+    monkeypatch.setenv("RAFTQ_TOKEN", "sécret")
+    with pytest.raises(typer.BadParameter) as raised:
+        client_options.make_client(None, None)
+    assert raised.value.param_hint == "RAFTQ_TOKEN"

@@ -6,7 +6,9 @@ import pytest
 
 from raftq_k8s.api.cluster_view import LabelReport
 from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s
+from raftq_k8s.client.errors import ProblemDetails, TokenUnreadable, Unauthorized, Unreachable
 from raftq_k8s.raft.types import MemberId
 from tests.support.cli.cluster_views import cluster
 
@@ -110,3 +112,43 @@ def test_missing_voter_is_named_with_remaining_tolerance():
     seen = cluster(members=5, by_member={4: AWAY}, tolerates=1)
     [voters] = [finding for finding in check_members(seen, reports()) if finding.check == "voters"]
     assert re.findall(r"raftq-\d|\d", voters.found) == ["1", "5", "raftq-4", "1"]
+
+
+@pytest.mark.parametrize(("tolerates", "is_advised"), [(0, True), (-1, False)])
+def test_removal_of_a_voter_is_advised_only_with_a_quorum(tolerates, is_advised):
+    seen = cluster(by_member={2: AWAY}, tolerates=tolerates)
+    [voters] = [finding for finding in check_members(seen, reports()) if finding.check == "voters"]
+    assert ("members remove" in voters.advice) == is_advised
+
+
+def test_view_from_the_pods_reports_the_missing_label_and_no_duration():
+    leader = next(check_members(cluster(leader=None, version=None), {}))
+    assert (leader.state, "label" in leader.found, "0 s" in leader.found) == (Severity.ERROR, True, False)
+
+
+async def test_missing_cluster_id_without_a_reason_does_not_print_none(monkeypatch):
+    async def fetch(client):
+        return cluster(cluster=None)
+
+    monkeypatch.setattr(checks, "fetch_cluster", fetch)
+    assert "None" not in (await checks.fetch_view(None)).found
+
+
+@pytest.mark.parametrize(
+    ("error", "remote", "options"),
+    [
+        (Unreachable("refused"), None, ["--server", "--namespace"]),
+        (Unreachable("refused"), object(), []),
+        (TokenUnreadable("empty"), None, ["--token-file"]),
+        (Unauthorized("wrong", ProblemDetails("urn:raftq:problem:invalid-token")), None, ["--token-file"]),
+        (Unauthorized("host", ProblemDetails("urn:raftq:problem:forbidden")), None, []),
+    ],
+    ids=["direct", "kubeconfig", "token file", "wrong token", "forbidden"],
+)
+async def test_failed_request_names_only_the_options_that_can_help(monkeypatch, error, remote, options):
+    async def fetch(client):
+        raise error
+
+    monkeypatch.setattr(checks, "fetch_cluster", fetch)
+    monkeypatch.setattr(checks, "chosen_cluster", lambda: remote)
+    assert re.findall("--[a-z-]+", (await checks.fetch_view(None)).advice) == options

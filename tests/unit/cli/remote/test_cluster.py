@@ -374,3 +374,14 @@ def test_doctor_quotes_the_log_of_an_agent_that_cannot_run(api, capsys):
     assert run(["-n", "shop", "doctor"]) == 1
     assert re.search("raftq-0: .*2.*raftq agent: no such setting", capsys.readouterr().out)
     assert api.connections == []
+
+
+def test_variables_are_advised_only_if_the_secret_does_not_replace_them(api, capsys, tmp_path):
+    wrong = tmp_path / "token"
+    wrong.write_text("wrong")
+    command = ["-n", "shop", "data", "put", "colour", '"blue"', "--token-file", str(wrong)]
+    assert run(command) == 1
+    assert "RAFTQ_TOKEN" not in capsys.readouterr().err
+    api.secret = None
+    assert run(command) == 1
+    assert "RAFTQ_TOKEN" in capsys.readouterr().err

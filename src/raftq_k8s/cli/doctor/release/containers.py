@@ -82,11 +82,13 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
         found = f"the {name} container was killed because it ran out of memory (OOMKilled)"
         if name == AGENT:
             return Issue(
-                "container", found, "raise the Helm value resources.limits.memory", ("resources.limits.memory=1Gi",)
+                "container", found, "raise the Helm value resources.limits.memory", ("resources.limits.memory=SIZE",)
             )
         return Issue("container", found, "raise resources.limits.memory for this container")
     last = quote(said.text if said else crash.message)
-    found = f"the {name} container exited with code {crash.exit_code}{f': {last}' if last else ''}"
+    found = f"the {name} container exited with code {crash.exit_code}"
+    if last:  # a line from the log is not always the cause
+        found += f"; its log contains: {last}" if said else f": {last}"
     if known := _explain(found, last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
@@ -96,7 +98,8 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
             "if the error is about a setting or a port, correct your Helm values, including extraEnv and extraArgs. "
             "If it is about the volume, see docs/storage.md",
         )
-    return Issue("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
+    advice = "read the full log (without --previous if the container has not restarted)"
+    return Issue("container", found, f"{advice}: kubectl logs POD --previous --container {name}")
 
 
 def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Issue:
@@ -118,7 +121,7 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
     if said.text == log_markers.NO_PEERS:
         advice = "wait a minute; if the problem persists, check the cluster's DNS and the Helm value clusterDomain"
         return Issue(WAITS, f"the {name} is running but has not found any peers through DNS", advice)
-    found = f"the {name} is running but not ready: {quote(said.text)}"
+    found = f"the {name} is running but not ready; its log contains: {quote(said.text)}"
     if known := _explain(found, said.text):
         return known
     if not said.is_problem:

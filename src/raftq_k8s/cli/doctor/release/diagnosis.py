@@ -84,7 +84,7 @@ def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: 
 
 def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | None) -> Finding:
     found = (
-        f"there is no {f'Helm release {release}' if release else 'raftq installation'} in the namespace "
+        f"found no raftq StatefulSet or pod{f' for --release {release}' if release else ''} in the namespace "
         f"{place.namespace}"
     )
     if seen.elsewhere:
@@ -94,8 +94,9 @@ def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | 
         )
     else:
         command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
+        choice = "correct --release or --namespace" if release else "choose another namespace with --namespace"
         remedy = (
-            "choose another namespace with --namespace, or build the image (docs/install.md) and install raftq. "
+            f"{choice}, or build the image (docs/install.md) and install raftq. "
             "CHART is deploy/helm/raftq in your clone of the repository:"
         )
         advice = with_commands(remedy, [command])

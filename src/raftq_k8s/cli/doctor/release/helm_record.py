@@ -26,6 +26,8 @@ _OPTIONAL_ROLES = {
     "-leader-services": ("leader Services", "leaderServices.enabled=false"),
 }
 """The chart's Roles that no namespace administrator can grant, by suffix, with the feature and its off switch."""
+_RETRY_HINT = f"{CHART_HINT}, and pass the values of the failed command again if you still need them"
+"""After a failed upgrade, `--reuse-values` takes the values of the last successful revision."""
 
 
 class _Info(msgspec.Struct, frozen=True):
@@ -80,10 +82,11 @@ def check_record(record: HelmRecord, place: KubeContext, *, is_running: bool) ->
     name, info = record.name, record.info
     if record.is_pending:
         found = f"the Helm release {name} is in the state {info.status}: a helm command is still running, or was killed"
-        undo = f"uninstall {name}" if info.status == "pending-install" else f"rollback {name}"
+        is_install = info.status == "pending-install"
+        undo = f"uninstall {name}" if is_install else f"rollback {name}"
         advice = (
             "stop the running helm command with Ctrl-C before you run another one; if none is running, undo the "
-            "unfinished operation:"
+            f"unfinished operation{', and then install the chart again' if is_install else ''}:"
         )
         return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {place.helm(undo)}")
     found = f"the Helm release {name} has failed: {quote(info.description)}"
@@ -95,15 +98,15 @@ def _advise(record: HelmRecord, place: KubeContext) -> str:
     """Return the remedy for a failed revision. It disables a feature only if that feature's Role was refused."""
     roles = _REFUSED_ROLE.findall(record.info.description)
     if not roles:
-        return with_commands(f"fix that error, and run Helm again. {CHART_HINT}:", [place.upgrade(record.name)])
+        return with_commands(f"fix that error, and run Helm again. {_RETRY_HINT}:", [place.upgrade(record.name)])
     advice = (
-        "your account is not allowed to grant these RBAC permissions, so ask a cluster administrator to run your Helm "
-        "command (see docs/rbac.md)"
+        "the account that ran Helm is not allowed to grant these RBAC permissions, so ask a cluster administrator to "
+        "run the Helm command (see docs/rbac.md)"
     )
     if not all(role.endswith(tuple(_OPTIONAL_ROLES)) for role in roles):
         return advice
     features = dict(each for suffix, each in _OPTIONAL_ROLES.items() if any(role.endswith(suffix) for role in roles))
-    return with_commands(
-        f"{advice}. Alternatively, disable {' and '.join(features)}. {CHART_HINT}:",
-        [place.upgrade(record.name, features.values())],
-    )
+    advice += f". Alternatively, disable {' and '.join(features)}"
+    if record.chart.metadata.name != CHART:  # the values of a subchart have different paths
+        return f"{advice} by setting {' and '.join(features.values())} in the values of the raftq subchart"
+    return with_commands(f"{advice}. {_RETRY_HINT}:", [place.upgrade(record.name, features.values())])

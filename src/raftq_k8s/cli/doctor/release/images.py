@@ -69,7 +69,8 @@ wrong image name and missing credentials.
 _OTHERWISE = _Cure("check image.repository and image.tag", _NAME, may_need_login=True)
 _LOCAL = _Cure(
     "load the image into every node (with kind, use its load docker-image command). Alternatively, push the image to "
-    "a registry, and set image.repository and image.tag. With a registry, image.pullPolicy must not be Never",
+    "a registry, and set image.repository and image.tag. The value image.pullPolicy must not be Always for a "
+    "loaded image, or Never for an image in a registry",
     _NAME,
 )
 """Advice for an image that must be loaded into the nodes: it is named `localhost/…`, or its pull policy is Never."""
@@ -104,10 +105,15 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Issue | 
             "image's name",
         )
     if container.name == AGENT:
-        return Issue("image", found, cure.advice, cure.values)
-    return Issue(
-        "image", found, f"in your Helm values, correct the image of the container {container.name}, or imagePullSecrets"
+        digest = (
+            ". If you have set image.digest, it overrides image.tag" if "@" in image and cure.values == _NAME else ""
+        )
+        return Issue("image", found, cure.advice + digest, cure.values)
+    advice = (
+        f"check the image of the container {container.name} and imagePullSecrets in your Helm values, and check that "
+        "the nodes can pull from the registry"
     )
+    return Issue("image", found, advice)
 
 
 def _find_missing_secrets(events: Sequence[Event]) -> str:

@@ -29,7 +29,7 @@ def check_creation(events: Sequence[Event]) -> Issue:
     if message is None:
         return Issue(
             "pods",
-            "the pod has not been created yet, and no Event explains why",
+            "found neither the pod nor an Event that explains its absence",
             "wait a moment, or inspect the StatefulSet: kubectl describe statefulset",
         )
     answer = _REJECTED.sub("", quote(message.partition("failed error: ")[2] or message))
@@ -57,7 +57,7 @@ def check_creation(events: Sequence[Event]) -> Issue:
             "pods",
             found,
             "the chart's defaults meet this standard, so correct the security settings that your Helm values "
-            "override or add",
+            "override or add, or those of a container that an admission webhook injects",
         )
     if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
         found = f"the ServiceAccount {account[1]} does not exist"
@@ -87,11 +87,16 @@ def check_claim(
     `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
     """
     trouble = _check_binding(claim, events, classes)
-    if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
+    if trouble is None or claim.metadata.labels.get("raftq.io/volume") != "application":
+        return trouble
+    if claim.status.phase == "Lost":  # the steps in docs/recovery.md would delete the agent's PVC
+        return trouble._replace(advice="this PVC belongs to your application, so restore its volume or replace the PVC")
+    if not trouble.values:
         return trouble
     advice = (
-        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then recreate "
-        "the StatefulSet and the unbound PVCs with the commands below, which do not stop any running pod"
+        "fix the problem in your storage system, or change storageClassName under extraVolumeClaimTemplates in your "
+        "values file (FILE below). After such a change, recreate the StatefulSet and the unbound PVCs with the "
+        "commands below, which do not stop any running pod"
     )
     return Issue(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -171,8 +176,8 @@ _CURES = (
     ),
     (
         r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
-        "no eligible node can use the pod's volume. Add a node in the volume's zone, or provide a volume in a zone "
-        "that has nodes",
+        "no eligible node can get a volume for the pod. Add a node in the volume's zone, or provide a volume or free "
+        "storage in a zone that has nodes",
     ),
     (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
 )
@@ -194,7 +199,9 @@ def check_scheduling(pod: Pod) -> Issue | None:
         )
     if re.search(r"persistentvolumeclaim|binding volumes", scheduled.message, re.IGNORECASE):
         return Issue(
-            WAITS, "the pod is waiting for its volume", "check that its PVC is bound and free: kubectl describe pvc"
+            WAITS,
+            "the pod is waiting for its volume",
+            "check that its PVC exists, is bound, and is not used by another pod: kubectl describe pvc",
         )
     reasons = _reasons(scheduled.message)
     advice = next(

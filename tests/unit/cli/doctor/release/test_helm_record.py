@@ -64,3 +64,10 @@ def test_only_the_latest_revision_counts():
 def test_record_of_another_kind_is_an_error(data, error):
     with pytest.raises(ValueError, match=error):
         decode_record(data)
+
+
+def test_parent_chart_gets_no_command_with_the_values_of_the_subchart():
+    info = {"status": "failed", "description": 'roles.rbac.authorization.k8s.io "web-raftq-leader-direct" is forbidden'}
+    record = decode_record(encode_record({"name": "web", "info": info, "chart": {"metadata": {"name": "web"}}}))
+    advice = check_record(record, SHOP, is_running=False).advice
+    assert ("directRoute.enabled=false" in advice, "--set" in advice) == (True, False)

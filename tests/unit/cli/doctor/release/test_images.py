@@ -103,3 +103,8 @@ def test_missing_pull_secret_is_named_if_it_can_be_the_cause(answer, is_cause):
     )
     found = image_finding("ErrImagePull", answer, [event("raftq-0", "FailedToRetrieveImagePullSecret", message)])
     assert ("mirror, login" in found, "--set" in found) == (is_cause, not is_cause)
+
+
+@pytest.mark.parametrize("image", [IMAGE, "registry.example.org/raftq@sha256:5eed"])
+def test_digest_is_mentioned_if_it_overrides_the_tag(image):
+    assert ("image.digest" in image_finding("ErrImagePull", "not found", image=image)) == ("@" in image)

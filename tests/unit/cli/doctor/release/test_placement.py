@@ -259,3 +259,9 @@ def test_unbound_claims_that_may_not_be_read_are_still_named():
 def test_scheduling_gate_is_named(snapshot):
     message = "Scheduling is blocked due to non-empty scheduling gates"
     snapshot(only(findings([unscheduled_pod(0, message, "SchedulingGated")])))
+
+
+def test_lost_volume_of_the_application_does_not_lead_to_the_steps_for_the_agents_volume():
+    lost = claim(0, "Lost", storageClassName="fast")
+    lost["metadata"]["labels"] = lost["metadata"]["labels"] | {"raftq.io/volume": "application"}
+    assert "recovery.md" not in only(findings([unscheduled_pod(0, UNBOUND)], [lost]))
