@@ -60,7 +60,8 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     """Whether this node creates the cluster. Set it on exactly one node.
 
     The initial members are this node and all nodes that `ackNode` announced before `serviceStarted`. The option is
-    ignored if this node already belongs to a cluster.
+    ignored if this node already belongs to a cluster. Turn it off before you restart this node with empty storage,
+    because the node could otherwise create a second cluster.
     """
     max_voters: int = 5
     """Maximum number of voters. Further members are learners (non-voting). Use the same value on every node."""

@@ -32,8 +32,8 @@ class Members:
         `ReplaceVoters` takes two steps, and this call returns after the first. The replaced voters count towards the
         quorum until the leader has completed the second step.
 
-        Raises `NotLeader` or `ChangeRejected` if nothing was done, and `OutcomeUnknown` if the change is not committed
-        within `timeout_s` seconds.
+        Raises `NotLeader`, `NoLeader`, `NotStarted` or `ChangeRejected` if nothing was changed. Raises `OutcomeUnknown`
+        if the change may still take effect or may have done so, for example after `timeout_s` seconds without a result.
         """
         running = self._running() or errors.raise_not_started()
         errors.result_of(await running.request(running.driver.change, change, timeout_s, ProposalUnknown()))
@@ -60,7 +60,8 @@ class Members:
     def leave(self) -> None:
         """Request the permanent removal of this node from the cluster, and return immediately.
 
-        The leader removes the node as soon as the other members have a quorum without it.
+        The leader removes the node as soon as the other members have a quorum without it and the cluster is not paused.
+        A restart of this node cancels the request, unless the leader has already started the removal.
         """
         running = self._running() or errors.raise_not_started()
         running.enqueue(partial(running.driver.remove_member, running.driver.identity.member))

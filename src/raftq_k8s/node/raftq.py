@@ -293,9 +293,9 @@ class Raftq:
         JSON values in the command must have been validated by `state.json_text`. If `only_in` is set, the command is
         accepted only if this node is the leader in that term.
 
-        Raises `NoLeader`, `Overloaded`, `TooLarge` or `VolumeFull` if the command had no effect. Raises
-        `OutcomeUnknown` if it may have had one, for example after `timeout_s` seconds without a result. In that case it
-        is safe to submit a `SessionCommand` again on any node, because it takes effect only once.
+        Raises `NoLeader`, `Overloaded`, `TooLarge`, `VolumeFull`, `BadMessage` or `NotStarted` if this call had no
+        effect. Raises `OutcomeUnknown` if it may have had one, for example after `timeout_s` seconds without a result.
+        In that case it is safe to submit a `SessionCommand` again on any node, because it takes effect only once.
 
         Commands for client sessions can also raise `TooManySessions`, `SessionExpired`, `ReplyForgotten` or
         `SequenceReused`. See those classes for what is known about an earlier attempt.

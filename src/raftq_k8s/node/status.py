@@ -56,7 +56,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: ClusterId | None = None
     """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Human-readable reason why this member does not take part in a cluster or its elections. `None` if it does."""
+    """Human-readable reason why this member does not take part in a cluster, or starts no election because of another
+    cluster. Otherwise `None`.
+    """
     role: RaftRole = RaftRole.FOLLOWER
     """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
     term: Term = NO_TERM
@@ -116,7 +118,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     `version`. `None` if it is not excluded.
     """
     other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
-    """Peers that belong to another cluster. Maps each peer's name to the ID of its cluster. Normally empty."""
+    """Peers that belong to another cluster and were seen in the last 60 seconds. Maps each peer's name to the ID of
+    its cluster. Normally empty.
+    """
     volume_full: bool = False
     """Whether this member's disk counts as full. It also counts as full if the remaining space is needed for a
     snapshot.
@@ -191,7 +195,7 @@ _CAUSES: Final = {
 
 
 class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
-    """A change of leader."""
+    """A change of leader, or a new election of the same leader."""
 
     at: float
     """Time at which this member learned of the new leader, in seconds since the epoch."""
@@ -201,9 +205,9 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     term: Term
     reason: str
     """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
-    `connection-lost`: the connection to the previous leader broke. `silent`: the previous leader stopped sending
-    messages. `quorum-lost`: this member was the leader and lost contact with a quorum. `deposed`: this member was the
-    leader and saw a higher term.
+    `connection-lost`: the connection to the previous leader broke. `silent`: this member stopped receiving messages
+    from the previous leader. `quorum-lost`: this member was the leader and lost contact with a quorum. `deposed`: this
+    member was the leader and saw a higher term.
     """
     duration_ms: Milliseconds
     """Milliseconds from the last contact with the previous leader until the new leader was known. If there was no

@@ -22,7 +22,7 @@ class ProposalRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, t
     """Outcome of a command that was rejected. The command had no effect and never will.
 
     `kind` is `not-leader`, `overloaded`, `too-large`, `malformed`, `full` or `no-leader`. The kind `no-leader` means
-    that no leader could be reached before the timeout, and is never sent to a peer.
+    that no leader took the command before it timed out or the node stopped. That kind is never sent to a peer.
     """
 
     kind: str

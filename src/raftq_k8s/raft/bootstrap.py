@@ -42,7 +42,7 @@ JOIN_RETRY_INTERVAL: Milliseconds = 200.0
 class BootstrapRule(msgspec.Struct, frozen=True):
     """Settings that decide how a new node bootstraps a cluster or joins an existing one.
 
-    All initial members must use the same settings.
+    At most one node may have its own name as `proposer`.
     """
 
     expected: tuple[MemberId, ...]

@@ -38,7 +38,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReceivedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One chunk of a snapshot from the leader, to be written to storage.
+    """One chunk of a snapshot, to be written to storage. The snapshot comes from the leader or is this node's own.
 
     A chunk at offset 0 starts a new snapshot and discards any unfinished one. Storage ignores any other chunk that does
     not continue the unfinished snapshot.

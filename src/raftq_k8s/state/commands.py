@@ -353,7 +353,7 @@ class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="recorded"):
-    """Result of a `FlagCommand` or an `ElectionCommand`.
+    """Result of a `FlagCommand` or an `ElectionCommand`. A committed membership change has this result too.
 
     These commands pause or resume the cluster, or record that a program starts or has exited.
 

@@ -1,6 +1,6 @@
-"""Detects damaged and lost data on a volume. Row checksums reveal damage.
+"""Detects damaged and lost data on a volume.
 
-A separate file records the latest write, which reveals loss.
+Row checksums reveal damage. A separate file records the latest write, which reveals loss.
 
 Log entries that were written together are stored in one row (see `log_table.py`). The checksum of each such row
 continues the checksum of the previous row. A row that is modified, missing, moved or left over from an earlier log

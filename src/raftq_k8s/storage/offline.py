@@ -56,7 +56,7 @@ class VolumeReport(msgspec.Struct, kw_only=True):
     problems: list[str] = msgspec.field(default_factory=list)
     """A short description of each problem that was found. A member does not start on a volume that has problems."""
     blank: bool = False
-    """Whether the volume has never been used."""
+    """Whether the volume has no data: its database is missing or has no tables, and no loss was detected."""
     format: int | None = None
     """Format version of the volume. An agent migrates an earlier format when it opens the volume."""
     member: MemberId | None = None
@@ -100,9 +100,10 @@ def inspect_volume(directory: Path) -> VolumeReport:
 
 
 def owner_of_volume(directory: Path) -> VolumeOwner | None:
-    """Return the member and cluster to which a volume belongs. Return `None` if the volume is blank or unreadable.
+    """Return the member to which a volume belongs, and the volume's ID.
 
-    No file is modified.
+    Return `None` if the volume is blank or unreadable. No file is modified. SQLite's write-ahead log is not read, so
+    the generation and the bootstrap record in the result may be out of date.
     """
     path = directory / DATABASE_FILE
     try:

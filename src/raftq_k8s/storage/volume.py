@@ -37,7 +37,10 @@ class VolumeLocked(VolumeUnusable):
 
 
 class WriteFailed(Exception):
-    """A write did not reach stable storage. The volume accepts no further write until it is opened again."""
+    """A write failed, and may or may not have reached stable storage.
+
+    The volume accepts no further write until it is opened again.
+    """
 
 
 class DiskFull(WriteFailed):
@@ -293,7 +296,7 @@ def check_compaction(compaction: Compaction, base: Index, snapshot: SnapshotMeta
 
 
 class MemoryVolume:
-    """A `Volume` that keeps its content in memory only, for tests and trials.
+    """A `Volume` that keeps its content in memory only, for tests and experiments.
 
     All operations complete immediately. Opening the volume again without closing it simulates a crash.
     """
