@@ -237,8 +237,9 @@ class ApplicationController:
     def application_exited(self, term: Term) -> None:
         """Record that the application of `term` has unexpectedly exited, stopped polling or lost its lease."""
         log.warning(
-            "the application that was started in Raft term %d has exited unexpectedly, or its application lease has "
-            "expired; if this member is still the leader, it will try to transfer leadership",
+            "the application that was started in Raft term %d has exited unexpectedly, has stopped polling this "
+            "agent, or has lost its application lease; if this member is still the leader, it will try to transfer "
+            "leadership",
             term,
         )
         self._lease.start_failed(term)
@@ -314,7 +315,8 @@ class ApplicationController:
         await self._loop.wait(None if math.isinf(until) else max(0.0, until - self._clock()) / 1000)
 
     def _announce_wait(self, raft: rules.ApplicationView) -> None:
-        if raft.may_lack_start and raft.first_term > FIRST_TERM and raft.term != self._waits_in:
+        is_fenced = self._stops_within_ms == 0  # in that mode, no leader waits for an earlier cluster
+        if raft.may_lack_start and raft.first_term > FIRST_TERM and raft.term != self._waits_in and not is_fenced:
             self._waits_in = raft.term
             log.warning(
                 "this cluster was recovered or restored, and the application of the earlier cluster may still be "

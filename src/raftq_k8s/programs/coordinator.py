@@ -262,7 +262,7 @@ class ElectionCoordinator:
         if len(self._of(name).waiting) >= MAX_WAITING:
             raise Refused(
                 f"cannot join the election, because it already has the maximum of {MAX_WAITING} waiting candidates: "
-                "run fewer replicas"
+                "run fewer replicas, or fewer workers that call Client.lead"
             )
         if name not in table.holders and len(table.holders) >= MAX_ELECTIONS:
             raise Refused(
@@ -280,8 +280,9 @@ class ElectionCoordinator:
         if name in waiting and not is_surge and 0 < limits.candidates <= sum(waiting.values()):
             raise LimitReached(
                 "namespace_candidate_limit",
-                f"cannot join the election, because this namespace already has the maximum of {limits.candidates} "
-                "standbys: run fewer replicas, or ask an administrator to raise the limit",
+                "cannot join the election, because this namespace has reached its limit on standbys "
+                f"({limits.candidates}): run fewer replicas or fewer workers that call Client.lead, or ask an "
+                "administrator to raise the limit",
             )
         if limits.elections and name not in table.holders and name not in waiting:
             in_use = {key for key, _ in _in_namespace(table.holders, namespace)} | waiting.keys()
@@ -518,7 +519,7 @@ class ElectionCoordinator:
             raise Refused("this singleton is not running, so it cannot be moved")
         if holder.pod == to:  # a client may repeat its request
             return None
-        pods = sorted(each.candidate.pod for each in self._of(name).waiting)
+        pods = sorted({each.candidate.pod for each in self._of(name).waiting})
         if not pods or (to is not None and to not in pods):
             waiting = (
                 f"that pod is not a standby (the standbys are {', '.join(pods)})"

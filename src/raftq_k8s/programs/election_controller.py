@@ -215,8 +215,9 @@ class Elections:
         if not self._joins.admits(namespace_of(name), self._clock()):
             raise LimitReached(
                 "namespace_join_limit",
-                f"cannot join the election now, because this namespace sends more than {self._joins.per_s} such "
-                "requests per second: run fewer replicas, or ask an administrator to raise the limit",
+                f"cannot join the election now, because this namespace sends more than {self._joins.per_s} join "
+                "requests per second: run fewer replicas or fewer workers that call Client.lead, or ask an "
+                "administrator to raise the limit",
             )
         await self._observe_as_leader()
         await self._allow_elections()

@@ -1,8 +1,9 @@
 """Builds the status of an election for users: its holder, its standbys, and a description of any problem."""
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 
-from raftq_k8s.programs.coordinator import ElectionCoordinator, WaitingCandidate, next_candidate
+from raftq_k8s.programs.coordinator import USUAL_LEASE, ElectionCoordinator, WaitingCandidate, next_candidate
 from raftq_k8s.programs.election_status import SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.programs.trials import Trials, outcome_of, revision_of
@@ -26,6 +27,7 @@ def describe(
     namespace, _, short_name = name.rpartition("/")
     everyone = {each.candidate.key_digest: each.candidate.pod for each in waiting}
     if holder is None:
+        next_lease = waiting[0].candidate.stops_within_ms if waiting else USUAL_LEASE
         return ElectionStatus(
             namespace,
             short_name,
@@ -35,7 +37,7 @@ def describe(
             since=None,
             waiting=_pods(waiting),
             stops_within_ms=None,
-            problem=_describe_wait(coordinator.may_start_at(raft, table, name) - raft.now),
+            problem=_describe_wait(coordinator.may_start_at(raft, table, name, next_lease) - raft.now),
             earlier_wrappers=_legacy_wrappers(everyone, wrappers),
             trials=_describe_trials(trials, _pods(waiting)),
         )
@@ -67,8 +69,9 @@ def _describe_failed_trial(trials: Trials, pods: Sequence[str]) -> str | None:
     for pod in pods:
         if outcome_of(trials, pod) == "failed":
             return (
-                f"the revision {revision_of(pod)} has failed its trial, so its pods stay unready. Check the log of "
-                f"{pod}. Then deploy a fix, run kubectl rollout undo, or run kubectl rollout restart to try again"
+                f"the revision {revision_of(pod)} has failed its trial, so its pods stay unready. Check the logs of "
+                f"its pods, such as {pod}. Then deploy a fix, run kubectl rollout undo, or run kubectl rollout restart "
+                "to try again"
             )
     return None
 
@@ -87,8 +90,8 @@ def _describe_wait(left_ms: Milliseconds) -> str:
     if left_ms <= 0:
         return "the singleton is not running, but is about to start"
     return (
-        f"the singleton cannot start for another {left_ms / 1000:.0f} s: a new, recovered or restored raftq cluster "
-        "first waits for any instance from an earlier cluster to stop"
+        f"the singleton cannot start for another {math.ceil(left_ms / 1000)} s: a new, recovered or restored raftq "
+        "cluster first waits for any instance from an earlier cluster to stop"
     )
 
 
@@ -112,7 +115,7 @@ def _describe_problem(
     `lost_ms` is the time since the last lease renewal if the holder uses `--on-outage keep`, and 0 otherwise.
     """
     if has_ended:
-        return f"the singleton is no longer running in {holder.pod}, and there is no standby to take over"
+        return f"the singleton's lease in {holder.pod} has expired, and there is no standby to take over"
     if lost_ms >= SILENT_MS:
         name = holder.election
         return (
@@ -131,7 +134,7 @@ def find_conflict(holder: ElectionStarting, waiting: Sequence[WaitingCandidate])
     workloads = {pod.rpartition("-")[0].rpartition("-")[0] for pod in (holder.pod, *_pods(waiting))}
     if len(workloads) > 1:
         return (
-            f"pods of {len(workloads)} workloads are candidates in this election: give each workload its own "
-            "--election name"
+            f"pods of {len(workloads)} workloads appear to be candidates in this election: give each workload its own "
+            "election name (in --election or Client.lead)"
         )
     return None

@@ -127,7 +127,7 @@ class Webhook(NotifyHook):
                         f"{notice.role}"
                     )
         except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
-            raise HookFailed(f"cannot reach {self._url}: {error}") from error
+            raise HookFailed(f"the request to {self._url} failed: {error}") from error
 
 
 # ------------------------------------------------------------------------------------------------------------- HTTP API

@@ -150,7 +150,7 @@ class ProgramRequests:
             )
         if state == "promoted":
             if now.wanted != "running":
-                raise ReportRejected("the application is not allowed to run on this member: stop it")
+                raise ReportRejected("the program that sent this report is not allowed to run now: stop it")
             await _wait_until_begun(self._hook)  # the hook starts slightly after the state changes to "running"
             self._hook.promoted(Term(now.term or NO_TERM))
         elif claim is not None and not claim.belongs_to(program):

@@ -17,6 +17,10 @@ SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOK
 TLS_REQUIRED = "urn:raftq:problem:tls-required"
 """Problem type with which an agent that is set to TLS only refuses plain HTTP."""
 USE_HTTPS = "use https:// in --server, and set the CA with --ca-file FILE or RAFTQ_CA_FILE"
+PROBLEM_PREFIX = "urn:raftq:problem:"
+"""Prefix of the `type` field in the JSON error responses of an agent."""
+GATEWAY_ERRORS = (502, 503, 504)
+"""Statuses with which a proxy reports that it cannot reach the server behind it."""
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
 """Start of the error text that an agent's Raft port returns to plain HTTP requests.
@@ -64,6 +68,11 @@ def describe_other_server(status: int, body: bytes) -> str:
         return (
             f"this port carries Raft traffic between the agents; use their HTTP port instead ({_DEFAULT_PORT} by "
             "default)"
+        )
+    if status in GATEWAY_ERRORS:
+        return (
+            f"a server that is not a raftq agent responded with status {status}. It may be a proxy or service mesh "
+            "that cannot reach the agents"
         )
     return f"the server at that address is not a raftq agent (it responded with status {status})"
 

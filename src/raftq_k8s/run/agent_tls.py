@@ -63,7 +63,7 @@ class AgentTls:
         if error.verify_code in _WRONG_NAME:
             return (
                 f"the server's certificate is not valid for {name}: use a name from the certificate in --server, or "
-                "add this name to the certificate (chart value tls.extraDnsNames)"
+                "add this name to the certificate (chart value tls.extraDnsNames, if you use tls.issuerRef)"
             )
         if error.verify_code in _WRONG_TIME:
             return (

@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.run.agent_address import (
+    GATEWAY_ERRORS,
+    PROBLEM_PREFIX,
     RELEASE,
     SET_TOKEN,
     TLS_REQUIRED,
@@ -26,9 +28,7 @@ from raftq_k8s.run.http_messages import IncompleteResponse, MalformedResponse, R
 from raftq_k8s.run.names import Names
 
 CLUSTER_HEADER = "Raftq-Cluster"
-_PROBLEM = "urn:raftq:problem:"
-"""Prefix of the `type` field in the JSON error responses of an agent."""
-_TOKEN_PROBLEMS = (f"{_PROBLEM}token-missing", f"{_PROBLEM}invalid-token")
+_TOKEN_PROBLEMS = (f"{PROBLEM_PREFIX}token-missing", f"{PROBLEM_PREFIX}invalid-token")
 _RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to the pod ", "this pod does not say ")
 """Prefixes of the error messages for a rejected service account token, as sent by agents older than 0.3.0.
 
@@ -84,12 +84,20 @@ def _describe_refusal(answer: Mapping[str, Any], status: int, remedies: Remedies
     return f"{detail} ({remedies.set_token})" if is_about_option else detail
 
 
-def _describe_failure(error: Exception, scheme: str, port: int, other_server: str) -> str:
+def _describe_other_response(response: Response, other_server: str | None) -> str:
+    """Describe a response that did not come from an agent, and add the advice `other_server` if there is any."""
+    reason = describe_other_server(response.status, response.body)
+    if other_server is None:
+        return reason
+    return f"{reason}. Otherwise, {other_server}" if response.status in GATEWAY_ERRORS else f"{reason}; {other_server}"
+
+
+def _describe_failure(error: Exception, scheme: str, port: int, other_server: str | None) -> str:
     if isinstance(error, socket.gaierror):
         return f"{error.strerror}. If the agents are in another namespace, use {scheme}://SERVICE.NAMESPACE:{port}"
-    if isinstance(error, IncompleteResponse):
+    if isinstance(error, IncompleteResponse) and other_server is not None:
         return f"{error}. If the server is not a raftq agent, {other_server}"
-    if isinstance(error, MalformedResponse):
+    if isinstance(error, MalformedResponse) and other_server is not None:
         return f"{error}; {other_server}"
     return (error.strerror if isinstance(error, OSError) else None) or str(error)
 
@@ -130,7 +138,6 @@ class AgentsClient:
         self._tls = tls
         self._scheme = "http" if tls is None else "https"
         self._remedies = remedies
-        self._other_server = _OTHER_SERVER.format(server=remedies.server, scheme=self._scheme)
         self._names = Names()
         self._connection: AgentConnection | None = None
         self._ip_address = ""
@@ -155,6 +162,13 @@ class AgentsClient:
     def cluster(self) -> str | None:
         """ID of the agents' cluster, if it is known."""
         return self._choice.cluster
+
+    @property
+    def _other_server(self) -> str | None:
+        """Advice to correct `--server`, or `None` if the current address did not come from that option."""
+        if self._choice.address not in self._choice.given:
+            return None
+        return _OTHER_SERVER.format(server=self._remedies.server, scheme=self._scheme)
 
     def send(self, request: ElectionRequest, *, urgent: bool) -> socket.socket:
         """Send a request, and return the socket on which the response will arrive.
@@ -232,8 +246,9 @@ class AgentsClient:
         answer: dict[str, Any] = {}
         with contextlib.suppress(ValueError, TypeError):
             answer = dict(json.loads(response.body))
-        if "members" not in answer and (response.status == 200 or not str(answer.get("type")).startswith(_PROBLEM)):
-            raise self._unavailable(f"{describe_other_server(response.status, response.body)}; {self._other_server}")
+        is_problem = str(answer.get("type")).startswith(PROBLEM_PREFIX)
+        if "members" not in answer and (response.status == 200 or not is_problem):
+            raise self._unavailable(_describe_other_response(response, self._other_server))
         cluster = response.headers.get(CLUSTER_HEADER.lower()) or None
         if response.status == _WRONG_CLUSTER or not self._choice.accepts(cluster):
             raise self._other_cluster(cluster)
@@ -247,8 +262,8 @@ class AgentsClient:
             raise self._refused(answer, response)
         if response.status != 200:
             reason = answer.get("detail", f"it responded with status {response.status}")
-            if answer.get("type") == f"{_PROBLEM}not-leader":
-                reason = "that agent is not the Raft leader; the cluster may currently have no leader"
+            if answer.get("type") == f"{PROBLEM_PREFIX}not-leader":
+                reason = "no Raft leader handled it; the cluster may currently have no leader"
             self._keep_connection()
             raise self._unavailable(str(reason), AgentFailure.DECLINED, leader)
         self._timeout.end_round(has_failed=False)

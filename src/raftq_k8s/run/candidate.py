@@ -45,9 +45,9 @@ kubelet usually kills the process much earlier.
 """
 _KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
-    "an attempt to tell the agents that the program has exited failed, because their leader cannot be reached; "
-    "retrying. If no attempt succeeds, let a standby start by running raftq elections release NAME (with a kubeconfig, "
-    "run raftq --namespace AGENTS_NAMESPACE elections release NAME)"
+    "no agent has confirmed the report that the program has exited; retrying. If no attempt succeeds, let a standby "
+    "start by running raftq elections release NAME (with a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
+    "elections release NAME)"
 )
 _SHORT_MS = 10_000.0
 """Run time in milliseconds below which a program's exit is logged with a troubleshooting hint."""
@@ -285,7 +285,7 @@ class RunCandidate:
         be what makes the check fail.
         """
         if problem is not None:
-            self._log_problem(f"stopping the program so that another pod can run it, because {problem}")
+            self._log_problem(f"stopping the program so that a standby can run it, because {problem}")
             self._is_ending, self._exit_code = True, 1
 
     def _interrupt_wait(self) -> None:

@@ -364,8 +364,8 @@ application_status_source to put. raftq run exits with the code of COMMAND.
 
 With neither option, raftq run starts its own agent as a member of the cluster,
 and accepts the settings of raftq agent (see raftq agent --help). COMMAND runs
-only on the leader. If COMMAND exits on its own, another member becomes the
-leader, and this member continues as a follower.
+only on the leader. If COMMAND exits on its own, this member keeps running and
+tries to transfer the leadership to another member.
 
 options:
   --election NAME
@@ -405,7 +405,8 @@ options that require --election:
       exit to the agents. Set it to at most terminationGracePeriodSeconds minus
       the duration of the preStop hook: for example, 25 for a grace period of
       30 seconds and a hook that sleeps for 5. Otherwise the kubelet may kill
-      raftq run before it has reported the exit.
+      raftq run before it has reported the exit. If the lease is not renewed,
+      COMMAND may get less time.
   --health-check URL
       An http or https URL, or HOST:PORT, of COMMAND on localhost. It is probed
       every {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures,
@@ -424,9 +425,10 @@ options that require --election:
       returns to an old pod.
   --trial SECONDS
       Time for which COMMAND must be healthy to pass its trial (default {DEFAULT_TRIAL_S:g}).
-      The trial fails if COMMAND exits, or if it is not healthy twice this time
-      after its startup probe and initial delay. If the thresholds of its other
-      probes allow more time, COMMAND gets that time.
+      The trial fails if COMMAND exits or does not become healthy in time. That
+      limit is twice the value of --trial, counted from the end of the startup
+      probe and initial delay. If the thresholds of the other probes allow more
+      time, COMMAND gets that time.
 
 examples:
   raftq run --election jobs --server http://raftq.raftq:7480 -- ./worker

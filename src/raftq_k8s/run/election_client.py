@@ -326,8 +326,10 @@ class CandidateState:
         """Description of the wrapper's current activity, for its log."""
         if self.is_wanted:
             return f"running the program with fencing token {self.fencing_token}"
+        if self.may_run and self._is_lost:
+            return "stopping the program, because the agents have refused to renew its lease"
         if self.may_run:
-            return "stopping the program so that another pod can run it"
+            return "stopping the program so that a standby can run it"
         return "waiting to run the program" + (f": {self._problem}" if self._problem else "")
 
     @property

@@ -24,6 +24,7 @@ from typing import Any
 from raftq_k8s import nonblocking_output
 from raftq_k8s.boottime import boottime
 from raftq_k8s.run.agent_address import (
+    PROBLEM_PREFIX,
     RELEASE,
     SET_TOKEN,
     TLS_REQUIRED,
@@ -91,14 +92,13 @@ class ApplicationClient:
             try:
                 content = dict(json.loads(response.body))
             except (ValueError, TypeError):
-                raise LocalAgentUnavailable(
-                    f"cannot use {self._host}:{self._port} as --server: "
-                    f"{describe_other_server(response.status, response.body)}"
-                ) from None
+                raise self._other_server(response) from None
             if response.status == 401:
                 raise LocalAgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
             if content.get("type") == TLS_REQUIRED:
                 raise LocalAgentUnavailable(f"{content.get('detail', response.status)} ({USE_HTTPS})")
+            if response.status == 404 and not str(content.get("type")).startswith(PROBLEM_PREFIX):
+                raise self._other_server(response)
             if response.status == 404:
                 raise LocalAgentUnavailable(
                     "the agent is not configured to manage an application: set its application_mode to exclusive and "
@@ -112,7 +112,11 @@ class ApplicationClient:
         except (OSError, MalformedResponse, ValueError) as error:
             reason = (error.strerror if isinstance(error, OSError) else None) or error
             kind = AgentEnded if isinstance(error, ConnectionRefusedError) else LocalAgentUnavailable
-            raise kind(f"no response from the agent at {self._host}:{self._port}: {reason}; retrying") from error
+            raise kind(f"request to the agent at {self._host}:{self._port} failed: {reason}; retrying") from error
+
+    def _other_server(self, response: Response) -> LocalAgentUnavailable:
+        reason = describe_other_server(response.status, response.body)
+        return LocalAgentUnavailable(f"cannot use {self._host}:{self._port} as --server: {reason}")
 
     def _exchange(self, method: str, headers: dict[str, str], body: str) -> Response:
         address = self._host, self._port
@@ -194,7 +198,7 @@ class SidecarClient:
             with contextlib.suppress(ReportRefused):
                 self._agent.report(urandom(8).hex(), state="stopped", term=state["term"])
         return (
-            "waiting to start the program, because the agent has already allowed another program to run"
+            "waiting for permission to start the program; the agent may already have allowed another program to run"
             if state["state"] in ("starting", "promoted")
             else ""
         )

@@ -96,7 +96,7 @@ class TrialState:
         if self._has_passed:
             if self._health is Health.UNREADY or (self._health is Health.WAITING and self._outcome == "failed"):
                 return Readiness(False, "the program fails its probe")
-            return Readiness(True, "the pod is ready")
+            return Readiness(True, "this container is ready")
         if not self.has_joined:
             return Readiness(False, "this pod has not joined the election yet")
         return Readiness(False, _WHY_UNREADY[self._revision_outcome])

@@ -1,6 +1,7 @@
 """Tests of when the application controller starts and stops the application."""
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 
 import msgspec
@@ -9,11 +10,13 @@ import pytest
 from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.programs import application_controller as controller
+from raftq_k8s.programs.application_lease import LeaseTimings
 from raftq_k8s.programs.hooks import ApplicationReport
 from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
 from tests.support.kube.logged import logged
+from tests.support.programs import application_scene
 from tests.support.programs.application_scene import ME, Scene
 from tests.support.waiting import until
 
@@ -381,3 +384,15 @@ async def test_cluster_that_continues_another_one_starts_nothing_at_first(caplog
         scene.node.hold(ApplicationStarting(1003, "raftq-1@there", 0))  # another leader has already done the wait
         scene.node.lead(1005)
         await scene.promoted(1005)
+
+
+async def test_fenced_leader_announces_no_wait_after_a_recovery(caplog, monkeypatch):
+    monkeypatch.setattr(application_scene, "LeaseTimings", partial(LeaseTimings, fenced=True))
+    async with Scene() as scene:
+        scene.node.bootstrap_record = SimpleNamespace(first_term=1003)
+        scene.node.has_applied_all = False
+        scene.node.lead(1003)
+        await asyncio.sleep(0.1)
+        scene.node.has_applied_all = True
+        await scene.promoted(1003)
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]

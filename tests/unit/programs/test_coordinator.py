@@ -311,6 +311,15 @@ def test_wrapper_is_told_once_at_once_that_its_program_is_moved(leader):
     assert leader.coordinator.has_moved(leader.table, ORDERS, token)
 
 
+def test_refused_move_names_a_pod_with_several_candidates_once(leader):
+    leader.run()
+    leader.join(BERT)
+    leader.join(msgspec.structs.replace(BERT, key_digest=b"second worker"))
+    with pytest.raises(Refused) as raised:
+        leader.coordinator.move(leader.table, ORDERS, "elsewhere")
+    assert str(raised.value).count(BERT.pod) == 1
+
+
 def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leader, snapshot):
     keeps = msgspec.structs.replace(ANNA, stops_within_ms=FOREVER)
     token = leader.start(keeps)

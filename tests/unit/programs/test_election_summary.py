@@ -28,6 +28,13 @@ def test_new_cluster_says_when_the_first_program_starts(snapshot):
     snapshot(described(leader.at(USUAL_LEASE)).problem)
 
 
+def test_wait_of_a_new_cluster_follows_the_lease_of_the_next_candidate(snapshot):
+    leader = Member(ElectionTable()).lead(term=1)
+    leader.join(msgspec.structs.replace(ANNA, stops_within_ms=60_000))
+    snapshot(described(leader.at(USUAL_LEASE)).problem)
+    snapshot(described(leader.at(59_900.0)).problem)
+
+
 def test_lost_program_that_nobody_would_replace(snapshot):
     leader = Member().lead(term=3)
     leader.run()

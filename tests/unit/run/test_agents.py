@@ -135,12 +135,13 @@ def test_each_given_agent_has_its_turn(fakes):
         b"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\n<html>",
         b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.",
         b'HTTP/1.1 404 Not Found\r\nContent-Length: 22\r\n\r\n{"detail":"Not Found"}',
+        b"HTTP/1.1 503 Service Unavailable\r\n\r\nno healthy upstream",
         b"HTTP/1.1 426 Upgrade Required\r\n\r\nThis port is for members.\n",
         b"\x15\x03\x01\x00\x02\x02\x46",  # a TLS alert
         b"-ERR unknown command 'POST'\r\n",  # Redis
         b"",
     ],
-    ids=["HTML", "HTTPS", "JSON", "member port", "TLS", "Redis", "closed"],
+    ids=["HTML", "HTTPS", "JSON", "proxy", "member port", "TLS", "Redis", "closed"],
 )
 def test_other_server_is_named_with_what_to_change(answer, snapshot):
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -162,6 +163,18 @@ def test_other_server_is_named_with_what_to_change(answer, snapshot):
         responding.join()
         assert "--server" in str(failed.value)
         snapshot(str(failed.value), {str(server.getsockname()[1]): "PORT"})
+
+
+def test_other_server_at_a_remembered_address_is_not_blamed_on_the_option(fakes):
+    agents = agents_at(fakes[3])
+    asked(agents)
+    fakes[3].status = 503
+    fakes[0].status, fakes[0].body = 404, {"detail": "Not Found"}
+    asked(agents)
+    agents.send(JOIN, urgent=False)
+    with pytest.raises(AgentUnavailable, match=fakes[0].address) as failed:
+        agents.receive()
+    assert "--server" not in str(failed.value)
 
 
 def test_refusal_names_the_reason_and_the_next_agent_is_asked(fakes):

@@ -132,6 +132,14 @@ def test_lost_program_has_one_second_to_stop():
     assert made.next_request(1500.0) is None
 
 
+def test_log_tells_a_lost_lease_from_a_move(snapshot):
+    made = running()
+    ask(made, {"lease_ms": 9000.0, "stop": True}, now=1000.0)
+    snapshot(made.doing)
+    ask(made, {"lease_ms": None, "stop": False}, now=2000.0)
+    snapshot(made.doing)
+
+
 def test_lost_program_that_stops_already_has_one_second_left():
     made = running()
     ask(made, {"lease_ms": 9000.0, "stop": True}, now=1000.0)

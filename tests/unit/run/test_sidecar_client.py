@@ -230,6 +230,18 @@ def test_other_server_is_named(snapshot):
         other.close()
 
 
+@pytest.mark.parametrize("is_agent", [True, False])
+def test_only_an_agent_is_told_to_manage_an_application(is_agent):
+    server = FakeAgent()
+    server.status, server.body = 404, {"type": "urn:raftq:problem:no-such-resource"} if is_agent else {"detail": "Gone"}
+    try:
+        with pytest.raises(LocalAgentUnavailable) as raised:
+            ApplicationClient(server.address, "").state("key")
+    finally:
+        server.close()
+    assert ("application_mode" in str(raised.value)) == is_agent
+
+
 def test_request_names_the_release():
     agent = FakeAgent()
     try:
