@@ -85,6 +85,11 @@ async def test_label_that_contradicts_raft_is_reported(agents, cluster, page):
     await expect(label.locator("strong.good")).to_be_visible()
 
 
+async def test_label_is_unknown_until_the_pods_have_been_read(cluster, page):
+    await pretend_cluster(page, cluster.agents[0], label={"pending": True, "labelled_leaders": None, "leaders": []})
+    await expect(page.locator(".summary .fact").nth(3).locator("strong")).to_have_text("unknown")
+
+
 async def test_unready_leader_is_not_green(agents, cluster, page):
     _, kube = agents
     leader, follower = await leader_and_follower(cluster)
@@ -206,6 +211,12 @@ async def test_standbys_are_counted_by_pod(cluster, page):
     await expect(cells.locator(".warn")).to_have_count(1)
 
 
+async def test_singleton_that_has_exited_runs_nowhere(cluster, page):
+    await show_workloads(page, elections=[program("jobs", "jobs-1-a", runs=False)])
+    await page.goto(page_of(cluster.agents[0]))
+    await expect(page.locator("[aria-labelledby=programs] tbody td").nth(1)).to_have_text("not running")
+
+
 async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page, snapshot):
     await show_workloads(page, elections=[program("jobs", "jobs-1-a")])
     await page.goto(page_of(cluster.agents[0]))
@@ -229,6 +240,15 @@ async def test_data_is_text_and_never_markup(cluster, page):
     await page.get_by_text(markup, exact=True).click()
     await expect(page.locator("pre")).to_have_text(f'{{"html": "{markup}", "long": 12345678901234567890}}')
     assert await page.locator("img").count() == 0
+
+
+async def test_document_with_a_large_first_value_is_not_shown_as_empty(cluster, page):
+    document = {"revision": 2, "keys": {"a": {"revision": 2, "value": "x" * (300 << 10)}}}
+    truncated = json.dumps(document, separators=(",", ":"))[:-10]
+    await page.route("**/v1/data?*", lambda route: route.fulfill(body=truncated))
+    await page.goto(page_of(cluster.agents[0]))
+    await open_data(page)
+    await expect(page.locator(".data .notice")).to_contain_text("too large")
 
 
 async def test_beginning_of_a_long_document_is_shown(cluster, empty_page):
@@ -362,6 +382,14 @@ async def test_page_asks_for_the_token_until_it_is_right(browser, page, tmp_path
         await page.keyboard.press("Enter")
         await expect(page.locator(".card .about dd", has_text=VERSION)).to_have_count(3)
         await is_live(page)
+
+
+async def test_page_does_not_ask_for_a_token_that_would_not_help(cluster, page):
+    rejection = {"type": "urn:raftq:problem:forbidden", "detail": "wrong host"}
+    await page.route("**/ui/events*", lambda route: route.fulfill(status=403, json=rejection))
+    await page.goto(page_of(cluster.agents[0]))
+    await expect(page.get_by_role("alert")).to_contain_text("wrong host")
+    await expect(page.locator("#token")).to_have_count(0)
 
 
 async def test_page_does_without_storage_where_the_browser_blocks_it(cluster, page):

@@ -153,7 +153,7 @@ function Summary({ view }) {
 function Tolerance({ tolerates, voters }) {
   const [tone, text, hint] =
     tolerates < 0
-      ? ["bad", "no quorum", "writes are unavailable"]
+      ? ["bad", "no quorum", "too few voters are connected"]
       : tolerates === 0
         ? [voters > 1 ? "warn" : "", "0 failures", "the quorum needs every remaining voter"]
         : ["", count(tolerates, "failure"), "without losing the quorum"];
@@ -177,7 +177,10 @@ function LabelTruth({ view }) {
 function judgeLabels(view) {
   const { label, leader } = view;
   const [problem] = routingProblems(view);
-  if (!label.leaders) return ["", "unknown", "the Kubernetes API has not responded yet"];
+  if (!label.leaders) return ["", "unknown", "the leader's raftq version does not report it"];
+  if (label.labelled_leaders === null && label.leaders.length === 0) {
+    return ["", "unknown", "waiting for the Kubernetes API"];
+  }
   if (label.leaders.length === 1 && label.leaders[0] === leader) {
     if (problem) return ["bad", leader, ROUTING_HINTS[problem.code] ?? "but traffic does not reach it"];
     return ["good", leader, "matches the Raft leader"];
@@ -200,7 +203,7 @@ function Member({ member, view }) {
   const tone = role === "leader" ? "bad" : "warn";
   const health = {
     pod: state(member.pod_ready, "ready", "not ready", tone),
-    app: state(member.application_healthy, "healthy", "failing its health check", tone),
+    app: state(member.application_healthy, "healthy", "unhealthy", tone),
   };
   return html`<li class=${`panel card ${role}${isFailing ? " failing" : ""}`}>
     <h3>${name}</h3>
@@ -234,7 +237,7 @@ function warnings(member, view) {
   return [
     member.problem && `Cannot query its HTTP API: ${member.problem}${lastAnswer}`,
     member.waiting_for,
-    member.volume_full && "Its volume is full",
+    member.volume_full && "Its volume is full or nearly full",
     member.slow_sync_ms > 0 && `Slow disk: a recent write took ${milliseconds(member.slow_sync_ms)}`,
     member.version && describeRelease(member) !== release && `Version mismatch: ${view.asked} runs ${release}`,
     member.label && ![wanted, "pending"].includes(member.label) && `Its role label should be "${wanted}"`,

@@ -38,11 +38,15 @@ export function Data() {
 }
 
 function Keys({ revision, keys, complete }) {
+  if (!keys.length && !complete) {
+    return html`<p class="notice">The first key's value is too large to show. Enter a prefix to find other keys.</p>`;
+  }
   if (!keys.length) return html`<p class="notice">No keys found at revision ${revision}.</p>`;
   const shown = keys.slice(0, MAX_ROWS);
   const isWhole = complete && shown.length === keys.length;
+  const counted = count(shown.length, "key");
   return html`<p class="muted" role="status">
-      ${isWhole ? count(keys.length, "key") : `Showing the first ${shown.length} keys (enter a prefix to find others)`}
+      ${isWhole ? counted : `Showing the first ${counted} (enter a prefix to find others)`}
       ${` · revision ${revision}`}
     </p>
     <ul class="keys">

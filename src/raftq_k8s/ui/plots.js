@@ -1,7 +1,7 @@
 /** Charts over time: a band with the roles of each member, and line charts of latencies. */
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
-import { clock, duration, milliseconds } from "./format.js";
+import { clock, count, duration, milliseconds } from "./format.js";
 
 export const RANGES = [["1 min", 60], ["5 min", 300], ["30 min", 1800], ["3 h", 10800]];
 const KEPT_S = 10800;
@@ -59,14 +59,14 @@ export class Recording {
 
   /** Return the mean latency since the previous event in milliseconds, or `null` if nothing was measured. */
   #meanMs(kind, members) {
-    let [count, seconds] = [0, 0];
+    let [measured, seconds] = [0, 0];
     for (const { name, durations } of members) {
       const [now, before] = [durations, this.#durations.get(name)].map((told) => told?.[kind]);
       if (!before || !(now?.count > before.count)) continue; // a restart resets the counters
-      count += now.count - before.count;
+      measured += now.count - before.count;
       seconds += now.total_s - before.total_s;
     }
-    return count ? (seconds / count) * 1000 : null;
+    return measured ? (seconds / measured) * 1000 : null;
   }
 
   #measure(plot, name, value) {
@@ -180,7 +180,7 @@ function describe(view, changes, range) {
   const leader = view.leader ? `${view.leader} is the leader` : "there is no leader";
   const away = view.members.filter((member) => member.role === "away").map((member) => member.name);
   return (
-    `Roles of the members in the last ${duration(range)}: ${changes.length} failovers, ${leader}` +
+    `Roles of the members in the last ${duration(range)}: ${count(changes.length, "failover")}, ${leader}` +
     (away.length ? `, ${away.join(" and ")} unreachable` : "")
   );
 }

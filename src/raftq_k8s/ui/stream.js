@@ -17,12 +17,14 @@ const TOKEN = "raftq-token";
 
 /** An error response from the agent. Its message is the `detail` field of the response. */
 export class Refused extends Error {
-  constructor(status, detail) {
+  constructor(status, detail, type) {
     super(detail);
     this.status = status;
+    this.type = type;
   }
+  /** Whether an API token may help. It cannot help with the type `forbidden`, such as for a rejected Host header. */
   get needsToken() {
-    return this.status === 401 || this.status === 403;
+    return this.status === 401 || (this.status === 403 && this.type !== "urn:raftq:problem:forbidden");
   }
 }
 
@@ -41,7 +43,7 @@ export async function get(path, signal) {
   const response = await fetch(path, { headers, signal, cache: "no-store" });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  throw new Refused(response.status, problem.detail ?? `${response.status} ${response.statusText}`);
+  throw new Refused(response.status, problem.detail ?? `${response.status} ${response.statusText}`, problem.type);
 }
 
 /** Interrupt the current delay, so that the next request is sent immediately. */
@@ -74,7 +76,7 @@ export async function follow(onView, onConnection) {
         await pause(POLL_MS);
         continue;
       }
-      onConnection({ state: "lost", detail: "the agent closed the connection" });
+      onConnection({ state: "lost", detail: "the connection was closed" });
     } catch (error) {
       if (error instanceof Refused && error.needsToken) {
         onConnection({ state: "token", detail: error.message });

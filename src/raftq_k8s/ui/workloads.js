@@ -101,7 +101,7 @@ const fullName = ({ namespace, name }) => (namespace ? `${namespace}/${name}` : 
 function program(election) {
   const { namespace, holder, runs, silent_ms: silence, since, waiting, problem } = election;
   const heard = runs && !problem && silence >= SILENT_MS ? `, no contact for ${Math.round(silence / 1000)} s` : "";
-  const place = holder ? holder + heard : "not running";
+  const place = holder && runs ? holder + heard : "not running";
   const spares = countByPod(waiting.filter((pod) => pod !== holder || !namespace));
   const noSpare = waiting.length ? "only in the same pod" : "none";
   return { name: fullName(election), place, isWell: runs && !heard && !problem, since, spares, noSpare, problem };
