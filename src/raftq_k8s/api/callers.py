@@ -87,9 +87,10 @@ class Callers:
         except Problem as problem:
             if self._tokens is None:
                 raise
+            name = "admin token" if self._auth.singleton_access is Access.ADMINISTER else "API token"
             detail = (
-                "this pod sent no service account token: mount a projected token with the audience raftq at "
-                "/var/run/secrets/raftq/token; nothing was done"
+                f"the request has no service account token and no valid {name}. In a pod, mount a projected token "
+                f"with the audience raftq at /var/run/secrets/raftq/token. Elsewhere, send the {name}; nothing was done"
             )
             raise Problem(problem.status, "token-missing", "Token missing", detail, members=_ABOUT_POD_TOKEN) from None
 

@@ -185,8 +185,8 @@ class DataApi:
                     raise Problem(400, "bad-consistency", "Invalid consistency parameter", detail)
         except NoLeader:
             raise problems.no_leader(
-                "cannot read the latest data, because the leader is unavailable or has changed: retry, or use "
-                "?consistency=local to read this member's possibly stale copy"
+                "cannot read the latest data: the leader may be unavailable, or this member may lag behind it. Retry, "
+                "or use ?consistency=local to read this member's possibly stale copy"
             ) from None
 
     def _read_headers(self, revision: int) -> dict[str, str]:

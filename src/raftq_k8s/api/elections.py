@@ -321,7 +321,10 @@ class ElectionApi:
         return tuple(found[name] for name in sorted(found, key=lambda name: (name != status.leader, name)))
 
     def _not_serving(self, request: web.BaseRequest) -> Problem:
-        detail = "this member cannot reach a leader that serves this request: try again, or send it to another member"
+        detail = (
+            "no Raft leader confirmed this request, for example because the leader is unreachable or has changed: try "
+            "again, or send the request to another member"
+        )
         members, status = self._members(request), self._raftq.status()
         leader = members[0] if members and status.leader not in (None, status.member) else None
         known = {"members": members, "leader": leader}

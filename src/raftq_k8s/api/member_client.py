@@ -133,6 +133,6 @@ def describe_failure(error: Exception) -> str:
         case aiohttp.ClientConnectorError():
             return "the member refuses connections or is unreachable"
         case aiohttp.ClientError() | OSError():
-            return "the connection to the member was lost"
+            return "the connection to the member was lost, or its response is not valid HTTP"
         case _:
             return str(error)

@@ -43,7 +43,9 @@ METRICS: Mapping[str, MetricInfo] = {
             "gauge",
             "Time without a known leader; 0 if a leader is known, and absent until the volume is open",
         ),
-        MetricInfo("raftq_leader_changes_total", "counter", "Leader changes observed by this agent"),
+        MetricInfo(
+            "raftq_leader_changes_total", "counter", "Leader changes observed by this agent, including its first leader"
+        ),
         MetricInfo(
             "raftq_elections_total",
             "counter",
@@ -106,7 +108,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_ignored_messages_total",
             "counter",
-            "Raft messages from other members that this agent ignored, by reason",
+            "Raft messages and handshakes that this agent ignored, by reason",
             ("kind",),
         ),
         MetricInfo(
@@ -148,8 +150,8 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_volume_bytes",
             "gauge",
-            "Disk space in bytes, by kind: all files in the data directory (used), the Raft log (log), the snapshot "
-            "(snapshot), and free space on the file system (free)",
+            "Disk space, by kind: files directly in the data directory (used), the Raft log since the snapshot (log), "
+            "the snapshot (snapshot), and free space (free)",
             ("kind",),
         ),
         MetricInfo(
@@ -159,21 +161,22 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_slow_sync_seconds",
             "gauge",
-            "Duration of the last disk write that was slow enough to delay Raft elections; 0 if there was no such "
-            "write in the last minute",
+            "Duration of the last slow disk write; 0 unless the disk counts as slow enough to delay Raft elections",
         ),
         # Clients
-        MetricInfo("raftq_commit_seconds", "histogram", "Time to commit and apply a client write sent to this agent"),
+        MetricInfo(
+            "raftq_commit_seconds", "histogram", "Time to commit and apply this agent's client and internal writes"
+        ),
         MetricInfo(
             "raftq_proposals_total",
             "counter",
-            "Client writes sent to this agent, by outcome: applied, rejected or unknown",
+            "Client and internal writes from this agent, by outcome: applied, rejected or unknown",
             ("outcome",),
         ),
         MetricInfo(
             "raftq_http_requests_total",
             "counter",
-            'HTTP requests by route, method and status code; unknown routes and methods are counted as "other"',
+            'HTTP requests by route, method and status code; those rejected before a route is found count as "other"',
             ("route", "method", "code"),
         ),
         MetricInfo(
@@ -186,13 +189,14 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_http_problems_total",
             "counter",
-            "Number of HTTP error responses, by problem type, such as no-leader",
+            "HTTP error responses, except those of /is-*, by problem type, such as no-leader",
             ("kind",),
         ),
         MetricInfo(
             "raftq_limit_refusals_total",
             "counter",
-            "Number of requests and connections that exceeded a limit, by setting and namespace (empty for a client)",
+            "Requests and connections over a client's or namespace's limit, by setting and namespace (empty for a "
+            "client)",
             ("limit", "limited_namespace"),
         ),
         # Kubernetes
@@ -230,7 +234,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_label_lag_seconds",
             "histogram",
-            "Time from this agent's election as leader until its pod has the leader label",
+            "Time from when this agent serves as the leader until its pod has the leader label",
         ),
         MetricInfo(
             "raftq_label_writes_total",
@@ -325,8 +329,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_application_healthy",
             "gauge",
-            "1 if the application passes application_health_check, otherwise 0; absent if no health check is "
-            "configured",
+            "0 if the application counts as unhealthy, otherwise 1; absent without application_health_check",
         ),
         MetricInfo(
             "raftq_application_state",

@@ -108,7 +108,8 @@ def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
     if route.access is not Access.PROBE:
         problems |= {
             401: "the request has no bearer token",
-            403: f"the token is invalid, the agent has no token configured, or {_TLS_REQUIRED}",
+            403: "the token is invalid, the agent has no token configured, a header such as `Host` or `Origin` is not "
+            f"allowed, or {_TLS_REQUIRED}",
         }
     if route.access not in (Access.PROBE, Access.METRICS):
         problems[503] = "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry"
@@ -350,7 +351,7 @@ _READ = (_CONSISTENCY, _REDIRECT, _IF_MATCH, _IF_CHANGED)
 _READ_RESPONSES = {
     200: _response(
         _ANY,
-        "the stored JSON value",
+        "the stored JSON value, or with `prefix`, the matching keys with their values and revisions",
         ETag="revision of the value",
         X_Raftq_Applied_Index="the response reflects all writes up to this revision",
     ),
@@ -368,22 +369,26 @@ _WRITE_RESPONSES = {
     201: _response(_REVISION, "the write was committed and applied, and created the key", ETag="revision of the write"),
     **_REDIRECTED,
 }
+_SEQUENCE_REUSED = "this Idempotency-Key was already used for a different write"
 _WRITE_PROBLEMS = {
-    404: "the key does not exist",
+    404: "not returned by this operation; listed only because earlier versions of this API description list it",
     409: "the write conflicts with the current state, for example because its session has expired or the document is "
     "not a JSON object",
     412: "a precondition was not met; nothing was changed",
-    422: "this Idempotency-Key was already used for a different write",
+    422: _SEQUENCE_REUSED,
     507: (
         "the document would exceed its size limit, the leader's disk is full, or too few voters have free disk space "
         "to form a quorum; nothing was changed"
     ),
 }
-_KEY_PROBLEMS = {404: "the key does not exist", 414: "the key is too long"}
+_INVALID_WRITE = {422: f"the request body is invalid, or {_SEQUENCE_REUSED}"}
+_EXPENSIVE_PATCH = {413: "the request body is too large, or the objects that a patch would merge are too large"}
+_LONG_KEY = {414: "the key is too long"}
+_KEY_PROBLEMS = {404: "the key does not exist", **_LONG_KEY}
 _REFUSED = {409: "the agent refused the request for the reason given in `detail`; nothing was done"}
 _RENEW_PROBLEMS = {
     421: "the header `Raftq-Cluster` names another cluster; nothing was done",
-    503: "the agent is overloaded, or it is not serving as the leader and cannot forward the request to the leader",
+    503: "the agent is overloaded, or no Raft leader confirmed the request: retry it",
 }
 _CANDIDATE_PROBLEMS = {
     **_RENEW_PROBLEMS,
@@ -412,7 +417,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ("PATCH", "/v1/data"): Operation(
         "Apply a JSON Merge Patch (RFC 7396) to the document",
         _WRITE_RESPONSES,
-        _WRITE_PROBLEMS | {415: "JSON Patch (RFC 6902) is not supported"},
+        _WRITE_PROBLEMS | _EXPENSIVE_PATCH | {415: "JSON Patch (RFC 6902) is not supported"},
         _WRITE,
         _body(_ANY, "application/merge-patch+json", "application/json"),
     ),
@@ -420,7 +425,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "Read a key", _READ_RESPONSES, _READ_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_READ)
     ),
     ("PUT", "/v1/data/{key}"): Operation(
-        "Set a key", _WRITE_RESPONSES, _WRITE_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_WRITE), _body(_ANY)
+        "Set a key", _WRITE_RESPONSES, _WRITE_PROBLEMS | _LONG_KEY, (_KEY_IN_PATH, *_WRITE), _body(_ANY)
     ),
     ("DELETE", "/v1/data/{key}"): Operation(
         "Delete a key", _WRITE_RESPONSES, _WRITE_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_WRITE)
@@ -431,7 +436,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
             200: _response(_object(revision=_NUMBER, existed={"type": "array", "items": {"type": "boolean"}})),
             **_REDIRECTED,
         },
-        _WRITE_PROBLEMS,
+        _WRITE_PROBLEMS | _INVALID_WRITE | _EXPENSIVE_PATCH,
         (_REDIRECT, _IDEMPOTENCY_KEY),
         _body(_TRANSACTION),
     ),
@@ -443,7 +448,8 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
             ),
             **_REDIRECTED,
         },
-        parameters=(_REDIRECT,),
+        {429: f"the maximum number of sessions is open, {_OVERLOADED}"},
+        (_REDIRECT,),
     ),
     ("DELETE", "/v1/sessions/{session}"): Operation(
         "Close a session",
@@ -454,14 +460,21 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ("POST", "/v1/upload"): Operation(
         "Upload some keys of a document that is too large for a single request",
         {200: _response(_object(revision=_NUMBER)), **_REDIRECTED},
-        _WRITE_PROBLEMS | {409: "the session has expired or was closed, or the cluster does not support uploads yet"},
+        _WRITE_PROBLEMS
+        | _INVALID_WRITE
+        | {409: "the session has expired or was closed, or the cluster does not support uploads yet"},
         (_IDEMPOTENCY_KEY | {"required": True},),
         _body({"type": "object"}),
     ),
     ("PUT", "/v1/upload"): Operation(
         "Finish an upload by replacing the document with the uploaded keys",
         {200: _response(_object(revision=_NUMBER)), **_REDIRECTED},
-        _WRITE_PROBLEMS | {409: "the upload is incomplete, so nothing was changed: upload the document again"},
+        _WRITE_PROBLEMS
+        | _INVALID_WRITE
+        | {
+            409: "the upload does not have the expected number of keys, the session has expired or was closed, or the "
+            "cluster does not support uploads yet"
+        },
         (_IDEMPOTENCY_KEY | {"required": True},),
         _body(_struct(FinishRequest)),
     ),
@@ -507,7 +520,11 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ("POST", "/v1/transfer"): Operation(
         "Transfer leadership to another member",
         {200: _response(_object(leader=_TEXT, term=_NUMBER)), **_REDIRECTED},
-        _REFUSED,
+        {
+            **_REFUSED,
+            503: "the agent cannot serve the request now, or the transfer failed or timed out: check which member "
+            "is the leader before you retry",
+        },
         body=_body(_struct(TransferRequest), required=False),
     ),
     ("GET", "/v1/services"): Operation("List the leader Services", {200: _response(_struct(ServiceList))}),
@@ -528,23 +545,23 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         {200: _response(_struct(ElectionList)), **_REDIRECTED},
     ),
     ("POST", "/v1/elections/{name}/join"): Operation(
-        "Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run`). "
-        "A follower forwards the request to the leader",
+        "Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run` and "
+        "`Client.lead`). A follower forwards the request to the leader",
         {200: _response(_struct(JoinAnswer))},
         _CANDIDATE_PROBLEMS,
         (_ELECTION, _CLUSTER, _TRIALS),
         _body(_struct(JoinRequest)),
     ),
     ("POST", "/v1/elections/{name}/renew"): Operation(
-        "Renew a singleton's lease, so that its program may start or keep running (used by `raftq run`). "
-        "A follower forwards the request to the leader",
+        "Renew a singleton's lease, so that its program may start or keep running (used by `raftq run` and "
+        "`Client.lead`). A follower forwards the request to the leader",
         {200: _response(_struct(RenewAnswer))},
         _RENEW_PROBLEMS,
         (_ELECTION, _CLUSTER, _TRIALS),
         _body(_struct(RenewRequest)),
     ),
     ("POST", "/v1/elections/{name}/stopped"): Operation(
-        "Report that a singleton's program has exited (used by `raftq run`). "
+        "Report that a singleton's program has exited (used by `raftq run` and `Client.lead`). "
         "A follower forwards the request to the leader",
         {200: _response(_object(members={"type": "array", "items": _TEXT}))},
         _CANDIDATE_PROBLEMS,
@@ -554,7 +571,12 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ("POST", "/v1/elections/{name}/move"): Operation(
         "Move a singleton to another candidate",
         {200: _response(_object(holder=_TEXT)), **_REDIRECTED},
-        {404: "the election does not exist", **_REFUSED},
+        {
+            404: "the election does not exist",
+            **_REFUSED,
+            503: "the agent cannot serve the request now, or the Raft leader changed during the move: check where the "
+            "singleton runs before you retry",
+        },
         (_ELECTION,),
         _body(_struct(ElectionMoveRequest), required=False),
     ),
@@ -607,7 +629,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ),
     ("POST", "/v1/recover"): Operation(
         "Recover from a permanent loss of quorum: make this member the only member of a new cluster, or make it join "
-        "a recovered cluster",
+        "a recovered cluster. Writes that the new cluster's first member has not received are lost",
         {202: _response(_object(cluster=_TEXT), "the operation has started")},
         _REFUSED,
         body=_body({"oneOf": [_closed_object(cluster=_TEXT), _closed_object(join=_TEXT)]}),
@@ -629,9 +651,10 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "Readiness probe", {200: _PLAIN}, {503: "the member is not ready; `detail` gives the reason"}
     ),
     ("GET", "/is-application-healthy"): Operation(
-        "Check the application's health: 503 if it fails `application_health_check`, otherwise 200",
+        "Check the health of an application that runs beside every agent: 503 unless it has passed its latest "
+        "`application_health_check`. Always 200 without that setting, or if the agent starts the application",
         {200: _PLAIN},
-        {503: "the application fails its health check"},
+        {503: "the application has failed its health check, or has not been checked yet"},
     ),
     ("GET", "/is-leader"): Operation(
         "Health check for load balancers: 200 if this member is serving as the leader, otherwise 503",

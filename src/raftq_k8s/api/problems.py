@@ -68,7 +68,7 @@ def bad_request() -> Problem:
 
 
 def headers_too_large(limit_bytes: int) -> Problem:
-    detail = f"a header line must not exceed {limit_bytes} bytes"
+    detail = f"the URL or a header line exceeds the limit of {limit_bytes} bytes"
     return Problem(431, "headers-too-large", "Headers too large", detail, close=True)
 
 
@@ -115,7 +115,9 @@ def too_many_readers(limit: int) -> Problem:
 
 
 def document_has_no_keys(members: Mapping[str, object] | None = None) -> Problem:
-    detail = "the document is not a JSON object, so it has no keys; replace it with PUT /v1/data"
+    detail = (
+        "the document is not a JSON object, so it has no keys; to use keys, replace it with an object (PUT /v1/data)"
+    )
     return Problem(409, "not-an-object", "Not an object", detail, members=members)
 
 
@@ -166,7 +168,7 @@ def from_document_rejection(
             command, commands.FinishUpload
         ) and condition == len(command.conditions):
             detail = (
-                f"cannot finish the upload: the request expects {command.keys} keys, but the upload has {found}. The "
+                f"cannot finish the upload: its number of keys is {found}, but the request expects {command.keys}. The "
                 "count may be wrong, or another session's upload may have replaced yours. Check the count, and "
                 "upload the document again; nothing changed"
             )
@@ -178,8 +180,9 @@ def from_document_rejection(
             return Problem(507, "document-full", "Document full", detail, members={"revision": revision})
         case commands.PatchTooExpensive(revision, limit_bytes):
             detail = (
-                f"cannot apply the patch, because it would parse more than {limit_bytes >> 20} MiB of stored values: "
-                "replace those values instead of patching them; nothing changed"
+                "cannot apply the patch, because the objects to merge are too large or have too many keys (the limit "
+                f"is {limit_bytes >> 20} MiB, including an overhead for each key): replace those values instead of "
+                "patching them; nothing changed"
             )
             return Problem(413, "patch-too-expensive", "Patch too expensive", detail, members={"revision": revision})
         case commands.RevisionMismatch(revision, found, condition):

@@ -110,8 +110,8 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "two separate clusters exist, and their data may differ: choose the cluster to keep, and restart the other "
-    "cluster's members with empty volumes (see docs/recovery.md)"
+    "separate clusters exist, and their data may differ: choose the cluster to keep, and restart the members that do "
+    "not belong to it with empty volumes, which discards their data (see docs/recovery.md)"
 )
 
 
@@ -133,8 +133,8 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
         return None
     if status.leader is not None:
         return (
-            f"catching up with the leader {status.leader}: this member has applied {status.applied_index} of "
-            f"{status.commit_index} Raft log entries"
+            f"catching up with the leader {status.leader}: this member has applied the Raft log up to index "
+            f"{status.applied_index}"
         )
     if status.other_clusters:
         return f"{describe_other_clusters(status)}: {OTHER_CLUSTERS_ADVICE}"
@@ -142,14 +142,15 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     if status.leaderless_ms < READY_WITHOUT_LEADER_MS:
         return (
             f"{problem}; after {READY_WITHOUT_LEADER_MS / 1000:.0f} s without a leader, this member becomes ready "
-            "anyway, unless another pod has the leader label"
+            "anyway (in Kubernetes, only if the Kubernetes API shows no other Ready pod with the leader label)"
         )
     if ready_leaders is None:
         return f"{problem}; waiting for the Kubernetes API to report whether another pod is the leader"
     if ready_leaders:
         return (
-            f"{problem}; {', '.join(ready_leaders)} is the leader, but this member cannot join it: check that this "
-            "member can reach the others, and has the same shared secret and a compatible raftq version"
+            f"{problem}; {', '.join(ready_leaders)} recently had the leader label, so there may be a leader that this "
+            "member cannot join: check that this member can reach the others, has the right shared secret or "
+            "certificate, and runs a compatible raftq version"
         )
     return None
 

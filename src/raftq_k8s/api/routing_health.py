@@ -60,7 +60,7 @@ def find_routing_problems(
         yield RoutingProblem(POD_NOT_READY, f"The leader's pod {leader} is not ready.{stays}", health.handover_blocked)
         stays = ""
     if health.application_healthy is False:
-        message = f"The application in the leader's pod {leader} fails its health check.{stays}"
+        message = f"The application on the leader {leader} is unhealthy.{stays}"
         yield RoutingProblem(APPLICATION_UNHEALTHY, message, health.handover_blocked)
     if leader_endpoints is not None and not leader_endpoints:
         yield RoutingProblem(NO_ENDPOINT, "Services that select the leader label have no endpoint.")

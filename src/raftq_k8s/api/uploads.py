@@ -79,6 +79,7 @@ class UploadApi:
         if not await self._raftq.members.raise_version(UPLOAD_VERSION, self._timeout_s):
             detail = (
                 "cannot enable uploads in this cluster yet: all members must be up, and their raftq versions must "
-                "support uploads. Also check that the cluster is not paused; nothing was done"
+                "support uploads. Also check that the cluster is not paused. No data was changed, but the leader may "
+                "still raise the cluster version as soon as that is possible"
             )
             raise Problem(409, "version-not-supported", "Version not supported", detail)

@@ -216,3 +216,13 @@ async def test_data_token_has_no_power_over_elections(hardened):
 )
 async def test_metrics_need_their_token(hardened, token, status):
     assert (await hardened.send("GET", "/metrics", token=token)).status == status
+
+
+@pytest.mark.parametrize("files", [["token_file"], ["token_file", "admin_token_file"]], ids=["API", "admin"])
+async def test_candidate_with_a_wrong_token_learns_which_tokens_are_accepted(tmp_path, files, snapshot):
+    for name in files:
+        (tmp_path / name).write_text(name)
+    async with election_members(1, auth=Authorizer("", **{name: tmp_path / name for name in files})) as cluster:
+        answer = await cluster.leader.ask("join", {"key": ANNA}, token="wrong")
+    assert (answer.status, answer.body["token_kind"]) == (403, "pod")
+    snapshot(answer.body["detail"])
