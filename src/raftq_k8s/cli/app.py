@@ -246,9 +246,12 @@ def _global_options(
                 for each in context.command.params
                 if each.opts[0] in _CLUSTER_OPTIONS and context.params[each.name or ""] not in (None, (), [])
             ]
-            raise _UsageError(
-                f"the command {context.invoked_subcommand} does not connect to a cluster, so remove {', '.join(given)}"
+            message = (
+                f"the command {context.invoked_subcommand} does not use a kubeconfig, so remove {', '.join(given)}"
             )
+            if context.invoked_subcommand == "certs" and namespace is not None:
+                message += "; to give the namespace of the Service, write --namespace after certs"
+            raise _UsageError(message)
     elif path not in _FIND_AGENTS_THEMSELVES and (is_chosen or Path(sys.argv[0]).name == KUBECTL_PLUGIN):
         _use_cluster(context, release)
 

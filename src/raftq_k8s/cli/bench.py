@@ -225,14 +225,14 @@ async def fill(server: Server, requests: Sequence[BenchRequest]) -> None:
     """
     result = await load(server, iter(requests), _FILL_CLIENTS, _FILL_TIMEOUT_S)
     if result.failed:
-        hint = "check that this is an agent's HTTP port, 7480 by default"
+        hints = [
+            "check the API token" if server.authorization else "pass --token-file FILE if writes need an API token",
+            "check that this is an agent's HTTP port, 7480 by default, and that the cluster has a leader",
+        ]
         if server.tls is None:
-            hint += ", and use https:// if the agent requires TLS"
-        if not server.authorization:
-            hint = f"if the agent requires an API token, pass --token-file FILE; also {hint}"
+            hints.append("use https:// if the agent requires TLS")
         raise LoadFailed(
-            f"cannot write the benchmark's keys: {result.failed} of {len(requests)} requests to "
-            f"{server.host}:{server.port} failed ({hint})"
+            f"cannot write the benchmark's keys: requests to {server.host}:{server.port} failed ({'; '.join(hints)})"
         )
 
 
@@ -270,7 +270,7 @@ def _reason(error: OSError, server: Server) -> str:
     if isinstance(error, ssl.SSLError):
         return HANDSHAKE_FAILED
     if isinstance(error, socket.gaierror) or not error.errno:
-        return error.strerror or str(error)
+        return error.strerror or str(error) or "the server closed the connection"
     return os.strerror(error.errno)
 
 

@@ -82,8 +82,9 @@ def certs(
     Member certificates are for mutual TLS between members. With --http-api, the
     command instead creates the certificate that the agents present to clients.
 
-    To renew the certificates, run the command again. Running agents load the new
-    files automatically.
+    To renew the certificates, run the command again. If you copied them to a
+    Kubernetes Secret, update the Secret too. Agents load changed files without a
+    restart.
 
     Anyone who has [bold]ca.key[/] can issue certificates. In production, use your own
     issuer, such as cert-manager.
@@ -113,7 +114,7 @@ def _create_for_http_api(
     [created] = _issue_all(folder, {HTTP_API: names}, days, [ExtendedKeyUsageOID.SERVER_AUTH])
     lines = [
         f" CA         {folder / 'ca.crt'}; keep {folder / 'ca.key'} secret, because it signs certificates",
-        f" HTTP API   {created}/{{tls.crt,tls.key,ca.crt}}, valid for {days} days",
+        f" HTTP API   {created}/{{tls.crt,tls.key,ca.crt}}, valid for {_format_days(days)}",
         "",
         f" kubectl --namespace {namespace} create secret generic {name}-http-tls --from-file={quote(str(created))}",
         f" Then set the Helm values tls.enabled=true and tls.secretName={name}-http-tls.",
@@ -130,11 +131,16 @@ def http_api_names(name: str, namespace: str, domain: str = _CLUSTER_DOMAIN) -> 
     return [*of_services, *(f"*.{name}-headless{zone}" for zone in zones), "localhost"]
 
 
+def _format_days(days: int) -> str:
+    return "1 day" if days == 1 else f"{days} days"
+
+
 def _parse_name(text: str, pattern: str, option: str) -> str:
     name = trim(text).lower().removesuffix(".")
     if not re.fullmatch(pattern, name):
-        letters = "letters, digits and hyphens" if pattern == _DNS_LABEL else "letters, digits, hyphens and dots"
-        raise typer.BadParameter(f"{text!r} is not a valid name: use only {letters}", param_hint=f"'{option}'")
+        rule = "at most 63 letters, digits and hyphens, and start and end with a letter or digit"
+        rule = f"use {rule}" if pattern == _DNS_LABEL else f"in each part between the dots, use {rule}"
+        raise typer.BadParameter(f"{text!r} is not a valid name: {rule}", param_hint=f"'{option}'")
     return name
 
 
@@ -150,14 +156,14 @@ def _issue_all(
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     except OSError as error:
         raise typer.Exit(
-            fail(f"cannot create the certificates: {error.filename}: {error.strerror}", Exit.FAILURE)
+            fail(f"cannot create the certificates: {error.filename or folder}: {error.strerror}", Exit.FAILURE)
         ) from None
 
 
 def _create_for_members(folder: Path, names: Mapping[str, Sequence[str]], days: int, as_json: bool) -> None:
     created = _issue_all(folder, names, days, _MEMBER_USAGES)
     lines = [f" CA         {folder / 'ca.crt'}; keep {folder / 'ca.key'} secret, because it signs member certificates"]
-    lines += [f" member     {each}/{{tls.crt,tls.key,ca.crt}}, valid for {days} days" for each in created]
+    lines += [f" member     {each}/{{tls.crt,tls.key,ca.crt}}, valid for {_format_days(days)}" for each in created]
     first = created[0]
     lines += ["", f" raftq agent --tls-cert {first}/tls.crt --tls-key {first}/tls.key --tls-ca {first}/ca.crt …"]
     result = {"authority": str(folder / "ca.crt"), "members": list(map(str, created)), "days": days}

@@ -26,7 +26,11 @@ MemberName: TypeAlias = Annotated[str, typer.Argument(metavar="MEMBER", help="Na
 @members.command("list", epilog="For example:  [bold]raftq members list[/]   or   [bold]raftq members list --json[/]")
 @client_command()
 async def list_members(client: Client, as_json: bool) -> None:
-    """List the members of the cluster, as seen by the leader."""
+    """List the members of the cluster.
+
+    The command asks the leader. If it cannot reach the leader, it shows the view
+    of another agent, in which the columns "lag" and "last seen" are empty.
+    """
     found = await client.members()
     print_result(as_json, {"members": found}, _member_table(found))
 
@@ -94,7 +98,7 @@ async def transfer(
     as_json: bool,
     to: Annotated[
         str | None,
-        typer.Argument(metavar="TO", help="Member to make the leader (default: the most up-to-date member)."),
+        typer.Argument(metavar="TO", help="Member to make the leader (default: chosen by the current leader)."),
     ] = None,
 ) -> None:
     """Transfer leadership to another member. The cluster continues to accept writes."""
@@ -110,9 +114,9 @@ async def transfer(
 async def drain(client: Client, as_json: bool) -> None:
     """Prepare one agent for shutdown. Select the agent with --server.
 
-    The agent hands over leadership if it is the leader, and reports itself as not
-    ready. It continues to serve and forward requests until its process exits. To
-    undo a drain, restart the agent.
+    The agent reports itself as not ready, stops any application that it manages,
+    and hands over leadership if it is the leader. It continues to serve and
+    forward requests until its process exits. To undo a drain, restart the agent.
 
     If you pass --server more than once, only the first agent is drained.
     """
@@ -123,7 +127,7 @@ async def drain(client: Client, as_json: bool) -> None:
     )
 
 
-@commands.command(rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq pause 'new disks'[/]")
+@commands.command(rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq pause 'network maintenance'[/]")
 @client_command()
 async def pause(
     client: Client,
@@ -134,8 +138,11 @@ async def pause(
 ) -> None:
     """Pause automatic leadership transfers, promotions and member removals for maintenance.
 
-    If the leader fails during the pause, the members still elect a new leader,
-    and the leader label moves to its pod. Run [bold]raftq resume[/] to end the pause.
+    If the leader fails or shuts down during the pause, another member still
+    becomes the leader, and the leader label moves to its pod. A member whose
+    volume was replaced cannot rejoin until the pause ends.
+
+    Run [bold]raftq resume[/] to end the pause.
     """
     await client.pause(reason)
     print_result(

@@ -38,7 +38,8 @@ ReadConsistency: TypeAlias = Annotated[
     Consistency,
     typer.Option(
         metavar="linearizable|lease|local",
-        help="With linearizable or lease, the read sees every acknowledged write. With local, it may be stale.",
+        help="With linearizable, the read sees every acknowledged write. With lease, it does so if the members' clocks "
+        "run at nearly the same rate. With local, it may be stale.",
     ),
 ]
 IfRevision: TypeAlias = Annotated[
@@ -46,8 +47,12 @@ IfRevision: TypeAlias = Annotated[
     typer.Option(
         min=0,
         metavar="REVISION",
-        help="Write only if the current revision is REVISION. With 0, write only if no value exists yet.",
+        help="Write only if the key's revision is REVISION. With 0, write only if the key does not exist.",
     ),
+]
+IfDocumentRevision: TypeAlias = Annotated[
+    int | None,
+    typer.Option(min=0, metavar="REVISION", help="Write only if the revision of the whole document is REVISION."),
 ]
 
 
@@ -172,7 +177,7 @@ async def patch(
     change: Annotated[
         str, typer.Argument(metavar="PATCH", help="JSON merge patch (RFC 7396), or - to read it from standard input.")
     ],
-    if_revision: IfRevision = None,
+    if_revision: IfDocumentRevision = None,
 ) -> None:
     """Change several keys atomically with a JSON merge patch. A null value deletes its key."""
     revision = await client.patch(_read_json(change), if_revision=if_revision)
@@ -191,7 +196,7 @@ async def replace(
     document: Annotated[
         str, typer.Argument(metavar="DOCUMENT", help="New JSON document, or - to read it from standard input.")
     ],
-    if_revision: IfRevision = None,
+    if_revision: IfDocumentRevision = None,
 ) -> None:
     """Replace the whole document."""
     revision = await client.replace(_read_json(document), if_revision=if_revision)
@@ -240,7 +245,8 @@ async def watch(
 ) -> None:
     """Print changes to the document, one per line, until interrupted.
 
-    If an agent fails, the watch continues on another agent.
+    If the connection breaks, the watch reconnects and resumes. It can switch to
+    another agent only if it has several addresses, or the address of a Service.
     """
     async for changes in client.watch(after, prefix=prefix):
         for change in changes.changes:
@@ -286,6 +292,6 @@ def _read_json(argument: str) -> msgspec.Raw:
         return msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError) as error:
         reason = str(error).removeprefix("JSON is malformed: ")
-        start = text[:60].decode(errors="replace")
+        start = text[:60].decode(errors="replace") + ("…" if len(text) > 60 else "")
         hint = "to read JSON from a file, use - < FILE; to store a plain string, use raftq data put --text"
         raise typer.BadParameter(f"{start!r} is not valid JSON: {reason} ({hint})") from None

@@ -75,9 +75,9 @@ async def list_elections(
     A pod with several standbys is listed once, with their number in parentheses.
     Standbys in the pod that runs the singleton are listed only with --json.
 
-    If the agents require a token that you do not have, the command uses your
-    kubeconfig to request a service account token. It then shows only one
-    namespace: that of --in, or else that of your kubeconfig context.
+    If you connect through your kubeconfig, and the agents require a token that
+    you do not have, the command requests a service account token. It then shows
+    only one namespace: that of --in, or else that of your kubeconfig context.
 
     When the output is piped, --watch prints the table again after each change.
     With --json, it prints one object per line.
@@ -132,7 +132,7 @@ async def move(
         holder = await client.move_election(election.name, pod, namespace=election.namespace)
     print_result(as_json, {"holder": holder}, f"{election} now runs in {holder}")
     if holder == before:
-        fail(f"warning: {election} has not left its pod: start a standby in another pod, and then move it again", 0)
+        fail(f"warning: {election} has not left its pod: make sure that another pod has a standby, and try again", 0)
 
 
 @elections.command(epilog="For example:  [bold]raftq elections release shop/scheduler[/]")
@@ -168,8 +168,8 @@ async def release(
         f"{each.full_name}: held by {each.holder or 'no pod'}; no heartbeat for {_silence(each)}" for each in found
     ]
     consequence = (
-        "A standby will start. raftq cannot check whether the program has stopped. If it is still running, two "
-        "instances will run at the same time."
+        "A standby will be allowed to start. raftq cannot check whether the program has stopped. If it is still "
+        "running, two instances will run at the same time."
     )
     if (refused := confirm(facts, consequence, is_confirmed=yes)) is not None:
         return refused

@@ -34,7 +34,9 @@ async def leases(
     """Show the Kubernetes Leases that raftq releases early when their holder crashes.
 
     For each Lease, the table shows the current holder, how often raftq released
-    the Lease, and how often the Lease expired instead.
+    the Lease, and how often the Lease expired instead. Each agent counts only
+    what happened while it was the leader, and forgets its counts when it restarts.
+    The table normally shows the counts of the current leader.
 
     If a problem prevents raftq from releasing a Lease, the problem is shown below
     the table and the exit code is 1.
@@ -90,7 +92,7 @@ _COLUMNS: dict[str, Callable[[LeaseStatus], str | Text]] = {
     "lease": lambda each: each.full_name,
     "holder": lambda each: (each.holder or "none").partition("_")[0],
     "held for": lambda each: format_age(each.since),
-    "last crash": _describe_last,
+    "last failover": _describe_last,
     "released": lambda each: str(each.released),
     "expired": lambda each: str(each.ran_out),
 }

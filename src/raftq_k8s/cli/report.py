@@ -63,7 +63,7 @@ commands = typer.Typer()
 @commands.command(
     rich_help_panel=Panel.CLUSTER,
     epilog="For example:  [bold]raftq report[/]\n\n"
-    "From a pod:   [bold]kubectl exec raftq-0 -- raftq report - > report.tar.gz[/]",
+    "From a pod:   [bold]kubectl -n raftq exec raftq-0 -- raftq report - > report.tar.gz[/]",
 )
 def report(
     file: Annotated[
@@ -109,8 +109,8 @@ def report(
         print(f"{target}: {format_bytes(len(archive))}. It contains names and addresses, so review it before sharing")
     if not any(path.startswith(_MEMBERS) for path in collected):
         message = (
-            "no member responded, so the report is incomplete (see its README.txt and doctor.txt); set the address "
-            "with --server URL, or on Kubernetes run raftq --namespace AGENTS_NAMESPACE report"
+            "no member responded, so the report is incomplete (see its README.txt and doctor.txt); check the address "
+            "(--server URL), or on Kubernetes the namespace (raftq --namespace AGENTS_NAMESPACE report)"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 
@@ -176,7 +176,7 @@ Collected by raftq {release()} ({system})
 
 {"".join(text for path, text in _CONTENTS.items() if any(file.startswith(path) for file in files))}
 No response from:
-{"".join(f"  {each}{chr(10)}" for each in missing) or "  (all members responded)" + chr(10)}
+{"".join(f"  {each}{chr(10)}" for each in missing) or "  (every member that was asked responded)" + chr(10)}
 Omitted: the replicated document, tokens, keys, passwords, commands, and the path and query of URLs.
 Logs of exited processes are not included. If an agent crashed, add the output of:
   kubectl --namespace NAMESPACE logs --previous POD --container agent

@@ -155,7 +155,8 @@ def create(
     if apply:
         # If the Service has no namespace of its own, the global --namespace has named the Service's namespace.
         agents = given.get("namespace") if "namespace" in own else None
-        selection = {"--context": options.context, "--namespace": agents or "AGENTS_NAMESPACE", "--release": release}
+        selection = {f"--{name}": getattr(options, name) for name in ("kubeconfig", "context", "cluster", "user")}
+        selection |= {"--namespace": agents or "AGENTS_NAMESPACE", "--release": release}
         words = [word for option, value in selection.items() if value for word in (option, value)]
         text = (
             f"created the Service {service._replace(name=created['metadata']['name'])}; to see its active pod, run "
@@ -236,7 +237,9 @@ def draw(found: ServiceList) -> RenderableType:
     if found.services:
         parts.append(FittedTable(_COLUMNS, found.services, lambda each: "" if each.works else "red", _MIN_COLUMNS))
     elif not found.problems:
-        parts.append(Text("no leader Services found; create a Service with the label raftq.io/leader-of"))
+        watched = "the namespaces that the agents watch (chart value leaderServices.namespaces)"
+        advice = "create a Service there with the label raftq.io/leader-of"
+        parts.append(Text(f"no leader Services found in {watched}; {advice}"))
     problems = dict(found.problems)
     for each in found.services:
         problem = describe_problem(each)
@@ -256,9 +259,16 @@ def describe_problem(each: ServiceStatus) -> str | None:
     if each.problem is not None or each.works:
         return each.problem
     if each.leader is not None:
-        return f"the active pod {each.leader} is unhealthy, and no other pod of the Service {each.source} can take over"
+        return (
+            f"the active pod {each.leader} is unhealthy, and no other pod of the Service {each.source} has taken over"
+        )
     if each.follows:
-        return f"no active pod, because no pod of the Service {each.source} is the leader according to {each.follows}"
+        return f"no active pod; waiting for {each.follows} to show which pod of the Service {each.source} is the leader"
+    if each.spares:
+        return (
+            f"no active pod yet, although the Service {each.source} has a ready pod; if this persists, check that the "
+            "agents have a leader"
+        )
     return f"no active pod, because the Service {each.source} has no healthy pod"
 
 

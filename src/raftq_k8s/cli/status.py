@@ -41,7 +41,8 @@ async def status(
 
     In the table, ● marks the leader, and ✗ marks an unreachable member, whose
     role is shown as "away". The column "lag" counts the log entries that a member
-    has not acknowledged, and "rtt" is its round-trip time.
+    has not acknowledged, and "rtt" is its round-trip time. If the agent that
+    responds is cut off from the others, the output shows only that agent's view.
 
     The command also reports if traffic does not reach the leader's application,
     but this does not affect the exit code. The exit code is 1 if the cluster has
@@ -87,7 +88,7 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
         yield Text(f"{view.asked}: {view.waiting_for}", style="yellow")
     slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}
     if slow:
-        yield Text(f"slow writes to disk: {describe_slow_disks(slow)}", style="yellow")
+        yield Text(f"slow disks: {describe_slow_disks(slow)}", style="yellow")
     if view.routing_problems:
         yield Text()
         yield _routing_problems(view)
@@ -111,15 +112,16 @@ def _routing_problems(view: ClusterView) -> RenderableType:
 
 
 def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
-    """Format each member's disk write time, such as `raftq-0 takes 80 ms per write`, as a comma-separated list."""
-    return ", ".join(f"{name} takes {format_milliseconds(taken)} per write" for name, taken in sync_times_ms.items())
+    """List the duration of each member's latest slow disk write, as in `a write on raftq-0 took 80 ms`."""
+    return ", ".join(f"a write on {name} took {format_milliseconds(taken)}" for name, taken in sync_times_ms.items())
 
 
 def _title(view: ClusterView) -> RenderableType:
     if view.cluster is None:
         return Text.assemble((view.asked, "bold"), " does not belong to a cluster yet")
     if view.leader is None:
-        leader = Text(f"no leader for {format_seconds(view.leaderless_s)}", "bold red")
+        since = f" for {format_seconds(view.leaderless_s)}" if view.leaderless_s else ""  # 0 if it is unknown
+        leader = Text(f"no leader{since}", "bold red")
     else:
         since = "" if view.leader_for_s is None else f" for {format_seconds(view.leader_for_s)}"
         leader = Text.assemble("leader ", (view.leader, "bold red" if view.routing_problems else "bold green"), since)

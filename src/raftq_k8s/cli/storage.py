@@ -50,7 +50,8 @@ async def save(
     """Save a backup of the running cluster's data to a snapshot file.
 
     The snapshot includes the replicated JSON document, and the client sessions
-    that prevent duplicate writes.
+    that prevent duplicate writes. It comes from the first agent that responds. If
+    that agent is behind the leader, the snapshot lacks the latest writes.
     """
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():
@@ -122,7 +123,7 @@ def _read_volume(directory: Path) -> _Contents:
             f"the volume is damaged: {report.problems[0]}; for details, run raftq storage check {directory}"
         )
     if report.member is None or report.cluster is None or report.term is None:
-        raise VolumeUnusable("the volume has no data to show, because its member has not joined a cluster yet")
+        raise VolumeUnusable("no data to show: the directory is not the volume of a member that has joined a cluster")
     with copied_volume(directory) as copy, closing(SqliteVolume(copy, report.member, reserve_bytes=0)) as volume:
         state = offline_recovery.read_state(volume, volume.open())
     return _Contents(BackupHeader(report.cluster, Index(report.last_index), report.term), state, is_volume=True)
@@ -200,7 +201,8 @@ def restore(
         if ordinal != first_ordinal:
             raise ConfigError(
                 f"{name} is not the first member. Restore the snapshot for {prefix}-{first_ordinal} only, and start "
-                "the other members with empty volumes. They get the data from the first member. Nothing was changed"
+                "the other members with empty volumes. They get the data from the first member. If the first member "
+                f"does not have the ordinal {first_ordinal}, pass --first-ordinal. Nothing was changed"
             )
         heading, state = offline_recovery.read_backup(file)
         data.mkdir(parents=True, exist_ok=True)
@@ -255,7 +257,7 @@ def check(
 
 def _print_report(directory: Path, report: VolumeReport) -> None:
     if report.sound:
-        verdict = "empty: it has never been used" if report.blank else "[green]valid[/]"
+        verdict = "empty: it contains no Raft state" if report.blank else "[green]valid[/]"
     else:
         verdict = "[red]damaged[/]: an agent cannot start with this volume"
     _print_facts(f"{escape(str(directory))} is {verdict}", _volume_facts(report))

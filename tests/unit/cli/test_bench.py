@@ -51,7 +51,7 @@ async def test_fill_sends_every_request_once():
 
 async def test_fill_reports_refused_requests():
     async with SmallServer(b"401 Unauthorized") as address:
-        with pytest.raises(LoadFailed, match=r"50.*50"):
+        with pytest.raises(LoadFailed, match="check the API token"):
             await fill(address, REQUESTS)
 
 
@@ -95,7 +95,7 @@ async def test_refusing_server_exits_with_1(capsys):
         url = f"http://{address.host}:{address.port}"
         assert await asyncio.to_thread(run, ["bench", "puts", "--server", url]) == 1
     error = capsys.readouterr().err
-    assert re.search("1000.*1000.*--token-file", error)
+    assert re.search("failed.*--token-file", error)
 
 
 @pytest.mark.parametrize(

@@ -101,3 +101,13 @@ def test_invalid_options_for_the_http_certificate_create_nothing(tmp_path, capsy
     assert run(["certs", str(tmp_path), *options]) == 2
     assert named in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []
+
+
+def test_global_namespace_is_answered_with_the_right_position(tmp_path, capsys):
+    assert run(["--namespace", "raftq", "certs", str(tmp_path), "--http-api", "raftq"]) == 2
+    assert "--namespace after certs" in capsys.readouterr().err
+
+
+def test_one_day_is_singular(tmp_path, capsys):
+    assert run(["certs", str(tmp_path), "raftq-0", "--days", "1"]) == 0
+    assert "valid for 1 day\n" in capsys.readouterr().out

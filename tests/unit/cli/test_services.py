@@ -40,7 +40,7 @@ MISNAMED = replace(
 )
 
 
-def picture(*services, width=120, **problems):
+def picture(*services, width=140, **problems):
     console = Console(file=io.StringIO(), width=width)
     console.print(draw(ServiceList(services, problems)))
     return "\n".join(line.rstrip() for line in console.file.getvalue().splitlines())
@@ -81,6 +81,12 @@ def test_pod_that_does_not_work_is_named(snapshot):
     """The unhealthy pod stays active, because no other pod can take over."""
     text = picture(replace(ORDERS, works=False, spares=()))
     assert re.search(f"✗ shop/orders-leader: .*{ORDERS.leader}", text)
+    snapshot(text)
+
+
+def test_service_with_a_standby_is_not_said_to_lack_healthy_pods(snapshot):
+    text = picture(replace(ORDERS, leader=None, works=False), width=200)
+    assert "has a ready pod" in text
     snapshot(text)
 
 

@@ -188,3 +188,7 @@ def test_client_receives_every_field_of_the_health_report():
 def test_no_failure_tolerance_is_claimed_without_a_leader():
     assert "tolerates" in title(picture())
     assert "tolerates" not in title(picture(own={}, leader=None, leaderless_ms=12_000.0))
+
+
+def test_unknown_time_without_a_leader_is_not_shown():
+    assert "no leader ·" in as_text(draw(replace(cluster(), leader=None, leaderless_s=0.0)))

@@ -67,7 +67,12 @@ def _whole_number(minimum: int, maximum: int) -> Callable[[str], int]:
 )
 def demo(
     kills: Annotated[
-        int, typer.Option(parser=_whole_number(0, 1000), metavar="0-1000", help="Number of times to kill the leader.")
+        int,
+        typer.Option(
+            parser=_whole_number(0, 1000),
+            metavar="0-1000",
+            help="Number of times to kill the leader (ignored with --ui).",
+        ),
     ] = 5,
     nodes: Annotated[int, typer.Option(parser=_whole_number(3, 9), metavar="3-9", help="Number of agents.")] = 3,
     ui: Annotated[bool, typer.Option("--ui", help="Open the web UI, and keep running until interrupted.")] = False,
@@ -254,7 +259,9 @@ async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
             leader = await cluster.leader()
             if leader is host:
                 await leader.request("POST", "/v1/transfer", msgspec.json.encode({"to": next(successors).name}))
-                print(f"{leader.name} transferred leadership to {(await cluster.leader()).name}", flush=True)
+                successor = await cluster.leader()
+                if successor is not host:  # the transfer can fail
+                    print(f"{leader.name} transferred leadership to {successor.name}", flush=True)
                 continue
             await leader.kill()
             print(f"{leader.name} was killed: {(await cluster.leader()).name} became the leader", flush=True)
