@@ -214,7 +214,8 @@ class Client(WriteMethods):
             if now() > deadline:
                 message = (
                     f"cannot determine the current leader: {response.server} reports {leader.id} as the leader, but "
-                    "that is out of date, because this client has already seen a newer Raft term; try again"
+                    "this client has already seen a higher Raft term; try again, or create a new Client if the cluster "
+                    "was reinstalled"
                 )
                 raise Unavailable(message, ProblemDetails(status=response.status))
             self._endpoints.report_failure(response.server)

@@ -57,7 +57,10 @@ async def lead(
     if not isinstance(election, str):
         raise TypeError(f"the first argument must be the name of the election, not {election!r}")
     if "/" in election:
-        raise ValueError(f"{election!r} is not a valid election name: omit the namespace, which is that of the pod")
+        raise ValueError(
+            f"{election!r} is not a valid election name: it must not contain a slash. On Kubernetes, the election is "
+            "always in the pod's namespace"
+        )
     election = check_election_name(trim(election))
     _check_work(work)
     shortest, longest = LEASE_RANGE_S
@@ -81,8 +84,8 @@ def _check_work(work: object) -> None:
     is_named = (inspect.isfunction(function) or inspect.ismethod(function)) and function.__name__ != "<lambda>"
     if is_named and not inspect.iscoroutinefunction(function):
         raise TypeError(
-            f"the work {function.__name__} is not a coroutine function, so it could never be cancelled: define it with "
-            "`async def`, and run blocking calls in a thread"
+            f"the work {function.__name__} is not a coroutine function, which `lead` requires so that it can cancel "
+            "the work: define it with `async def`, and run blocking calls in a thread"
         )
 
 
@@ -141,7 +144,10 @@ class InProcessCandidate(Generic[_T]):
             if self._state.is_released:
                 return False
             if boottime() >= self._leave_by:
-                self._log(logging.WARNING, "no agent confirmed the handover, so a standby may wait for the lease")
+                self._log(
+                    logging.WARNING,
+                    "no agent confirmed the handover, so a standby may have to wait until the lease expires",
+                )
                 return False
         self._send()
         return True
@@ -187,8 +193,8 @@ class InProcessCandidate(Generic[_T]):
             else:
                 self._log(
                     logging.WARNING,
-                    f"the work still runs {SLOW_STOP_MS / 1000:g} s after it was cancelled, and there is no handover "
-                    "until it ends. Check that it does not suppress asyncio.CancelledError",
+                    f"the work still runs {SLOW_STOP_MS / 1000:g} s after it was cancelled, and no standby can take "
+                    "over while its lease is renewed. Check that the work does not suppress asyncio.CancelledError",
                 )
 
     def _cancel(self, run: WorkRun[_T], now: float) -> None:
@@ -229,8 +235,8 @@ class InProcessCandidate(Generic[_T]):
         if not run.overrun_logged.acquire(blocking=False):
             return
         cause = (
-            "This happens if the event loop is blocked, the process is paused, or the work does not end when it is "
-            "cancelled"
+            "This happens if the event loop is blocked, the process is paused, or the work does not end in time after "
+            "it is cancelled"
             if self._state.valid_until
             else "The agents no longer record it as the holder, for example after a restore or reinstallation"
         )

@@ -160,7 +160,7 @@ def decode(text: bytes | msgspec.Raw, kind: type[_T]) -> _T:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise InvalidResponse(
-            f"cannot decode the response; the server may run an incompatible raftq version: {error}"
+            f"cannot decode the response ({error}); check that the server is a raftq agent of a compatible version"
         ) from error
 
 

@@ -160,7 +160,8 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
     if not separator or scheme not in ("http", "https"):
         return NotExecuted(
             Unreachable(
-                f"cannot follow a redirect from {response.server}, because the address is invalid: {location[:200]}"
+                f"cannot follow a redirect from {response.server}, because it is not to a full http or https URL: "
+                f"{location[:200]}"
             )
         )
     if response.server.startswith("https:") and scheme != "https":  # the token must not leave the encrypted connection
