@@ -54,7 +54,7 @@ class Access(Enum):
     WRITE = "write"
     """The route changes the replicated JSON document, or opens or closes a write session."""
     CANDIDATE = "candidate"
-    """The route is called by `raftq run --election`. Its handler, not `Authorizer`, authenticates the caller."""
+    """The route is called by a singleton's candidates. Its handler, not `Authorizer`, authenticates the caller."""
     ADMINISTER = "administer"
     """The route changes the cluster or this process, or returns information that is only for administrators."""
 

@@ -2,7 +2,7 @@
 
 A pod authenticates with a projected service account token when it joins an election, and when it reports that an
 earlier instance of its container has exited. The election belongs to the pod's namespace. All other requests of a
-wrapper authenticate with the candidate's random key, because tokens expire while the Kubernetes API is unavailable. A
+candidate authenticate with its random key, because tokens expire while the Kubernetes API is unavailable. A
 client without a projected token needs the admin token if there is one, and otherwise write access (see `auth.py`).
 """
 
@@ -23,7 +23,7 @@ _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
 """Extra JSON field for errors about a pod's service account token. It distinguishes these errors from errors about the
 API token.
 
-The wrapper (`raftq run`) reads this field.
+The wrapper (`raftq run`) and `Client.lead` read this field.
 
 Wrappers of the second 0.2.0 release ignore this field and look for the word "pod" in `detail` instead, so the
 `detail` of these problems must contain that word.

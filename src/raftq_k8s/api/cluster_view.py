@@ -24,8 +24,8 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 class LabelReport(msgspec.Struct, frozen=True):
     pending: bool = False
     labelled_leaders: int | None = None
-    """Number of pods with the leader label. When the member's role changes, this is `None` until the member has read
-    the pods again.
+    """Number of pods with the leader label. After the member starts or changes its role, this is `None` until the
+    member has read the pods.
     """
     leaders: tuple[str, ...] | None = None
     """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
@@ -125,7 +125,8 @@ class MemberView(msgspec.Struct, frozen=True):
     http_address: str | None
     slow_sync_ms: Milliseconds
     """Duration in milliseconds of the member's most recent slow disk write. A write counts as slow if it could delay a
-    Raft election. The value is 0 if no write was slow in the last minute.
+    Raft election. A single slow write is ignored unless it takes a second. The value returns to 0 after a minute
+    without a slow write.
     """
     volume_full: bool
     term: int | None
@@ -145,8 +146,8 @@ class MemberView(msgspec.Struct, frozen=True):
     pod_ready: bool | None = None
     """Whether Kubernetes reports the member's pod as Ready. `None` outside of Kubernetes, or if it is unknown."""
     application_healthy: bool | None = None
-    """Whether the member's application passes `application_health_check`. `None` without that setting, or if it is
-    unknown.
+    """Whether the member's application counts as healthy, as in `health.application_healthy` of `/v1/status`. `None`
+    without the setting `application_health_check`, or if it is unknown.
     """
 
     @property
@@ -167,7 +168,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     commit: str | None
     cluster: ClusterId | None
     waiting_for: str | None
-    """Why the responding member does not take part in a cluster, or `None` if it does."""
+    """Why the responding member does not take part in a cluster or its Raft elections, or `None` if it does."""
     term: int
     leader: MemberId | None
     leader_for_s: float | None
@@ -176,8 +177,9 @@ class ClusterView(msgspec.Struct, frozen=True):
     """Seconds for which the responding member has been without a leader. The value is 0 if `leader` is set."""
     voters: int
     tolerates: int
-    """Number of additional voters that can fail while the cluster keeps its quorum. The value is -1 if the quorum is
-    already lost.
+    """Number of additional voters that can fail while the cluster keeps its quorum. The value is -1 if too few voters
+    are connected for a quorum. If the leader is unavailable, the connections of the responding member are counted, so
+    the other members may still have a quorum.
     """
     paused: str | None
     label: LabelReport | None

@@ -1,14 +1,14 @@
-"""HTTP routes for singletons. The wrapper (`raftq run --election`) calls them on any agent.
+"""HTTP routes for singletons. Candidates (`raftq run --election` and `Client.lead`) call them on any agent.
 
-`callers.py` authenticates the wrapper, and a follower forwards its requests to the Raft leader
+`callers.py` authenticates the candidate, and a follower forwards its requests to the Raft leader
 (`programs/election_relay.py`).
 
-Successful responses to a wrapper list the members' IP addresses, so that it needs no DNS afterwards. A remembered
-address may later belong to an agent of another cluster. Each response to a wrapper therefore names the cluster, and a
+Successful responses to a candidate list the members' IP addresses, so that it needs no DNS afterwards. A remembered
+address may later belong to an agent of another cluster. Each response to a candidate therefore names the cluster, and a
 request that names another cluster is refused.
 
-Wrappers are copied into application images and are upgraded independently of the agents, so unknown fields in their
-requests are ignored.
+Candidates run in the applications' containers and are upgraded independently of the agents, so unknown fields in
+their requests are ignored.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ CLUSTER_HEADER: Final = "Raftq-Cluster"
 does not know.
 """
 _MAX_VERSION: Final = 40
-"""Maximum length of a stored `raftq run` version. The version comes from the untrusted `User-Agent` header."""
+"""Maximum length of a candidate's stored raftq version. The version comes from the untrusted `User-Agent` header."""
 _MAX_HOLD: Final = LONGEST_LEASE / 2
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
@@ -58,7 +58,7 @@ _Hold = Annotated[Milliseconds, msgspec.Meta(ge=0, le=_MAX_HOLD)]
 
 
 class CandidateLocation(msgspec.Struct, frozen=True, kw_only=True):
-    """The request fields that identify the pod and container of a `raftq run --election` process."""
+    """The request fields that identify the pod and container of a candidate."""
 
     container: _Place = ""
     """The caller's container, as `POD-UID/NAME`.
@@ -85,7 +85,7 @@ class JoinRequest(CandidateLocation, frozen=True, kw_only=True):
     this time.
     """
     began_at: float = 0.0
-    """Start time of the wrapper, in seconds since the epoch."""
+    """Start time of the candidate, in seconds since the epoch."""
 
 
 class JoinAnswer(msgspec.Struct, frozen=True):
@@ -126,7 +126,7 @@ class RenewRequest(msgspec.Struct, frozen=True):
 class RenewAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
     lease_ms: Milliseconds | None
-    """Milliseconds for which the program may run. The time counts from just before the wrapper sent the request. If
+    """Milliseconds for which the program may run. The time counts from just before the candidate sent the request. If
     `None`, the program must stop immediately.
     """
     stop: bool
@@ -163,7 +163,7 @@ class ReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class PeerAddresses(Peers, Protocol):
     def remote_host(self, peer: MemberId) -> str | None:
-        """Return the IP address of a member, or `None` if it is not connected."""
+        """Return the IP address at which this agent last reached a member, or `None` if none is known."""
 
 
 class ElectionApi:
@@ -203,7 +203,7 @@ class ElectionApi:
         yield Route("POST", "/v1/elections/{name}/release", Access.ADMINISTER, self.release)
 
     def close(self) -> None:
-        """Answer the requests that are waiting for another member, so that their wrappers turn to another agent."""
+        """Answer the requests that are waiting for another member, so that their candidates turn to another agent."""
         self._relay.close()
 
     async def get_elections(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -218,7 +218,7 @@ class ElectionApi:
     def name_cluster(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         """Add the cluster ID to the response if the request is about an election.
 
-        The server calls this for every response, because a wrapper ignores even an error that names no cluster.
+        The server calls this for every response, because a candidate ignores even an error that names no cluster.
         """
         if request.rel_url.raw_path.startswith("/v1/elections/") and (record := self._raftq.bootstrap_record):
             response.headers[CLUSTER_HEADER] = record.cluster
@@ -407,7 +407,7 @@ def _named(request: web.BaseRequest, namespace: str) -> str:
 
 
 def _version(request: web.BaseRequest) -> str:
-    """Return the version of raftq that the wrapper runs. It is empty for the first 0.2.0 release, which sends none."""
+    """Return the version of raftq that the candidate runs. It is empty for the first 0.2.0 release."""
     return (
         request.headers.get(hdrs.USER_AGENT, "").removeprefix("raftq/")[:_MAX_VERSION].encode(errors="replace").decode()
     )

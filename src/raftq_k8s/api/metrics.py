@@ -50,8 +50,8 @@ _REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 2.5)
 _DISK_TIMEOUT_S = 0.5
 
 _OTHER = "other"
-"""Value of the labels `route` and `method` for requests that match no route. Using one fixed value stops clients from
-creating unlimited series.
+"""Value of the labels `route` and `method` for requests that match no route, or are rejected before a route is found.
+Using one fixed value stops clients from creating unlimited series.
 """
 
 

@@ -22,7 +22,11 @@ class HealthReport(msgspec.Struct, frozen=True):
     pod_ready: bool | None = None
     """Whether Kubernetes reports this pod as Ready. `None` outside of Kubernetes, and until the pod has been read."""
     application_healthy: bool | None = None
-    """Whether the application passes `application_health_check`. `None` without that setting."""
+    """Whether the application passes `application_health_check`. `None` without that setting.
+
+    An application that the agent starts is checked only while it serves as the leader, and it can also report itself
+    as unhealthy.
+    """
     leader_endpoints: tuple[str, ...] | None = None
     """Names of the Ready pods with the leader label. A Service that selects the label routes to these pods. `None`
     outside of Kubernetes, and until the pods have been read.

@@ -71,7 +71,7 @@ class UploadApi:
         """Make sure that the cluster supports uploads. If the cluster version is below `UPLOAD_VERSION`, upgrade it.
 
         Only the leader can upgrade the version, so other nodes raise `Redirect` in that case. Raise `Problem` if the
-        upgrade is not possible.
+        upgrade does not finish in time. The leader remembers the request, and may still upgrade the version later.
         """
         if self._raftq.members.version >= UPLOAD_VERSION:
             return
