@@ -157,21 +157,26 @@ def _locked(database: Path) -> Iterator[None]:
 def _inspect_copy(copy: Path, directory: Path, report: VolumeReport) -> None:
     watermark = _inspect_watermark(copy, directory, report)
     if not (copy / DATABASE_FILE).exists():
-        report.blank = watermark is None or watermark.batch == 0
-        if not report.blank:
-            report.problems.append(
-                f"{DATABASE_FILE} is missing, although {WATERMARK_FILE} shows that the volume had a database"
-            )
+        _inspect_without_tables(report, watermark, "is missing")
         return
     try:
         with closing(sqlite3.connect(copy / DATABASE_FILE, isolation_level=None)) as connection:
             if schema.is_blank(connection, directory / DATABASE_FILE):
-                report.blank = True
+                _inspect_without_tables(report, watermark, "is empty")
             else:
                 report.format = schema.read_format(connection)
                 _inspect_tables(connection, report, watermark)
     except schema.READ_ERRORS as error:
         report.problems.append(_describe_damage(error))
+
+
+def _inspect_without_tables(report: VolumeReport, watermark: DurablePosition | None, found: str) -> None:
+    """Report a volume without tables as blank, unless its watermark shows that the tables were lost."""
+    report.blank = watermark is None or watermark.batch == 0
+    if not report.blank:
+        report.problems.append(
+            f"{DATABASE_FILE} {found}, although {WATERMARK_FILE} shows that the volume had a database"
+        )
 
 
 def _inspect_watermark(copy: Path, directory: Path, report: VolumeReport) -> DurablePosition | None:

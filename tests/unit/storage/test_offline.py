@@ -102,6 +102,12 @@ def test_inspection_reports_missing_database(killed_volume: Path, message_snapsh
     message_snapshot(inspect_volume(killed_volume).problems[0])
 
 
+def test_inspection_reports_emptied_database(volume: Path) -> None:
+    (volume / schema.DATABASE_FILE).write_bytes(b"")
+    report = inspect_volume(volume)
+    assert (report.blank, report.sound) == (False, False)
+
+
 def test_inspection_of_blank_volume(tmp_path: Path) -> None:
     report = inspect_volume(tmp_path)
     assert (report.blank, report.sound, report.member) == (True, True, None)
