@@ -27,6 +27,8 @@ from raftq_k8s.transport.dialer import HostPort
 _CHUNK_BYTES = 64 << 10
 _RECONNECT_DELAY_S = 0.1
 _WATCH_AGAIN_DELAY_S = 1.0
+_CONNECT_WITHOUT_WAIT_S = 1.0
+"""The time allowed for connecting to a known leader with `--wait 0`."""
 _MAX_SESSIONS = 4096
 
 Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -204,8 +206,10 @@ class Proxy:
             leader[1].transport.abort()
 
     async def _connect_to_leader(self) -> Streams | None:
+        if not self._wait_s and self._leader is None:
+            return None
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._wait_s):
+            async with asyncio.timeout(self._wait_s or _CONNECT_WITHOUT_WAIT_S):
                 while True:
                     async with self._changed:
                         await self._changed.wait_for(lambda: self._leader is not None)

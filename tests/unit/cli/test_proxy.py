@@ -151,8 +151,19 @@ def test_port_in_use_is_named(capsys, monkeypatch):
     assert re.fullmatch(f"raftq: .*{address}.*address already in use.*\n", capsys.readouterr().err)
 
 
-async def test_session_is_closed_after_waiting():
-    proxy = Proxy(wait_s=0.05)
+async def test_session_reaches_a_known_leader_without_waiting(leaders):
+    proxy = Proxy(wait_s=0)
+    proxy.server = await proxy.serve(HostPort("127.0.0.1", 0))
+    await proxy.set_leader(leaders[0].address)
+    reader, writer = await call(proxy)
+    writer.write_eof()
+    assert await ends(reader) == b"abye"
+    proxy.server.close()
+
+
+@pytest.mark.parametrize("wait_s", [0, 0.05])
+async def test_session_is_closed_after_waiting(wait_s):
+    proxy = Proxy(wait_s=wait_s)
     proxy.server = await proxy.serve(HostPort("127.0.0.1", 0))
     reader, _ = await call(proxy)
     assert await ends(reader) == b""
