@@ -141,7 +141,7 @@ async def check_dns(planned: ResolvedConfig) -> list[Finding]:
             settings.service,
             settings.namespace,
             expected=planned.bootstrap_rule.expected,
-            domain=local_cluster_domain(),
+            domain=settings.cluster_domain or local_cluster_domain(),
             port=settings.raft_port,
         )
         try:
@@ -174,7 +174,7 @@ async def check_peers(planned: ResolvedConfig) -> list[Finding]:
         addresses = {member: (at.host, at.port) for member, at in planned.peers.items()}
     else:
         settings = planned.config
-        zone = f"{settings.service}.{settings.namespace}.svc.{local_cluster_domain()}"
+        zone = f"{settings.service}.{settings.namespace}.svc.{settings.cluster_domain or local_cluster_domain()}"
         addresses = {member: (f"{member}.{zone}", settings.raft_port) for member in planned.bootstrap_rule.expected}
     others = {member: address for member, address in addresses.items() if member != planned.name}
     if not others:

@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import re
 import socket
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -139,6 +140,26 @@ async def test_unreachable_peer_is_named(planned, monkeypatch):
     assert (names.state, peers.state) == (Severity.ERROR, Severity.ERROR)
     assert "raftq-1" in names.found
     assert "raftq-1" in peers.found
+
+
+async def test_dns_and_peers_are_checked_in_the_configured_cluster_domain(monkeypatch):
+    asked = []
+
+    def make_source(*_, domain, **__):
+        asked.append(domain)
+        return Mock(discover=AsyncMock(return_value=[]))
+
+    async def connect(host, _):
+        asked.append(host.partition(".svc.")[2])
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr("raftq_k8s.cli.doctor.environment.DnsSource", make_source)
+    monkeypatch.setattr(asyncio, "open_connection", connect)
+    options = "--name raftq-0 --service raftq-headless --namespace n --initial-cluster-size 3 --cluster-domain my.own"
+    planned, _ = check_settings(options.split())
+    await check_dns(planned)
+    await check_peers(planned)
+    assert asked == ["my.own"] * 3
 
 
 def test_inconsistent_settings_are_an_error():
