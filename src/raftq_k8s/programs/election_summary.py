@@ -131,10 +131,17 @@ def find_conflict(holder: ElectionStarting, waiting: Sequence[WaitingCandidate])
     """Return a warning if pods of different workloads appear to share this election, or `None` otherwise."""
     if "/" not in holder.election:
         return None  # outside Kubernetes, host names do not identify a workload
-    workloads = {pod.rpartition("-")[0].rpartition("-")[0] for pod in (holder.pod, *_pods(waiting))}
+    workloads = {_workload_of(pod) for pod in (holder.pod, *_pods(waiting))}
     if len(workloads) > 1:
         return (
             f"pods of {len(workloads)} workloads appear to be candidates in this election: give each workload its own "
             "election name (in --election or Client.lead)"
         )
     return None
+
+
+def _workload_of(pod: str) -> str:
+    """Guess a pod's workload from the pod's name, which a Deployment builds as `WORKLOAD-HASH-SUFFIX`."""
+    # Kubernetes cuts the name to 58 characters before it appends the suffix of 5, which can remove the last hyphen.
+    is_cut = len(pod) == 63 and pod[57] != "-"
+    return (pod if is_cut else pod.rpartition("-")[0]).rpartition("-")[0]

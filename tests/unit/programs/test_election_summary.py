@@ -54,3 +54,11 @@ def test_one_election_of_two_workloads(snapshot):
     leader.run()
     leader.join(msgspec.structs.replace(BERT, pod="mail-7d-x"))
     snapshot(described(leader).problem)
+
+
+def test_rollout_is_one_workload_even_if_kubernetes_cuts_a_pod_name():
+    deployment = "orders-" + "x" * 40
+    leader = Member().lead(term=3)
+    leader.run(msgspec.structs.replace(ANNA, pod=f"{deployment}-123456789-bcdfg"))
+    leader.join(msgspec.structs.replace(BERT, pod=f"{deployment}-1234567890bcdfg"))
+    assert described(leader).problem is None
