@@ -150,19 +150,21 @@ def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext
     except ssl.SSLError as error:
         reason = error.reason or "a certificate or key is not valid PEM data, or the key is missing or encrypted"
         raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {reason}") from error
-    except OSError as error:
-        raise KubeconfigUnusable(
-            f"cannot read {error.filename}, which the kubeconfig refers to: {error.strerror}"
-        ) from error
-    except ValueError as error:
-        raise KubeconfigUnusable("the certificate data in the kubeconfig is not valid base64") from error
+    except (OSError, ValueError) as error:
+        raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {error}") from error
     return context
 
 
 def _read(path: str, data: str) -> bytes:
-    if data:
-        return b64decode(data)
-    return Path(path).read_bytes() if path else b""
+    """Return a certificate or key from its base64 data, or else from its file. Raises `KubeconfigUnusable`."""
+    try:
+        if data:
+            return b64decode(data)
+        return Path(path).read_bytes() if path else b""
+    except OSError as error:
+        raise KubeconfigUnusable(f"cannot read {path}, which the kubeconfig refers to: {error.strerror}") from error
+    except ValueError as error:
+        raise KubeconfigUnusable("the certificate data in the kubeconfig is not valid base64") from error
 
 
 # -------------------------------------------------------------------------------------------------------------- plugins

@@ -80,6 +80,13 @@ async def test_plugin_learns_about_the_cluster(plugin):
     assert request["spec"] == {"interactive": False, "cluster": {"server": "https://api", "config": {"audience": "x"}}}
 
 
+@pytest.mark.parametrize("authority", [{"certificate_authority_data": "x"}, {"certificate_authority": "/no/ca.crt"}])
+async def test_unreadable_authority_for_a_plugin_is_an_error_in_the_kubeconfig(plugin, authority):
+    credentials = credentials_of(plugin.user(provide_cluster_info=True), Cluster(server="https://api", **authority))
+    with pytest.raises(KubeconfigUnusable, match="kubeconfig"):
+        await authorization(credentials)
+
+
 async def test_failing_plugin_is_named(plugin, tmp_path, snapshot):
     with pytest.raises(KubeconfigUnusable, match=r"No such file or directory.*Install it with krew"):
         await authorization(credentials_of(plugin.user(install_hint="Install it with krew")))
