@@ -87,14 +87,20 @@ def _summary() -> list[Builder[dashboard.Panel]]:
     )
     red_at_zero: dict[float | None, str] = {None: BAD, 1: GOOD}
     return [
-        coloured(number("Leader", "The pod that is the Raft leader.", {"{{pod}}": leader}), red_at_zero).text_mode(
-            common.BigValueTextMode.NAME
-        ),
+        coloured(
+            number(
+                "Leader",
+                'The pod that is the Raft leader. "no leader" also appears if Prometheus cannot scrape the leader.',
+                {"{{pod}}": leader},
+            ),
+            red_at_zero,
+        ).text_mode(common.BigValueTextMode.NAME),
         number("Term", "The highest Raft term. It increases with each election.", {"term": "max(raftq_term)"}),
         number(
             "Leader changes",
-            "The number of leader changes in the time range. Changes in quick succession can count as one: a leader "
-            "may be missed unless it leads for one scrape interval plus 15 seconds.",
+            "The number of leader changes in the time range, including re-elections of the same pod. Changes in quick "
+            "succession can count as one: a leader may be missed unless it leads for one scrape interval plus 15 "
+            "seconds.",
             {"changes": _leader_changes("$__range")},
         ),
         coloured(
@@ -183,7 +189,7 @@ def _history() -> list[Builder[dashboard.Panel]]:
         graph(
             "Leader routing",
             "The number of Raft leaders, of pods with the leader label, and of Ready pods with that label. All three"
-            " are 1, except briefly during a failover.",
+            " should be 1, except briefly during a failover.",
             {
                 "Raft leaders": "sum(raftq_is_leader)",
                 "labelled pods": "max(raftq_labelled_leaders)",
@@ -223,7 +229,8 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
         table(
             "Singletons",
             "The pod that runs each singleton, and whether a standby can take over. With Client.lead, the standby may "
-            "be another worker in the same pod.",
+            "be another worker in the same pod. A singleton with --on-outage keep also shows as not running if it has "
+            "lost contact with the agents.",
             columns,
         )
         .no_value(unused)
@@ -248,7 +255,7 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
             {"{{limit}} {{limited_namespace}}": refusals},
             "reqps",
         )
-        .no_value("No limit has refused a request")
+        .no_value("No limit refused a request in this time range")
         .span(24),
     ]
 
@@ -302,13 +309,13 @@ def _lease_releases() -> list[Builder[dashboard.Panel]]:
                 " (increase(raftq_leases_ran_out_total[$__rate_interval])) > 0",
             },
         )
-        .no_value("The chart value releaseLeases is not set, or no Lease holder crashed in this time range")
+        .no_value("The chart value releaseLeases is not set, or no Lease was released or expired in this time range")
         .span(24)
     ]
 
 
 def _commit_latency() -> TimeSeries:
-    description = "The time to commit and apply a client's write to the replicated data."
+    description = "The time to commit and apply a write, including the agents' own writes, such as a singleton's start."
     panel = percentiles("Commit latency", description, "raftq_commit_seconds")
     return panel.no_value("No client wrote data in this time range")
 
@@ -349,7 +356,7 @@ def internals() -> list[Section]:
             percentiles("Disk latency", "The duration of a write to the volume.", "raftq_persist_seconds"),
             graph(
                 "Writes",
-                "Client writes per second, by outcome.",
+                "Writes per second, by outcome. This includes the agents' own writes, such as a singleton's start.",
                 {"{{outcome}}": "sum by (outcome) (rate(raftq_proposals_total[$__rate_interval]))"},
                 "wps",
                 stacked=True,
@@ -393,7 +400,7 @@ def internals() -> list[Section]:
         "Log and volume": [
             graph(
                 "Volume usage",
-                "The space used on the fullest volume: in total, by the log, and by the snapshot.",
+                "The most space that any member uses: in total, for the log, and for the snapshot.",
                 {"{{kind}}": 'max by (kind) (raftq_volume_bytes{kind!="free"})'},
                 "bytes",
             ),
@@ -405,7 +412,8 @@ def internals() -> list[Section]:
             ),
             graph(
                 "Snapshot and backup age",
-                "The time since each member's last snapshot, and since the last backup.",
+                "The time since each member's last snapshot, and since the last backup. An agent forgets both "
+                "times when it restarts.",
                 {
                     "snapshot {{pod}}": "max by (pod) (raftq_snapshot_age_seconds)",
                     "backup": "min(raftq_backup_age_seconds)",
@@ -416,12 +424,12 @@ def internals() -> list[Section]:
         "Kubernetes": [
             percentiles(
                 "Label latency",
-                "The time from a Raft election until the new leader's pod has the leader label.",
+                "The time from when a new leader starts to serve until its pod has the leader label.",
                 "raftq_label_lag_seconds",
             ),
             graph(
                 "Label writes",
-                "Writes of the role label to the Kubernetes API, by outcome.",
+                "Attempts to write the role label to the Kubernetes API, by outcome.",
                 {"{{outcome}}": "sum by (outcome) (increase(raftq_label_writes_total[$__rate_interval]))"},
             ),
             graph(
@@ -485,7 +493,8 @@ def fleet() -> list[Section]:
         ).override_by_name("Release", [dashboard.DynamicConfigValue("links", [to_overview])]),
         timeline(
             "Releases over time",
-            "Whether each Helm release had a leader, a Ready pod with the leader label, and failure tolerance.",
+            "Whether each Helm release had a leader, a Ready pod with the leader label, and failure tolerance. A"
+            " leader that Prometheus cannot scrape counts as no leader.",
             {"{{namespace}}/{{cluster}}": f"({endpoints} == 0) + 1 or ({tolerance} > bool 0) + 2 or {seen}"},
             {
                 3: ("healthy", GOOD),

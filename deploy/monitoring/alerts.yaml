@@ -16,12 +16,14 @@ groups:
       severity: warning
   - alert: RaftqCertificateExpiring
     annotations:
-      description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API expires in {{ $value |
-        humanizeDuration }}. After that, clients reject new connections, so singletons that use TLS stop.{{ else
-        }}A member''s certificate expires in {{ $value | humanizeDuration }}. After that, the other members reject
-        its new connections, so it cannot rejoin the cluster after a restart.{{ end }}'
+      description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API{{ else }}A member''s certificate{{
+        end }} {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}. {{
+        if eq $labels.certificate "http" }}Clients reject an expired certificate on new connections, so singletons
+        that use TLS may stop.{{ else }}The other members reject an expired certificate on new connections, so the
+        member cannot rejoin the cluster after a restart.{{ end }}'
       runbook_url: docs/runbooks/RaftqCertificateExpiring.md
-      summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
+      summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} {{ if lt $value
+        0.0 }}has expired{{ else }}expires soon{{ end }}
     expr: |
       min by (namespace, cluster, certificate) (
         label_replace(raftq_certificate_expiry_timestamp_seconds{namespace="raftq",cluster="raftq"}, "certificate", "members", "", "")
@@ -55,8 +57,8 @@ groups:
       severity: warning
   - alert: RaftqKubernetesApiUnreachable
     annotations:
-      description: The member's last successful request to the Kubernetes API was {{ $value | humanizeDuration }}
-        ago. Raft elections and writes continue, but if this member becomes the leader, it cannot update the leader
+      description: The member has made no successful request to the Kubernetes API for {{ $value | humanizeDuration
+        }}. Raft elections and writes continue, but while this member is the leader, it cannot update the leader
         label or the Services.
       runbook_url: docs/runbooks/RaftqKubernetesApiUnreachable.md
       summary: A member of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot use the Kubernetes
@@ -67,8 +69,9 @@ groups:
       severity: warning
   - alert: RaftqLabelPending
     annotations:
-      description: The Kubernetes API is not responding or is rejecting the update. Services that select the leader
-        label may route to the former leader, or to no pod.
+      description: An agent has been unable to confirm that the labels match the current leader, usually because
+        the Kubernetes API is not responding or is rejecting its requests. Services that select the leader label
+        may route to the former leader, or to no pod.
       runbook_url: docs/runbooks/RaftqLabelPending.md
       summary: The role labels of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot be updated
     expr: max by (namespace, cluster) (raftq_label_pending{namespace="raftq",cluster="raftq"}) == 1
@@ -78,7 +81,7 @@ groups:
   - alert: RaftqLabelledLeadersNotOne
     annotations:
       description: Exactly one pod should have the leader label. Services that select the label have no endpoint,
-        or send some of their traffic to a follower.
+        or may send some of their traffic to a follower.
       runbook_url: docs/runbooks/RaftqLabelledLeadersNotOne.md
       summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have the leader
         label'
@@ -123,8 +126,8 @@ groups:
       severity: warning
   - alert: RaftqLeaderServiceNoLeader
     annotations:
-      description: Connections to the Service fail. Its workload has no healthy pod that can become active, or the
-        Service is misconfigured. Run `raftq services` to see the cause.
+      description: Connections to the Service may fail. For example, its workload has no healthy pod that can become
+        active, or the Service is misconfigured. Run `raftq services` to see the cause.
       runbook_url: docs/runbooks/RaftqLeaderServiceNoLeader.md
       summary: Leader Service {{ $labels.leader_service }} does not route to a healthy pod
     expr: |
@@ -153,8 +156,9 @@ groups:
       severity: warning
   - alert: RaftqLeasesRunOut
     annotations:
-      description: The next holder had to wait for the Lease to expire {{ $value | printf "%.0f" }} times in the
-        last 24 hours, because the agents could not prove that the previous holder had exited.
+      description: The Lease expired {{ $value | printf "%.0f" }} times in the last 24 hours, so the next holder
+        had to wait. Usually, the agents could not prove that the previous holder had exited. Run `raftq leases`
+        to see the last cause.
       runbook_url: docs/runbooks/RaftqLeasesRunOut.md
       summary: Kubernetes Lease {{ $labels.lease }} usually expires before raftq can release it
     expr: |
@@ -215,8 +219,8 @@ groups:
       severity: warning
   - alert: RaftqNoLeader
     annotations:
-      description: No member has a leader, or Prometheus cannot scrape any member. Without a leader, writes are
-        rejected and Services that select the leader label have no leader to route to.
+      description: Prometheus cannot scrape any member, or none of those that it scrapes has a leader. Without a
+        leader, writes are rejected and Services that select the leader label have no leader to route to.
       runbook_url: docs/runbooks/RaftqNoLeader.md
       summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no leader
     expr: |
@@ -247,8 +251,8 @@ groups:
       severity: critical
   - alert: RaftqPausedTooLong
     annotations:
-      description: While the cluster is paused, it does not promote or remove members or transfer leadership automatically.
-        Run `raftq resume` if the maintenance is over.
+      description: While the cluster is paused, it does not automatically promote or remove members, and does not
+        move leadership to a healthier or preferred member. Run `raftq resume` if the maintenance is over.
       runbook_url: docs/runbooks/RaftqPausedTooLong.md
       summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has been paused for 2 hours
     expr: max by (namespace, cluster) (raftq_paused{namespace="raftq",cluster="raftq"}) == 1
@@ -275,7 +279,7 @@ groups:
       description: No pod is running the singleton, or the agents have lost contact with the pod that ran it and
         no standby has taken over. Run `raftq elections` to see the cause.
       runbook_url: docs/runbooks/RaftqProgramNotRunning.md
-      summary: Singleton {{ $labels.election }} is not running
+      summary: Singleton {{ $labels.election }} is not running, or has lost contact with the agents
     expr: |
       (
         max by (namespace, cluster, election) (raftq_election_held{namespace="raftq",cluster="raftq"})
@@ -302,8 +306,9 @@ groups:
       severity: warning
   - alert: RaftqQuorumLost
     annotations:
-      description: The connected voters are not a majority, so they cannot elect a leader. Committed data is safe,
-        and writes resume when enough members have returned.
+      description: There is no leader, and at least one member cannot reach a majority of the voters. Writes resume
+        when a majority is connected again. Do not delete any volume, because it may hold the only copy of committed
+        data.
       runbook_url: docs/runbooks/RaftqQuorumLost.md
       summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has lost its quorum
     expr: |
@@ -364,8 +369,8 @@ groups:
       severity: warning
   - alert: RaftqVolumeFull
     annotations:
-      description: The affected member can still vote, because it has a small reserve of disk space. If the voters
-        that still have free space do not form a quorum, writes are rejected.
+      description: The affected member can normally still vote, because it has a small reserve of disk space. If
+        the voters that still have free space do not form a quorum, writes are rejected.
       runbook_url: docs/runbooks/RaftqVolumeFull.md
       summary: A volume of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is full
     expr: max by (namespace, cluster) (raftq_volume_full{namespace="raftq",cluster="raftq"}) == 1

@@ -520,6 +520,18 @@ def test_unready_leader_raises_one_critical_alert(series: dict[str, str], tmp_pa
     check_query(tmp_path, series | known_leader, query, "15m", expected, list(RULES.values()))
 
 
+@pytest.mark.parametrize("metric", ["certificate", "http_certificate"])
+@pytest.mark.parametrize(("expires_at", "state"), [(86400, "expires"), (60, "has expired")])
+def test_certificate_alert_says_whether_the_certificate_has_expired(
+    metric: str, expires_at: int, state: str, tmp_path: Path
+) -> None:
+    rule = RULES["RaftqCertificateExpiring"]
+    as_labels = rule | {"labels": rule["annotations"], "for": "0s"}  # a query can read labels, but not annotations
+    series = {f'raftq_{metric}_expiry_timestamp_seconds{{pod="0"}}': f"{expires_at}x20"}
+    query = f'count(ALERTS{{summary=~".* {state}.*",description=~".* {state}.*"}})'
+    check_query(tmp_path, series, query, "2m", {"": 1}, [as_labels])
+
+
 def test_each_alert_has_a_firing_and_a_quiet_case() -> None:
     alerts = RULES.keys()
     assert {case.alert for case in CASES if case.fires} == alerts

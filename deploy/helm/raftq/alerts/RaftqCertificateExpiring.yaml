@@ -9,9 +9,11 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
-  description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API expires in
-    {{ $value | humanizeDuration }}. After that, clients reject new connections, so singletons that use TLS
-    stop.{{ else }}A member''s certificate expires in {{ $value | humanizeDuration }}. After that, the other members
-    reject its new connections, so it cannot rejoin the cluster after a restart.{{ end }}'
+  summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} {{ if lt $value 0.0 }}has
+    expired{{ else }}expires soon{{ end }}
+  description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API{{ else }}A member''s certificate{{
+    end }} {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}. {{ if eq
+    $labels.certificate "http" }}Clients reject an expired certificate on new connections, so singletons that use TLS
+    may stop.{{ else }}The other members reject an expired certificate on new connections, so the member cannot rejoin
+    the cluster after a restart.{{ end }}'
   runbook_url: docs/runbooks/RaftqCertificateExpiring.md

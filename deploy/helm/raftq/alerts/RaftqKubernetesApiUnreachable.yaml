@@ -6,7 +6,7 @@ labels:
   severity: warning
 annotations:
   summary: A member of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot use the Kubernetes API
-  description: The member's last successful request to the Kubernetes API was {{ $value | humanizeDuration }} ago. Raft
-    elections and writes continue, but if this member becomes the leader, it cannot update the leader label or the
+  description: The member has made no successful request to the Kubernetes API for {{ $value | humanizeDuration }}. Raft
+    elections and writes continue, but while this member is the leader, it cannot update the leader label or the
     Services.
   runbook_url: docs/runbooks/RaftqKubernetesApiUnreachable.md

@@ -5,6 +5,7 @@ labels:
   severity: warning
 annotations:
   summary: The role labels of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot be updated
-  description: The Kubernetes API is not responding or is rejecting the update. Services that select the leader label
-    may route to the former leader, or to no pod.
+  description: An agent has been unable to confirm that the labels match the current leader, usually because the
+    Kubernetes API is not responding or is rejecting its requests. Services that select the leader label may route to
+    the former leader, or to no pod.
   runbook_url: docs/runbooks/RaftqLabelPending.md

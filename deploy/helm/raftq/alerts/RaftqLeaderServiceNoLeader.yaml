@@ -12,6 +12,6 @@ labels:
   severity: critical
 annotations:
   summary: Leader Service {{ $labels.leader_service }} does not route to a healthy pod
-  description: Connections to the Service fail. Its workload has no healthy pod that can become active, or the Service
-    is misconfigured. Run `raftq services` to see the cause.
+  description: Connections to the Service may fail. For example, its workload has no healthy pod that can become active,
+    or the Service is misconfigured. Run `raftq services` to see the cause.
   runbook_url: docs/runbooks/RaftqLeaderServiceNoLeader.md

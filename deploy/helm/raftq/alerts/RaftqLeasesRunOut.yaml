@@ -9,6 +9,7 @@ labels:
   severity: info
 annotations:
   summary: Kubernetes Lease {{ $labels.lease }} usually expires before raftq can release it
-  description: The next holder had to wait for the Lease to expire {{ $value | printf "%.0f" }} times in the last 24
-    hours, because the agents could not prove that the previous holder had exited.
+  description: The Lease expired {{ $value | printf "%.0f" }} times in the last 24 hours, so the next holder had to
+    wait. Usually, the agents could not prove that the previous holder had exited. Run `raftq leases` to see the last
+    cause.
   runbook_url: docs/runbooks/RaftqLeasesRunOut.md

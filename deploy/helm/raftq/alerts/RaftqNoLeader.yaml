@@ -10,6 +10,6 @@ labels:
   severity: critical
 annotations:
   summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no leader
-  description: No member has a leader, or Prometheus cannot scrape any member. Without a leader, writes are rejected and
-    Services that select the leader label have no leader to route to.
+  description: Prometheus cannot scrape any member, or none of those that it scrapes has a leader. Without a leader,
+    writes are rejected and Services that select the leader label have no leader to route to.
   runbook_url: docs/runbooks/RaftqNoLeader.md

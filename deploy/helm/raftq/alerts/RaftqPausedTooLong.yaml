@@ -5,6 +5,6 @@ labels:
   severity: info
 annotations:
   summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has been paused for 2 hours
-  description: While the cluster is paused, it does not promote or remove members or transfer leadership automatically.
-    Run `raftq resume` if the maintenance is over.
+  description: While the cluster is paused, it does not automatically promote or remove members, and does not move
+    leadership to a healthier or preferred member. Run `raftq resume` if the maintenance is over.
   runbook_url: docs/runbooks/RaftqPausedTooLong.md

@@ -11,7 +11,7 @@ for: 2m
 labels:
   severity: critical
 annotations:
-  summary: Singleton {{ $labels.election }} is not running
+  summary: Singleton {{ $labels.election }} is not running, or has lost contact with the agents
   description: No pod is running the singleton, or the agents have lost contact with the pod that ran it and no standby
     has taken over. Run `raftq elections` to see the cause.
   runbook_url: docs/runbooks/RaftqProgramNotRunning.md

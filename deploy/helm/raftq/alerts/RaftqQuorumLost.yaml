@@ -11,6 +11,6 @@ labels:
   severity: critical
 annotations:
   summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has lost its quorum
-  description: The connected voters are not a majority, so they cannot elect a leader. Committed data is safe, and
-    writes resume when enough members have returned.
+  description: There is no leader, and at least one member cannot reach a majority of the voters. Writes resume when a
+    majority is connected again. Do not delete any volume, because it may hold the only copy of committed data.
   runbook_url: docs/runbooks/RaftqQuorumLost.md

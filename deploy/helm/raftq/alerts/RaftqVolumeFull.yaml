@@ -5,6 +5,6 @@ labels:
   severity: critical
 annotations:
   summary: A volume of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is full
-  description: The affected member can still vote, because it has a small reserve of disk space. If the voters that
-    still have free space do not form a quorum, writes are rejected.
+  description: The affected member can normally still vote, because it has a small reserve of disk space. If the voters
+    that still have free space do not form a quorum, writes are rejected.
   runbook_url: docs/runbooks/RaftqVolumeFull.md
