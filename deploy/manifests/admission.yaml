@@ -5,8 +5,11 @@
 #     kubectl apply --filename deploy/manifests/admission.yaml
 #
 # A cluster administrator applies this file once, and it covers all raftq installations in the Kubernetes cluster. It
-# needs Kubernetes 1.30 or later. Other clients are not affected, because the policies match only requests from the
-# agents' ServiceAccount or from pods of the agents' StatefulSet.
+# needs Kubernetes 1.30 or later. The policies recognize the agents by their ServiceAccount, or by the names of their
+# pods.
+#
+# Warning: Names can also match another workload. Any pod NAME-SUFFIX is restricted like an agent when it updates the
+# Secret NAME-auth or the ConfigMap NAME-bootstrap.
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

@@ -418,7 +418,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: "raftq-headless"
-  # Members become ready only when a quorum is running, so the pods must start without waiting for each other.
+  # A new member becomes ready only when a quorum is running, so the pods must start without waiting for each other.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate

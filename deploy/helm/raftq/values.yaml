@@ -36,7 +36,8 @@ imagePullSecrets: []
 
 # Number of members, from 0 to 64. Three members tolerate one failure, and five tolerate two. An even number tolerates
 # no more failures than the odd number below it. You can change this value at any time: new pods join the raftq cluster,
-# and members whose pods are removed leave it. With 0, the raftq cluster stops but keeps its membership and volumes.
+# and members whose pods are removed leave it. New pods become voters only until there are five (the agent setting
+# `max_voters`). With 0, the raftq cluster stops but keeps its membership and volumes.
 replicaCount: 3
 # Set this to true if an autoscaler or `kubectl scale` controls the number of members. Helm upgrades then keep the
 # current number of pods, and `replicaCount` applies only to the installation.
@@ -55,7 +56,8 @@ profile: ""
 nofailover: []
 
 # Leadership priority of each pod, by ordinal, for example `{0: 10, 1: 5}`. Pods that are not listed have priority 0.
-# Leadership moves to a healthy pod with a higher priority after one minute, unless the raftq cluster is paused.
+# Leadership moves to a healthy pod with a higher priority after at least one minute, unless the raftq cluster is
+# paused.
 leaderPriority: {}
 
 # Preferred zone for the leader, as given in the node label `topology.kubernetes.io/zone`. The zone breaks ties between
@@ -147,12 +149,13 @@ service:
   # Labels for the Service NAME-headless only.
   headlessLabels: {}
 
-# Authentication of HTTP clients. By default, every request that changes state needs the API token as a bearer token.
-# Probes never need a token. The file values-hardened.yaml enables all protections for a shared Kubernetes cluster.
+# Authentication of HTTP clients. By default, every request that changes state needs the API token as a bearer token,
+# except that singletons can use a service account token. Probes never need a token. The file values-hardened.yaml has
+# stricter values for a shared Kubernetes cluster.
 auth:
-  # Require the API token for writes. If false, anyone who can reach port 7480 can change the replicated data, but
-  # administrative requests still need the token. Default: true, except after an upgrade from the first 0.1.0 release if
-  # no token was configured there (docs/upgrade.md).
+  # Require the API token for writes. If false, anyone who can reach port 7480 can change the replicated data, and can
+  # run singletons unless `auth.adminToken` is true. Administrative requests still need a token. Default: true, except
+  # after an upgrade from the first 0.1.0 release if no token was configured there (docs/upgrade.md).
   enabled: null
   # Require the API token for reads too. This needs `auth.enabled`.
   reads: false
@@ -165,7 +168,7 @@ auth:
   metricsToken: false
   # Reject the service account token of a pod that has been deleted. The agents ask the Kubernetes API with a
   # TokenReview, so the chart creates a ClusterRole and a ClusterRoleBinding. While the Kubernetes API is unavailable, a
-  # valid signature is sufficient.
+  # valid signature is sufficient, unless the token was already rejected.
   tokenReview: false
   # Name of an existing Secret with the key `token`, in which each line is a valid API token. With `auth.adminToken` or
   # `auth.metricsToken`, it also needs the key `admin-token` or `metrics-token`. By default, the agents generate random
@@ -177,8 +180,9 @@ auth:
 tls:
   # Serve TLS as well as plain HTTP. This needs `tls.issuerRef` or `tls.secretName`.
   enabled: false
-  # Refuse plain HTTP, except for health probes. This also applies to containers in the agents' own pods. In a running
-  # raftq cluster, set it only after an upgrade has enabled TLS and all clients and singletons use https.
+  # Refuse plain HTTP, except for health probes and `GET /v1/tls`. This also applies to containers in the agents' own
+  # pods. In a running raftq cluster, set it only after an upgrade has enabled TLS and all clients and singletons use
+  # https.
   only: false
   # Name of the Secret with the keys `tls.crt`, `tls.key` and `ca.crt`. The certificate must be valid for
   # `NAME.NAMESPACE.svc`, and for every other name that your clients use. With `tls.issuerRef`, cert-manager creates the
@@ -201,7 +205,7 @@ limits:
   # Maximum number of singletons in one namespace.
   namespaceElections: 0
   # Maximum number of standbys that may wait for the singletons of one namespace. Each singleton may have one standby
-  # even beyond this limit.
+  # even beyond this limit, and a second one during a rollout.
   namespaceCandidates: 0
   # Maximum number of requests per second with which the pods of one namespace may join elections. A standby sends such
   # a request twice per lease duration.
@@ -288,17 +292,18 @@ monitoring:
 
 # The PersistentVolumeClaim (PVC) in which each member stores its votes, Raft log and snapshots. The PVCs are kept when
 # you delete pods or uninstall the Helm release. To delete the agents' PVCs, but not those from
-# `extraVolumeClaimTemplates`, run `kubectl delete pvc -l app.kubernetes.io/instance=NAME,raftq.io/volume!=application`.
-# The chart rejects an upgrade that changes the `persistence` values, and explains what to do instead.
+# `extraVolumeClaimTemplates`, run `kubectl delete pvc -l
+# app.kubernetes.io/name=raftq,app.kubernetes.io/instance=NAME,raftq.io/volume!=application`. The chart rejects an
+# upgrade that changes the `persistence` values, and explains what to do instead.
 persistence:
   # Size of each volume, at least 64Mi. Allow three times the size of the replicated data plus 64 MiB (docs/storage.md).
-  # You can enlarge the volumes later, but not shrink them.
+  # You can enlarge the volumes later if their StorageClass allows it, but you cannot shrink them.
   size: 1Gi
   # StorageClass of the volumes. If empty, the default StorageClass is used. Set it to `-` to use no StorageClass, for
   # PersistentVolumes that you create yourself.
   storageClass: ""
-  # Access mode of the volumes: ReadWriteOnce, or ReadWriteOncePod if your storage supports it. ReadWriteOncePod
-  # prevents a second pod from mounting the volume of a pod on a lost node.
+  # Access mode of the volumes: ReadWriteOnce, or ReadWriteOncePod if your storage supports it. ReadWriteOnce limits a
+  # volume to one node, and ReadWriteOncePod limits it to one pod.
   accessMode: ReadWriteOnce
   # Annotations of the agents' PVCs.
   annotations: {}
@@ -394,7 +399,8 @@ livenessProbe:
   timeoutSeconds: 5
   failureThreshold: 3
 # Timing of the agent's readiness probe. It succeeds if the agent is a member and has caught up with the leader at least
-# once since it started.
+# once since it started. It also succeeds after 60 seconds in which the raftq cluster has no leader, so that a rollout
+# can repair a lost quorum.
 readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 2
@@ -433,7 +439,7 @@ extraEnv: []
 # Containers of your application, which run in the same pod as the agent and can reach it at localhost:7480. They get no
 # service account token for the Kubernetes API unless they mount the volume `kubernetes-api`.
 extraContainers: []
-# Health check for the application in `extraContainers`, as a URL or HOST:PORT, for example
+# Health check for the application in `extraContainers`, as a URL or HOST:PORT on localhost, for example
 # `http://localhost:8080/healthz`. Each agent checks the application in its own pod. If the check fails in the leader's
 # pod for `applicationHealthCheckToleranceSeconds`, leadership moves to a pod whose application is healthy.
 applicationHealthCheck: ""

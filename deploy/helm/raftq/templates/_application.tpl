@@ -93,7 +93,7 @@ chart value has the default, so that the agent's own default applies.
 {{- $names := include "raftq.containersToDrain" . | fromJsonArray -}}
 {{- if and $names (not (include "raftq.addsDrainHook" .)) }}
 
-WARNING: Kubernetes {{ .Capabilities.KubeVersion.Version }} does not support the preStop action `sleep` by default. Requests will fail during
+WARNING: Kubernetes {{ .Capabilities.KubeVersion.Version }} does not support the preStop action `sleep` by default. Requests may fail during
 rollouts, because these containers stop before traffic has left their pod: {{ join ", " $names }}.
 Until you upgrade to Kubernetes 1.30, add this hook to each of these containers:
   lifecycle: {preStop: {exec: {command: [sleep, "{{ int .Values.drainSeconds }}"]}}}

@@ -173,7 +173,7 @@ Return the name of one of the chart's volumes, with the prefix `raftq-` if extra
 {{- $shutdown := include "raftq.minimumGracePeriodSeconds" . | int -}}
 {{- if lt (int .Values.terminationGracePeriodSeconds | default $shutdown) $shutdown }}
 
-WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} is too short for a graceful shutdown, so the chart uses {{ include "raftq.gracePeriodSeconds" . }} instead.
+WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} may be too short for a graceful shutdown, so the chart uses {{ include "raftq.gracePeriodSeconds" . }} instead.
 Set the value to null to remove this warning.
 {{- end }}
 {{- if include "raftq.isEarlier" . }}

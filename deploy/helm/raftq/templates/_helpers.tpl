@@ -262,7 +262,7 @@ NAME=PORT/PROTOCOL. PORT is the container port.
 {{- define "raftq.validate" -}}
 {{- $name := include "raftq.name" . -}}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) -}}
-{{- fail (printf "invalid name %q: Services and pods are named after it, so it must begin with a letter and consist of at most 49 lower-case letters, digits and hyphens (52 with directRoute.enabled=false). Set fullnameOverride to a valid name" $name) -}}
+{{- fail (printf "invalid name %q: Services and pods are named after it, so it must begin with a letter, must not end with a hyphen, and must consist of at most 49 lower-case letters, digits and hyphens (52 with directRoute.enabled=false). Set fullnameOverride to a valid name" $name) -}}
 {{- end -}}
 {{- if and .Values.directRoute.enabled (gt (len $name) 49) -}}
 {{- fail (printf "the name %q has %d characters, but the limit is 49, because the Service name %[1]s-leader-direct would be too long. Set directRoute.enabled=false, which allows 52 characters, or choose a shorter fullnameOverride if this is a new Helm release" $name (len $name)) -}}

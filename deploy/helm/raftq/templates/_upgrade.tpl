@@ -63,20 +63,20 @@ objects. Arguments: context, running StatefulSet.
 {{- $claim := first (index . 1).spec.volumeClaimTemplates -}}
 {{- $size := $claim.spec.resources.requests.storage -}}
 {{- $class := hasKey $claim.spec "storageClassName" | ternary ($claim.spec.storageClassName | default "-") "" -}}
-{{- $steps := printf "Change the existing PVCs with kubectl, then run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade" $name (index . 0).Release.Namespace -}}
+{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade" $name (index . 0).Release.Namespace -}}
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
 {{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set persistence.size=%[2]s. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $wanted -}}
-{{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. Change the existing PVCs with kubectl, then %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}
 {{- end -}}
 {{- if ne $class ($values.storageClass | default "") -}}
 {{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
-{{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. %s" $steps) -}}
+{{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. To change it for new volumes only, %s. Existing PVCs keep their access mode, and you can change their annotations with kubectl" $steps) -}}
 {{- end -}}
 {{- end -}}
 
@@ -119,7 +119,7 @@ does not wait, so the check applies to all versions before 1.37. Arguments: cont
 {{- end -}}
 {{- end -}}
 {{- if $stopped -}}
-{{- fail (printf "the pod %s is not ready, and this upgrade would restart %s without waiting for it, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped $root.Release.Namespace) -}}
+{{- fail (printf "the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped $root.Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

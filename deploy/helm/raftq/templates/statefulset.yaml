@@ -15,7 +15,7 @@ spec:
     start: {{ . }}
   {{- end }}
   serviceName: {{ printf "%s-headless" (include "raftq.name" .) | quote }}
-  # Members become ready only when a quorum is running, so the pods must start without waiting for each other.
+  # A new member becomes ready only when a quorum is running, so the pods must start without waiting for each other.
   podManagementPolicy: Parallel
   {{- with .Values.updateStrategy }}
   updateStrategy:
