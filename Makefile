@@ -29,10 +29,10 @@ demo: .venv/demo.stamp ## start three agents on this machine, kill the leader re
 deploy: .venv/cli.stamp ## build the image, load it into kind, minikube or k3d or push it (IMAGE=…), and install the chart
 	@PATH="$$PATH:$(CURDIR)/.venv/bin" .venv/bin/python -m deploy.install
 
-check: lint unit ## run the linters, type checks and unit tests; use before each commit (90 seconds once .venv exists)
+check: lint unit ## run the linters, type checks and fast unit tests; use before each commit (90 s once .venv exists)
 
 test: PER_PROCESSOR = 3
-test: lint ## run all tests that need no cluster; use before each push (about ten minutes on two cores)
+test: lint ## run the linters and all tests except long and cluster tests; use before each push (10 minutes)
 	$(PYTEST_PARALLEL) $(ARGS)
 
 tools: $(CREATED) ## install Helm 4, Helm 3 and kubectl from conda-forge into .venv (needs micromamba, mamba or conda)
@@ -60,7 +60,7 @@ format: .venv/dev.stamp ## format the code, and fix what ruff can fix
 	.venv/bin/ruff check --fix .
 	.venv/bin/ruff format .
 
-docs: .venv/dev.stamp ## update the generated tables in docs/, and build the site in build/site
+docs: .venv/dev.stamp ## update the generated tables, the chart's schema and the dashboards, and build the site in build/site
 	.venv/bin/python docs/generate.py
 	NO_MKDOCS_2_WARNING=1 .venv/bin/mkdocs build --strict
 	@echo "build/site/index.html; with search: .venv/bin/python -m http.server --bind 127.0.0.1 --directory build/site"
@@ -109,7 +109,7 @@ manifests: .venv/dev.stamp ## render deploy/manifests and deploy/monitoring from
 release: .venv/dev.stamp ## push the image and chart to REGISTRY=HOST/OWNER, and write other files to dist/ (try DRY_RUN=1)
 	@PATH="$(CURDIR)/.venv/bin:$$PATH" .venv/bin/python -m deploy.release
 
-clean: ## remove .venv and all caches
+clean: ## remove .venv, build/, dist/ and the caches of the test tools
 	rm -rf .venv build dist .coverage .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
 $(CREATED):

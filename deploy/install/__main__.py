@@ -63,7 +63,7 @@ def _local_cluster(context: Context) -> LocalCluster:
     """Return the cluster into which an image without a registry is loaded. Raises `Refused` if it is not local."""
     use_registry = "specify a registry that the nodes can pull from: make deploy IMAGE=registry.example.org/raftq"
     if context.looks_like is None:
-        raise Refused(f"the context {context.name} is not a kind, minikube or k3d cluster, so {use_registry}")
+        raise Refused(f"the context {context.name} is not recognized as kind, minikube or k3d, so {use_registry}")
     if problem := context.looks_like.check(context.server):
         raise Refused(f"{problem}, so the image cannot be loaded: fix that problem, or {use_registry}")
     return context.looks_like

@@ -30,7 +30,7 @@ class LocalCluster(NamedTuple):
         }
         answer = _capture(self.tool, *commands[self.tool], self.name)
         if answer.returncode:
-            return f"{self.tool} cannot find the cluster {self.name} ({_last_line(answer.stderr or answer.stdout)})"
+            return f"{self.tool} cannot access the cluster {self.name} ({_last_line(answer.stderr or answer.stdout)})"
         if self.tool != "minikube" and server not in answer.stdout.split():
             return f"the {self.tool} cluster {self.name} is not the one at {server}"
         return None

@@ -71,7 +71,10 @@ class HelmRelease(NamedTuple):
             return
         if self._rolls_out(DIAGNOSE_AFTER_S):
             return
-        print(f"\nThe rollout has not finished after {DIAGNOSE_AFTER_S} seconds. raftq doctor reports:", flush=True)
+        print(
+            f"\nkubectl reported no finished rollout within {DIAGNOSE_AFTER_S} seconds. raftq doctor reports:",
+            flush=True,
+        )
         doctor = (
             "--context",
             self.context.name,
@@ -86,7 +89,7 @@ class HelmRelease(NamedTuple):
         print("Still waiting. Ctrl-C stops the waiting, but not the rollout.", flush=True)
         if not self._rolls_out(ROLLOUT_TIMEOUT_S - DIAGNOSE_AFTER_S):
             raise Refused(
-                f"the rollout did not finish within {ROLLOUT_TIMEOUT_S // 60} minutes: "
+                f"kubectl reported no finished rollout within {ROLLOUT_TIMEOUT_S // 60} minutes: "
                 f"run `.venv/bin/raftq {shlex.join(doctor)}` to find the cause"
             )
 

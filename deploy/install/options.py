@@ -66,7 +66,8 @@ class Options(NamedTuple):
         namespace = trim(variables.get("NAMESPACE", "")) or "raftq"
         if not _NAMESPACE.fullmatch(namespace):
             raise Refused(
-                f"NAMESPACE={namespace} is not a valid namespace: use at most 63 lower-case letters, digits and hyphens"
+                f"NAMESPACE={namespace} is not a valid namespace: use at most 63 lower-case letters, digits and "
+                "hyphens, with no hyphen at either end"
             )
         return cls(
             image=ImageName.parse(variables.get("IMAGE", "")),

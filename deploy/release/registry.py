@@ -112,8 +112,8 @@ class Registry(NamedTuple):
         digest = _digest(done)
         if done.returncode or not digest:
             raise Refused(
-                f"the chart could not be pushed ({done.stderr.strip()}). The image is already in the registry, so fix "
-                f"this error and run make release again with IMAGE_DIGEST={image_digest}"
+                f"Helm did not confirm the push of the chart ({done.stderr.strip()}). The image is already in the "
+                f"registry, so fix this error and run make release again with IMAGE_DIGEST={image_digest}"
             )
         return digest
 
