@@ -1,7 +1,7 @@
 """A queue consumer that handles messages in order, and must therefore run as a singleton.
 
 It sends its fencing token (`RAFTQ_TERM`) with each request. The queue rejects any token below the highest that it has
-seen, so a consumer that was replaced while it was frozen cannot change anything when it resumes.
+seen, so a consumer that was frozen cannot change anything once its successor has sent a request.
 """
 
 import json

@@ -1,8 +1,8 @@
 """A FastAPI service in which every worker serves HTTP, and one worker of all pods also runs a background loop.
 
 The loop sends its fencing token with each write to `STORE`. The store must reject any token below the highest that it
-has seen, as ../fenced_writer/store.py does, so that a worker that was frozen cannot change anything when it resumes.
-If `STORE` is empty, the loop only logs.
+has seen, as ../fenced_writer/store.py does, so that a worker that was frozen cannot overwrite its successor's
+writes. If `STORE` is empty, the loop only logs.
 """
 
 import asyncio

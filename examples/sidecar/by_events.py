@@ -37,7 +37,7 @@ def main() -> None:
                 else:
                     print(f"following {leader['id']} in term {leader['term']}", flush=True)
         except (URLError, OSError):
-            print("no connection to the agent: not leading", flush=True)
+            print("cannot read the agent's event stream: not leading", flush=True)
         time.sleep(1)
 
 
