@@ -55,6 +55,13 @@ def test_name_of_another_volume_is_rejected(deployment: Deployment, name: str) -
     assert f'"{name}"' in refused.value.chart_message
 
 
+def test_name_of_the_certificate_volume_is_rejected_only_with_tls(deployment: Deployment) -> None:
+    assert installed(deployment, claim("http-tls"))["spec"]["volumeClaimTemplates"][1]["metadata"]["name"] == "http-tls"
+    with pytest.raises(Refused) as refused:
+        deployment.template(tls={"enabled": True, "secretName": "s"}, extraVolumeClaimTemplates=[claim("http-tls")])
+    assert '"http-tls"' in refused.value.chart_message
+
+
 @pytest.mark.parametrize(
     "given",
     [{"name": "files"}, claim("My_Files"), claim(size="much"), claim(accessModes=[]), claim(resources={})],

@@ -20,7 +20,9 @@ with the PVC.
 */}}
 {{- define "raftq.validateExtraClaimNames" -}}
 {{- $owners := dict -}}
-{{- range list "data" "auth" "peers" "token" "members" "kubernetes-api" -}}
+{{- $volumes := list "data" "auth" "peers" "token" "members" "kubernetes-api" -}}
+{{- if .Values.tls.enabled }}{{ $volumes = append $volumes "http-tls" }}{{ end -}}
+{{- range $volumes -}}
 {{- $_ := set $owners (include "raftq.volume" (list $ .)) "the chart" -}}
 {{- end -}}
 {{- range .Values.extraVolumes }}{{ $_ := set $owners .name "extraVolumes" }}{{ end -}}
