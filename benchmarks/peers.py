@@ -22,7 +22,7 @@ from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, Reques
 from raftq_k8s.run.watchdog import die_with_parent
 
 START_TIMEOUT_S = 20.0
-INSTALL = {"etcd": "apt-get install etcd-server", "pysyncobj": "pip install pysyncobj"}
+INSTALL = {"etcd": "apt-get install etcd-server etcd-client", "pysyncobj": "pip install pysyncobj"}
 """How to install each peer."""
 
 

@@ -209,7 +209,7 @@ def calm_plan(
 
 
 def _snapshots(rng: SimulationRng) -> SnapshotBounds:
-    """Return snapshot thresholds that are so low that every run takes snapshots."""
+    """Return snapshot thresholds that are so low that most runs take snapshots."""
     return SnapshotBounds(
         after_bytes=rng.choice((300, 2000, 1 << 20)),
         after_entries=rng.choice((5, 20, 100)),

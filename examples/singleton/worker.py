@@ -1,4 +1,4 @@
-"""A worker of which only one instance may run at a time. It reads its Raft term from the variable RAFTQ_TERM."""
+"""A worker of which only one instance may run at a time. It reads its fencing token from RAFTQ_TERM."""
 
 import os
 import time
