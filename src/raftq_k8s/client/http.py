@@ -26,6 +26,7 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 
 DEFAULT_ENDPOINT = "http://127.0.0.1:7480"
 DATA_PATH = "/v1/data"
+UPLOAD_PATH = "/v1/upload"
 SERVICE_ACCOUNT_HEADER = "Raftq-Service-Account-Token"
 """Header for a service account token. The proxy of the Kubernetes API server removes `Authorization`."""
 

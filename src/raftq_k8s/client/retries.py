@@ -271,6 +271,8 @@ class RetryingTransport:
             outcome = await self._attempt(server, request, budget.attempt_timeout_s(began))
             if isinstance(outcome, Redirected):
                 redirects += 1
+                # A follower redirects an upload until the leader has raised the cluster version for uploads.
+                only_leader = only_leader or request.path == http.UPLOAD_PATH
                 if only_leader and outcome.path == request.path and redirects < _MAX_REDIRECTS:
                     self.endpoints.leader = outcome.server
                     continue

@@ -4,11 +4,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client.http import UPLOAD_PATH, HttpRequest
 from raftq_k8s.client.models import decode_field
 from raftq_k8s.client.sessions import WriteSession, document_condition_headers
 
-UPLOAD_PATH = "/v1/upload"
 PIECE_BYTES = 256 << 10
 """Approximate maximum size of one upload request, in bytes.
 

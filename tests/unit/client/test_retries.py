@@ -231,6 +231,17 @@ async def test_redirect_to_leader_is_followed_and_remembered():
     assert leader.received[0].body == b'{"to":"raftq-1"}'
 
 
+async def test_first_upload_follows_the_redirect_to_the_leader():
+    async with ScriptedServer(json_reply(200, {"revision": 5})) as leader:
+        to_leader = Reply(307, b"", (("Location", f"{leader.url}/v1/upload"),))
+        async with (
+            ScriptedServer(json_reply(200, {"session": 1}), to_leader) as follower,
+            Client([follower.url], timeout_s=5) as client,
+        ):
+            assert await client.replace({f"k{number}": "x" * 100_000 for number in range(22)}) == 5
+    assert leader.requests[-1] == "PUT /v1/upload"
+
+
 async def test_unreachable_leader_is_forgotten():
     led = json_reply(200, {"leader": "raftq-1", "term": 8})
     async with ScriptedServer(redirect_to(await unused_address()), led) as server, Client([server.url]) as client:
