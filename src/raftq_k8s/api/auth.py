@@ -6,10 +6,11 @@ changes to the document without it. Probes never need the token, because the kub
 do their own authentication (see `elections.py`).
 
 Two more tokens are optional. If there is an admin token, only that token can administer the cluster, and it can also do
-everything else. If there is a metrics token, `/metrics` needs it, and it gives access to nothing else.
+everything else. If there is a metrics token, `/metrics` needs either that token or one that may administer the cluster.
+The metrics token gives access to nothing else.
 
 If no token is configured, an agent that listens only on loopback trusts its clients. It still rejects cross-site
-requests from browsers, and administrative requests that a proxy forwarded. An agent without a token that listens on
+writes from browsers, and administrative requests that a proxy forwarded. An agent without a token that listens on
 other addresses is read-only, unless `open_writes` is set.
 
 The token file is reloaded when it changes, so a token can be rotated without a restart. Each line is a valid token, so

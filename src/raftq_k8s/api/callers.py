@@ -45,8 +45,8 @@ class Callers:
         the client is authorized. Raise `Problem` if the token is invalid or the client is not authorized.
 
         A later restart of the container (`POD-UID/NAME`) is taken as proof that the program has exited. In Kubernetes,
-        it is therefore returned only if the request has a service account token, and is empty otherwise. The ID alone
-        is ambiguous, because static pods have the same UID on every node.
+        the returned container is therefore empty unless the request has a service account token. Without the token,
+        `POD-UID/NAME` would be ambiguous, because static pods have the same UID on every node.
         """
         token = _service_account_token(request)
         if self._tokens is None or token is None:

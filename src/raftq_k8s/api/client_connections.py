@@ -27,7 +27,10 @@ class ClientConnections(Generic[_C]):
     """Counts the open connections of each IP address, and decides which connections are refused. It does no I/O."""
 
     def __init__(self, limit: int, is_exempt: Callable[[str], bool], refusals: Counter[tuple[str, str]]) -> None:
-        """Allow `limit` connections from each address for which `is_exempt` is false. Count others in `refusals`."""
+        """Allow `limit` connections from each address, or any number if `is_exempt` is true for the address.
+
+        Refused connections and TLS handshakes are counted in `refusals`.
+        """
         self._limit = limit
         self._is_exempt = is_exempt
         self._refusals = refusals
@@ -38,7 +41,10 @@ class ClientConnections(Generic[_C]):
         self._handshakes = RateLimit(limit / (BURST / 1000))
 
     def admit(self, connection: _C, address: str | None) -> bool:
-        """Record a new connection, and return whether it is within the limit. `None` is the address of this pod."""
+        """Record a new connection, and return whether it is within the limit.
+
+        `address` is `None` for a client in this agent's own pod, to which no limit applies.
+        """
         if address is None:
             return True
         if self._counts[address] >= self._limit and not self._is_exempt(address):

@@ -58,7 +58,7 @@ class StatusReport(NodeStatus, frozen=True):
     """Readiness of the member's pod, and health of its application."""
     durations: dict[str, DurationReport] = msgspec.field(default_factory=dict)
     """Count and total seconds of two kinds of operation since the member started. `persist` covers its disk writes.
-    `commit` covers client writes, from submission to commit.
+    `commit` covers its client and internal writes, from submission until they are applied.
     """
 
 
@@ -135,7 +135,7 @@ class MemberView(msgspec.Struct, frozen=True):
     """Peers that belong to another cluster, each with the ID of that cluster."""
     durations: dict[str, DurationReport]
     """Count and total seconds of two kinds of operation since the member started. `persist` covers its disk writes.
-    `commit` covers client writes, from submission to commit.
+    `commit` covers its client and internal writes, from submission until they are applied.
     """
     problem: str | None
     """Why the member's HTTP API could not be queried, or `None` if the last query succeeded. If this is set, fields
@@ -152,9 +152,7 @@ class MemberView(msgspec.Struct, frozen=True):
 
     @property
     def is_unhealthy(self) -> bool:
-        """Whether the member's pod is not Ready or its application fails the health check. An unknown state counts as
-        healthy.
-        """
+        """Whether the member's pod is not Ready or its application is unhealthy. It is false if both are unknown."""
         return self.pod_ready is False or self.application_healthy is False
 
 

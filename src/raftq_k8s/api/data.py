@@ -8,8 +8,8 @@ A read takes one of these values for `?consistency=`:
 - `linearizable` (default): the response includes every write that any node acknowledged before the read began. Any node
   can serve it: the node requests a read index from the leader, and waits until it has applied the log up to that index
   (dissertation §6.4).
-- `lease`: the same guarantee, as long as clocks run at similar rates. The leader responds without contacting other
-  nodes.
+- `lease`: the same guarantee, as long as clocks run at similar rates. If the setting `lease_reads` is on, a leader
+  that holds the leader lease responds without contacting other nodes. Otherwise the read is served as `linearizable`.
 - `local`: the response shows what this node has applied. It may be stale, but it is always committed.
 """
 

@@ -90,9 +90,9 @@ class JoinRequest(CandidateLocation, frozen=True, kw_only=True):
 
 class JoinAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
-    """`host:port` of each agent whose address is known. The Raft leader comes first."""
+    """`host:port` of each agent whose address is known. The Raft leader, if known, comes first."""
     namespace: str
-    """Namespace of the candidate's pod. Empty outside of Kubernetes."""
+    """Namespace of the election. It comes from the service account token, or without one, from the request."""
     token: int | None = None
     """Fencing token granted to the candidate. If it is `None`, the candidate must keep waiting and join again.
 
@@ -307,7 +307,7 @@ class ElectionApi:
     # ---------------------------------------------------------------------------------------------------------- members
 
     def _members(self, request: web.BaseRequest) -> tuple[str, ...]:
-        """Return `host:port` of each agent whose address is known. The Raft leader comes first."""
+        """Return `host:port` of each agent whose address is known. The Raft leader, if known, comes first."""
         status = self._raftq.status()
         found: dict[MemberId, str] = {}
         for member in self._raftq.members.statuses():

@@ -15,8 +15,8 @@ change.
 Slow clients delay neither each other nor the event loop. Events are encoded once and written to 8 clients at a time.
 After writing to all clients, the sender sleeps for as long as it worked, so it uses at most half of the event loop's
 time. A client with too much unread data is disconnected, and resumes from the last event that it received. When a Raft
-snapshot replaces the document, the changes in between are unknown. All clients are then disconnected, and get 410 when
-they resume.
+snapshot replaces the document, the changes in between are unknown. All clients are then disconnected, and get 410 if
+they resume on the same node.
 """
 
 import asyncio

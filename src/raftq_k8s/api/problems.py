@@ -78,7 +78,7 @@ def body_too_large(limit_bytes: int) -> Problem:
 
 
 def too_many_connections(members: Mapping[str, object] | None = None) -> Problem:
-    """Return the 503 error for an exceeded connection limit. `members` are extra fields for its JSON body."""
+    """Return the 503 error for an agent at or near its connection limit. `members` are extra JSON fields."""
     detail = "this agent has too many open connections (see the setting connection_limit); nothing was done"
     return Problem(
         503, "too-many-connections", "Too many connections", detail, headers=RETRY_AFTER, members=members, close=True
