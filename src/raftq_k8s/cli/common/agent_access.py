@@ -1,7 +1,7 @@
 """Decides which servers a command connects to, and how it verifies them.
 
-The options come first. Without `--ca-file`, a command in an agent's pod takes the TLS settings of that agent, so that
-`kubectl exec raftq-0 -- raftq status` needs no option.
+The command's options take precedence. Without `--ca-file`, a command in an agent's pod uses the TLS settings of that
+agent, so that `kubectl exec raftq-0 -- raftq status` needs no option.
 """
 
 from collections.abc import Mapping, Sequence
@@ -48,7 +48,7 @@ def choose_access(servers: Sequence[str], ca_file: Path | None, local: LocalTls 
     invalid address.
     """
     if ca_file is not None and local is not None and all(map(_is_by_address, servers)):
-        local, ca_file = local._replace(ca_file=str(ca_file)), None  # only the agent's settings can supply the name
+        local, ca_file = local._replace(ca_file=str(ca_file)), None  # keep the agent's TLS server name
     if ca_file is not None:
         # A certificate names localhost, but not its IP address.
         return AgentAccess([normalize_endpoint(each, "https") for each in servers or ["localhost"]], ca_file)

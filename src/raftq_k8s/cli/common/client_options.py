@@ -76,7 +76,7 @@ AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the outpu
 
 
 class ServiceAccountRefused(errors.Unauthorized):
-    """The user has no API token, and a service account token could not be created or was rejected."""
+    """The user has no valid API token, and a service account token could not be created or was rejected."""
 
 
 _remote: "RemoteCluster | None" = None
@@ -185,10 +185,11 @@ def make_client(
 async def read_elections(
     client: Client, namespace: str | None, on_restricted: Callable[[str], object] = lambda _: None
 ) -> "ElectionList":
-    """Return all elections, or only those of `namespace` if the user has no token for more. Raises `ClientError`.
+    """Return the singletons' elections that the user may list. Raises `ClientError`.
 
-    The second case requires a kubeconfig, and calls `on_restricted` with the namespace. If `namespace` is `None`, that
-    of the kubeconfig context is used.
+    If the agents refuse the request and a kubeconfig is in use, the request is repeated with a service account token
+    of `namespace` (by default, the namespace of the kubeconfig context). The result then covers only that namespace,
+    and `on_restricted` is called with its name.
     """
     try:
         return await client.elections()

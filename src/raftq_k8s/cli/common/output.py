@@ -24,12 +24,12 @@ class Exit(IntEnum):
     """The command failed or found a problem, such as a missing key or an unmet condition."""
     USAGE = 2
     UNAVAILABLE = 3
-    """No agent or no leader was available. Nothing was changed, so the command can be retried."""
+    """The agents could not be reached, or could not serve the request. The command can safely be retried."""
     OUTCOME_UNKNOWN = 4
     NOT_PRINTED = 5
     """The command succeeded, but its result could not be written to standard output."""
     PROGRAM_DOWN = 6
-    """`raftq adopt` has restored a Deployment's earlier pod template, but the program did not start again."""
+    """`raftq adopt` has restored a Deployment's earlier pod template, but the program has not become ready."""
     INTERRUPTED = 130
 
 
@@ -80,7 +80,8 @@ def fail(message: str, code: int) -> int:
 def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool, untouched: str = "nothing") -> int | None:
     """Ask the user for confirmation. Return `None` to proceed, or the exit code if the command must stop.
 
-    `is_confirmed` is the value of `--yes`, which skips the prompt. `untouched` says what a refusal leaves unchanged.
+    `is_confirmed` is the value of `--yes`, which skips the prompt. If the user declines, the message is
+    "cancelled; `untouched` was changed".
     """
     if is_confirmed:
         return None

@@ -1,7 +1,7 @@
 """Decides which namespace a workload on the command line is in.
 
-The global option `--namespace` selects the agents, and a workload is written `NAMESPACE/NAME`. A bare `NAME` means what
-it meant in earlier releases, unless it could mean two workloads. Such a command is refused with both spellings.
+The global option `--namespace` selects the agents, and a workload is written `NAMESPACE/NAME`. A `NAME` without a
+namespace is also accepted. If it could mean several workloads, the command fails and prints the full name of each.
 """
 
 import shlex
@@ -95,7 +95,7 @@ def _describe_ambiguity(kind: str, name: str, namespaces: Iterable[str]) -> str:
 
 
 def refuse_ambiguous(kind: str, name: str, namespaces: Iterable[str]) -> int:
-    """Print the spellings of a `name` that exists in several `namespaces`, and return the exit code."""
+    """Report that `name` exists in several `namespaces`, and print each full name. Return the exit code."""
     return fail(f"{_describe_ambiguity(kind, name, sorted(namespaces))}; nothing was done", Exit.FAILURE)
 
 
@@ -107,7 +107,9 @@ async def explaining_namespaces(
     kind: str,
     find_namespaces: Callable[[], Awaitable[Iterable[str]]],
 ) -> AsyncIterator[None]:
-    """Tell the user what to type if a request lacks the namespace of the agents or of the workload. Raises `Exit` then.
+    """Catch errors that a missing namespace can cause, print what to type instead, and raise `typer.Exit`.
+
+    These errors are an ambiguous workload name, and a failed connection to the agents without a kubeconfig.
 
     `command` is the subcommand, such as `services move`, and `workload` and `pod` are its arguments. `find_namespaces`
     returns the namespaces that have a workload of this `kind` and name.

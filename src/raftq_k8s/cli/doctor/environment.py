@@ -1,6 +1,6 @@
 """Checks of an agent's environment: its settings, volume, CPU, DNS, peers, certificates and Kubernetes permissions.
 
-They run in the agent's pod, and use the agent's own code.
+They are meant to run in the agent's pod or on its machine, and use the agent's own code.
 """
 
 import asyncio
@@ -169,7 +169,7 @@ async def _unresolved(planned: ResolvedConfig) -> list[str]:
 
 
 async def check_peers(planned: ResolvedConfig) -> list[Finding]:
-    """Check that the Raft ports of the other members accept TCP connections."""
+    """Check that the Raft ports of the other initial members accept TCP connections."""
     if planned.peers:
         addresses = {member: (at.host, at.port) for member, at in planned.peers.items()}
     else:

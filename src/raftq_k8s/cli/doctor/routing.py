@@ -106,7 +106,7 @@ def _inspect(pod: str, known: Sequence[PodFinding], place: KubeContext) -> Itera
 def _check_standbys(
     cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: KubeContext
 ) -> Iterator[Finding]:
-    """Warn about followers that are not ready or fail their health check.
+    """Warn about followers whose pod is not ready or whose application is unhealthy.
 
     Such a follower could not serve traffic after a failover. Unreachable followers and the pods in `diagnosed` are
     skipped.

@@ -93,9 +93,10 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
 def check_wrappers(
     elections: Sequence[ElectionStatus], leader_version: str | None, place: KubeContext
 ) -> Iterator[Finding]:
-    """List the pods whose candidates are older than the leader, and may therefore join another raftq cluster.
+    """Warn about the pods whose candidates run an older version of raftq than the Raft leader.
 
-    The agents cannot tell a wrapper from `Client.lead`, which did not exist before `_FIRST_PROTECTED`.
+    Only wrappers before `_FIRST_PROTECTED` risk joining another raftq cluster. The agents cannot tell a wrapper from
+    `Client.lead`, so if the leader has a later version, the warning also lists pods that are not at risk.
     """
     pods = sorted({full_name(each.namespace, pod) for each in elections for pod in each.earlier_wrappers})
     if not pods:
@@ -173,7 +174,7 @@ def _keeps(election: ElectionStatus) -> bool:
 
 
 def _check_pod(election: ElectionStatus, pod: Manifest) -> Iterator[Finding]:
-    """Report what keeps the wrapper from reporting the program's exit, unless the pod's status can prove the exit."""
+    """Warn about what could keep the wrapper from reporting the program's exit, if the pod's status is no proof."""
     try:
         check_isolation(go_json.convert(pod, Pod))
     except Unproven as error:

@@ -53,7 +53,9 @@ def of_whole_release(reported: ReleaseTls, pods: Sequence[Pod]) -> ReleaseTls:
 
 
 async def read_release_tls(pods: Sequence[Pod], listen: Callable[[str], Awaitable[int]]) -> ReleaseTls:
-    """Ask the agents in `pods` for their TLS settings. Use TLS if all that respond serve it, or one requires it.
+    """Ask the agents in `pods` for their TLS settings, and return the settings that a client should use.
+
+    TLS is used if an agent requires it, or if all pods are configured for TLS and all agents that respond serve it.
 
     `listen` returns a loopback port that leads to the HTTP API of a pod. Raises `KubeError` if no agent responds.
     """
@@ -76,7 +78,10 @@ async def read_release_tls(pods: Sequence[Pod], listen: Callable[[str], Awaitabl
 
 
 async def _decisive_response(asking: Sequence[asyncio.Task[ReleaseTls | str]]) -> ReleaseTls | None:
-    """Return the settings of the first agent that serves only one protocol, or else of the first that responds."""
+    """Return the settings of the first agent that serves either only HTTP or only HTTPS.
+
+    If there is no such agent, return the first settings that were reported, or `None` if no agent reported any.
+    """
     first = None
     with suppress(TimeoutError):
         async with asyncio.timeout(None) as timeout:

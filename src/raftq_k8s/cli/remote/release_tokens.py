@@ -12,7 +12,7 @@ from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.text_input import to_utf8
 
 _USERS_FOLDER, _GENERATED_FOLDER = "/etc/raftq/token", "/etc/raftq/auth"
-"""Directories of an agent pod in which a Secret that the user supplies, and the chart's own Secret, are mounted."""
+"""Mount paths in an agent's pod: of the Secret that the user supplies, and of the chart's own Secret."""
 _GENERATED_ADMIN_TOKEN = "/data/raftq.admin-token"
 """The file to which an agent copies the admin token from the chart's own Secret."""
 _AUDIENCE = "raftq"
@@ -28,7 +28,8 @@ class SecretKey(NamedTuple):
 def find_token_keys(pods: Sequence[Pod]) -> Iterator[SecretKey]:
     """Yield the places where the token for the agents in `pods` may be stored, starting with the admin token.
 
-    The admin token is used only if every agent accepts it. A Secret may contain one that no agent uses.
+    The admin token is included only if every pod is configured to use one, because a Secret may contain an admin token
+    that the agents do not accept.
     """
     if not pods:
         return

@@ -25,9 +25,12 @@ _OPTIONAL_ROLES = {
     "-leader-direct": ("the direct route", "directRoute.enabled=false"),
     "-leader-services": ("leader Services", "leaderServices.enabled=false"),
 }
-"""The chart's Roles that no namespace administrator can grant, by suffix, with the feature and its off switch."""
+"""The chart's optional Roles that a namespace administrator may not create, keyed by the suffix of the Role's name.
+
+Each entry has the feature that needs the Role, and the Helm value that disables the feature.
+"""
 _RETRY_HINT = f"{CHART_HINT}, and pass the values of the failed command again if you still need them"
-"""After a failed upgrade, `--reuse-values` takes the values of the last successful revision."""
+"""Note for a repeated `helm upgrade`, whose `--reuse-values` ignores the values of a failed upgrade."""
 
 
 class _Info(msgspec.Struct, frozen=True):
