@@ -51,7 +51,7 @@ def decide(
     trial_s: float | None = None,
     keeps_args: bool = False,
 ) -> Adoption | Advice | None:
-    """Plan the adoption of a Deployment, or return `None` if it already runs under `raftq run`.
+    """Plan the adoption of a Deployment, or return `None` if it uses `raftq run` and no change is unfinished.
 
     `command` replaces the container's `command`, and also its `args` unless `keeps_args` is set. Returns `Advice` if
     another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
@@ -69,7 +69,7 @@ def decide(
 def decide_update(
     found: WorkloadSnapshot, agents: AgentsInfo, stop_signal: str = "", trial_s: float | None = None
 ) -> tuple[Update, Advice | None]:
-    """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt`.
+    """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt` or `InvalidRecord`.
 
     If another tool manages the Deployment and an update is due, also returns the step that the user must take.
     """

@@ -66,7 +66,10 @@ def find_writer(deployment: Mapping[str, Any], container: str, *, must_own_conta
 
 
 def find_last_writer(deployment: Mapping[str, Any]) -> str:
-    """Return the field manager that last changed the Deployment, ignoring status updates."""
+    """Return the field manager that probably changed the Deployment last, ignoring status updates.
+
+    This is a guess, because `managedFields` has no time for some writes. Returns `another client` if it has no entry.
+    """
     entries = [
         each for each in deployment["metadata"].get("managedFields") or () if each.get("subresource") != "status"
     ]

@@ -113,7 +113,7 @@ class SingletonGoal(NamedTuple):
     def of(
         cls, deployment: Manifest, container: str, services: Sequence[str], trial_s: float | None
     ) -> "SingletonGoal":
-        """Build the goal of an adopted Deployment. `trial_s` is the user's choice, which the wrapper may lack."""
+        """Build the goal of an adopted Deployment. Unless `trial_s` is `None`, it overrides the wrapper's `--trial`."""
         options = options_of(find_container(deployment, container))
         election = options.get("--election", deployment["metadata"]["name"])
         return cls(container, election, trial_s or trial_s_of(options), start_allowance_s(deployment), services)

@@ -7,12 +7,13 @@ its probes. The wrapper therefore takes over the container's probes (`probes.py`
 instead (`readiness.py`). If the agents serve TLS, the wrapper also gets their CA certificate (`agents_ca.py`).
 
 The original values are kept in an annotation of the Deployment. Undoing the adoption therefore needs no local file,
-ConfigMap or Secret. The values may contain a password, but only users who can read the Deployment can see the
-annotation.
+ConfigMap or Secret. The values may contain a password, but the annotation is visible only to users who can read the
+Deployment or its ReplicaSets, and thus the pod template.
 
 The annotation holds a patch and not a copy of the manifest. A patch uses little of the 256 KiB limit for annotations.
 It also preserves later changes to the image, the environment variables and the arguments when the adoption is undone.
-An update (`update.py`) does not change the annotation, so whatever an update may add is removed without its help.
+An update (`update.py`) does not change the annotation, so `remove_wrapper` must recognize by itself what an update has
+added.
 """
 
 import re

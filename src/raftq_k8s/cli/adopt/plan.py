@@ -44,11 +44,11 @@ class WorkloadSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CannotAdopt(Exception):
-    """The Deployment cannot be adopted, or its adoption cannot be undone. The message gives the cause and a remedy."""
+    """The Deployment cannot be adopted or updated, or its adoption cannot be undone. The message says why."""
 
 
 class CommandMissing(CannotAdopt):
-    """The container has no `command` in the manifest. The user must pass the command to `raftq adopt` after `--`."""
+    """The container has no `command` in the manifest. It must be read from the image, or be passed after `--`."""
 
     def __init__(self, container: str, arguments: Sequence[str], writer: str | None = None) -> None:
         """Build the message for `container`. It does not quote the container's `arguments`, which may hold secrets."""

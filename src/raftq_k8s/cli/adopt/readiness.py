@@ -23,7 +23,7 @@ _USUAL_PORTS: Final = range(7481, 7500)
 _PORT_NAME: Final = "raftq-ready"
 _PATH: Final = "/ready"
 _TIMING: Final = {"periodSeconds": 2, "timeoutSeconds": 5, "failureThreshold": 3}
-"""A pod is ready at most 2 seconds late, and stays ready until its wrapper has not responded for 15 seconds."""
+"""Timing of the wrapper's readiness probe. If the wrapper hangs, its pod stays ready for about 15 seconds."""
 _DEFAULT_DEADLINE_S: Final = 600
 _MAX_DEADLINE_S: Final = 2**31 - 1
 _POD_START_S: Final = 60

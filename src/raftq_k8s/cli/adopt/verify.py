@@ -34,7 +34,7 @@ _REMINDER_POLLS: Final = 30
 
 
 class AdoptionUndone(Exception):
-    """The adoption failed, and the program runs with the original Deployment again. The message gives the reason."""
+    """The adoption failed, and the original Deployment was restored. The message gives the reason."""
 
 
 class UpdateUndone(Exception):

@@ -52,7 +52,7 @@ class NotInRegistry(RegistryError):
 
 
 class _NoHttps(RegistryError):
-    """The server refused the connection, or does not speak TLS."""
+    """The server refused or reset the connection, or the TLS handshake failed, so it may serve only plain HTTP."""
 
 
 class _Reply(NamedTuple):
@@ -69,7 +69,7 @@ class _Token(msgspec.Struct, frozen=True):
 
 
 def is_private(host: str) -> bool:
-    """Return whether `host` is a loopback or private address. Link-local addresses and DNS names do not count."""
+    """Return whether `host` is `localhost`, or a loopback or private address that is not link-local."""
     try:
         address = ip_address(host)
     except ValueError:
