@@ -2,8 +2,8 @@
 
 The controller reads the Raft state and the log, gets the next action from `application_lease.py`, and carries it out
 through the hooks. It acts when this node's role changes, when a hook or the application reports, and when a deadline of
-the application lease is reached. Hooks get one call at a time, except that a stop interrupts a start. A hook that
-exceeds its timeout is cancelled, which kills its command and is counted in the metrics.
+the application lease is reached. Hooks get lease renewals even while a start is in progress. A stop first cancels all
+other calls. A hook that exceeds its timeout is cancelled, which kills its command and is counted in the metrics.
 """
 
 import asyncio

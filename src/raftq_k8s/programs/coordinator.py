@@ -17,7 +17,7 @@ simulated environments.
     random key of that start, or from the next instance of its container. Such an instance is told the fencing token
     that is in the log, reports that token as stopped, and only then waits for a grant. A late report carries an
     old token, so it does not affect a newer start. While neither reporter is present, the leader looks for the
-    kubelet's record of the exit (`singletons/crashes.py`).
+    kubelet's record of the exit (`controllers/singletons/crashes.py`).
  4. *Fencing tokens only increase*, across all elections of a cluster. If the log may have lost earlier starts, the
     first start derives its token from the wall clock, so that the token is higher than any that an earlier cluster can
     have issued.
@@ -383,7 +383,7 @@ class ElectionCoordinator:
         A lease renewal postpones this time, and a recorded exit may bring it forward. `next_lease` is the lease
         duration of the new holder. A new cluster first waits in case a program of an unknown earlier cluster is still
         running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter than the default or never
-        expires.
+        expires. In a recovered or restored cluster, the wait lasts 60 seconds.
         """
         elected_at, forgotten = self.leadership.elected_at, NEVER
         if self.leadership.may_lack_start:

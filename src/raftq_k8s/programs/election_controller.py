@@ -273,7 +273,10 @@ class Elections:
             requests.enqueued.set()
 
     async def _allow_elections(self) -> None:
-        """Upgrade the cluster version, if necessary, so that it supports singletons. Raise `Refused` if that fails."""
+        """Upgrade the cluster version, if necessary, so that it supports singletons.
+
+        Raise `Refused` if the upgrade does not finish within 2 seconds. It stays requested, and may happen later.
+        """
         members = self._node.members
         if members.version >= ELECTION_VERSION or await members.raise_version(ELECTION_VERSION, _VERSION_TIMEOUT_S):
             return
@@ -482,7 +485,7 @@ class Elections:
     def list(self, namespace: str | None = None) -> tuple[ElectionStatus, ...]:
         """Return the status of all elections, or of those in `namespace`, sorted by `NAMESPACE/NAME`.
 
-        Only the Raft leader knows the standbys.
+        An election with neither a holder nor a standby is omitted. Only the Raft leader knows the standbys.
         """
         raft, waiting = self._observe(), (name for name, each in self._coordinator.elections.items() if each.waiting)
         names = sorted(name for name in {*self._table.holders, *waiting} if namespace in (None, namespace_of(name)))

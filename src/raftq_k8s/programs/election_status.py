@@ -61,7 +61,8 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     may_watch_pods: bool | None = None
     """Whether the agents have the RBAC permission to watch the pods in this namespace. `None` if they have not checked.
 
-    A singleton that uses `--on-outage keep` needs this permission to survive the deletion of its pod.
+    With this permission, a singleton that uses `--on-outage keep` can fail over even if its pod is killed and deleted
+    before the wrapper has reported the program's exit.
     """
     trials: tuple[TrialStatus, ...] = ()
     """The trials of the revisions that the holder and the standbys belong to, oldest first."""

@@ -142,6 +142,4 @@ def find_conflict(holder: ElectionStarting, waiting: Sequence[WaitingCandidate])
 
 def _workload_of(pod: str) -> str:
     """Guess a pod's workload from the pod's name, which a Deployment builds as `WORKLOAD-HASH-SUFFIX`."""
-    # Kubernetes cuts the name to 58 characters before it appends the suffix of 5, which can remove the last hyphen.
-    is_cut = len(pod) == 63 and pod[57] != "-"
-    return (pod if is_cut else pod.rpartition("-")[0]).rpartition("-")[0]
+    return revision_of(pod).rpartition("-")[0]

@@ -155,7 +155,10 @@ class ApplicationState(msgspec.Struct, frozen=True, kw_only=True):
     Count the time from before the request was sent. The value is 0 while the application should not run.
     """
     renew_deadline_ms: Milliseconds
-    """Milliseconds until the application should begin to shut down. A later response may extend this time."""
+    """Milliseconds until the application should begin to shut down. A later response may extend this time.
+
+    The value is 0 while the application should not run.
+    """
     ask_left_ms: Annotated[
         Milliseconds,
         msgspec.Meta(description="Deprecated name of renew_deadline_ms", extra_json_schema={"deprecated": True}),
@@ -166,8 +169,9 @@ class ApplicationState(msgspec.Struct, frozen=True, kw_only=True):
     It is false after a failed health check or the report `{"healthy": false}`.
     """
     holder: MemberId | None
-    """Member whose application has started and not yet stopped, according to the Raft log."""
+    """Member whose application has started and not yet stopped, according to the Raft log. `None` if none is known."""
     holder_term: Term | None
+    """Raft term in which the application of `holder` was started. `None` if `holder` is `None`."""
 
 
 class ApplicationReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -44,7 +44,7 @@ run again. Otherwise, let v be the term of the leader that last granted time to 
 If the log has lost a, the holder of a was cut off before this cluster's first election, and the wait of rule 6 is
 sufficient for the same reasons.
 
-The proof concerns one cluster. A wrapper ignores the replies of any other cluster (see the package `run`).
+The proof concerns one cluster. A wrapper ignores the replies of any other cluster (see `run/agent_choice.py`).
 
 The proof makes two assumptions. First, clock rates differ by at most 10%. Second, something stops the program in time:
 either the watchdog of `raftq run`, which fails only if the kernel freezes, or an application that checks `valid_until`.
@@ -138,7 +138,9 @@ def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Mill
 
 
 def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVER) -> Instant:
-    """Return the time by which a program's lease has certainly expired. No successor may start earlier.
+    """Return the time by which a program's lease has certainly expired.
+
+    A successor may start earlier only if the program's exit has been recorded.
 
     `elected_at` is when this leader was elected, or `NEVER` if this leader itself allowed the program to start.
     `granted_at` is when this leader last renewed the lease.

@@ -60,7 +60,7 @@ class ProgramRequests:
         """Return the state that tells a polling program whether to run.
 
         Only one program is told to run, but all get the same `state` and `holder`. A new leader that cannot start the
-        application yet delays the response by up to 0.5 seconds, in case it can by then.
+        application yet delays its response to a program with a key by up to 0.5 seconds, in case it can by then.
         """
         await self._accept_proof(program)
         if program.key and self._hook is not None and self._may_start_soon(program):

@@ -44,7 +44,7 @@ The real lease never expires, so it would give useless intervals.
 _LOST_MS = 1000.0
 """Milliseconds that the program has to stop if the agents refuse to renew its lease."""
 _REPORT_SHARE = 0.1
-"""Fraction of `--stop-timeout` that is reserved for reporting the program's exit. Used when the pod terminates.
+"""Fraction of `--stop-timeout` that is reserved for reporting the program's exit. Used when the wrapper exits.
 
 The kubelet kills the container at the end of the grace period, after which the wrapper can no longer report the exit.
 """
@@ -225,8 +225,8 @@ class CandidateState:
     def _lost(self, now: float) -> None:
         """Stop the program within 1 second, because the agents have refused to renew its lease.
 
-        The Raft log records another holder, or none. With correct clocks, the program would already have stopped. So
-        the cluster has lost its state or this machine was frozen, and another instance may already be running.
+        The Raft log records another holder, or none. For example, the cluster has lost its state, this machine was
+        frozen, or an operator has released the election. Another instance may already be running.
 
         The exit is still reported, because this candidate remains the holder if the leader's proposal to replace it is
         not committed.

@@ -10,7 +10,7 @@ from typing import Any
 from raftq_k8s.run.election_client import CandidateState, ElectionRequest
 
 RETRY_MS = (50.0, 100.0, 200.0, 500.0, 1000.0)
-"""Back-off delays in milliseconds after all agents have failed to respond. The last delay repeats."""
+"""Back-off delays in milliseconds after a request has failed at every agent. The last delay repeats."""
 REPORT_MS = 5000.0
 """Milliseconds that a leaving candidate spends trying to report the program's exit. After that, it gives up.
 
@@ -32,11 +32,11 @@ class RequestSchedule:
         self.due_at = 0.0
         """Earliest time at which the next request may be sent."""
         self.failed_rounds = 0
-        """Number of passes through the list of agents that have failed since the last response."""
+        """Number of passes through the list of agents that have failed since the last successful request."""
 
     @property
     def is_outage(self) -> bool:
-        """Whether the agents have been unreachable for longer than a Raft election explains."""
+        """Whether requests to the agents have been failing for longer than a Raft election explains."""
         return self.failed_rounds > _QUIET_ROUNDS
 
     def answered(self, request: ElectionRequest, answer: Mapping[str, Any], asked_at: float, now: float) -> None:
@@ -49,7 +49,7 @@ class RequestSchedule:
             self.due_at = now + self._state.renewal_interval_ms  # the agent would repeat `stop` immediately
 
     def round_failed(self, now: float) -> None:
-        """Back off, because no agent has responded in a whole pass through their list."""
+        """Back off, because a whole pass through the list of agents has failed."""
         self.due_at = self._state.retry_at(now, RETRY_MS[min(self.failed_rounds, len(RETRY_MS) - 1)])
         self.failed_rounds += 1
 

@@ -1,7 +1,8 @@
 """The subprocess of `raftq run --server` that polls an agent and tells the watchdog when to run the program.
 
 It is a separate process because an HTTP request can be slow and the watchdog must never block. Each lease is counted
-from before the request was sent. If the agent does not respond, no order is sent, and the latest lease expires. The
+from before the request was sent. If the agent does not respond, no order is sent, and the latest lease expires. If two
+connections in a row are refused, the agent has probably exited, so the program is told to stop immediately. The
 watchdog starts this process as `python -m raftq_k8s.run.sidecar_client URL TOKEN_FILE [CA_FILE] DESCRIPTOR`.
 
 Several such processes may poll the same agent, which allows only one program to run at a time. Each request therefore

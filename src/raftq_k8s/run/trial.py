@@ -90,8 +90,8 @@ class TrialState:
     def readiness(self) -> Readiness:
         """The result of the pod's readiness probe.
 
-        A program that is starting leaves the pod ready for as long as a trial would wait for it. Otherwise a failover
-        would take the pod's other containers out of their Services.
+        Once the revision has passed, a program that is starting leaves the pod ready for as long as a trial would wait
+        for it. Otherwise a failover would take the pod's other containers out of their Services.
         """
         if self._has_passed:
             if self._health is Health.UNREADY or (self._health is Health.WAITING and self._outcome == "failed"):
