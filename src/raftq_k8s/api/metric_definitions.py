@@ -56,7 +56,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_last_failover_timestamp_seconds",
             "gauge",
-            "Unix time of the last leader change that this agent observed; absent before the first change",
+            "Unix time of the last failover that this agent observed; absent if there was none",
         ),
         MetricInfo(
             "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
@@ -65,7 +65,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_tolerable_failures",
             "gauge",
-            "Number of additional voters that can fail without losing the quorum; reported only by the leader",
+            "Additional voters that can fail without losing the quorum; reported only by the leader",
         ),
         MetricInfo(
             "raftq_members",
@@ -82,7 +82,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_peer_lag_entries",
             "gauge",
-            "Number of log entries by which a member lags behind; reported only by the leader",
+            "Log entries by which a member lags behind; reported only by the leader",
             ("peer",),
         ),
         MetricInfo(
@@ -96,8 +96,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_discovery_peers",
             "gauge",
-            "Number of peers discovered, by source: the headless Service's DNS records (dns), the pod list "
-            "(kubernetes) or the peers setting (static)",
+            "Discovered peers, by source: DNS records (dns), the pod list (kubernetes) or the peers setting (static)",
             ("source",),
         ),
         MetricInfo(
@@ -114,7 +113,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_invalid_frames_total",
             "counter",
-            "Number of invalid frames and rejected connections on the Raft port",
+            "Invalid frames and rejected connections on the Raft port",
             ("kind",),
         ),
         MetricInfo(
@@ -123,12 +122,12 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_certificate_expiry_timestamp_seconds",
             "gauge",
-            "Unix time at which this member's TLS certificate expires; absent if TLS between members is not configured",
+            "Unix time at which this member's TLS certificate expires; absent without TLS between members",
         ),
         MetricInfo(
             "raftq_http_certificate_expiry_timestamp_seconds",
             "gauge",
-            "Unix time at which the TLS certificate of the HTTP API expires; absent if the HTTP API has no TLS",
+            "Unix time at which the HTTP API's TLS certificate expires; absent without one",
         ),
         # Log and volume
         MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
@@ -139,13 +138,12 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_snapshot_age_seconds",
             "gauge",
-            "Time since this agent last wrote a Raft snapshot; absent if it has written none since it started",
+            "Time since this agent last wrote a Raft snapshot; absent if it wrote none since it started",
         ),
         MetricInfo(
             "raftq_backup_age_seconds",
             "gauge",
-            "Time since a complete backup was last downloaded from this agent; absent if none was downloaded since "
-            "the agent started",
+            "Time since this agent last sent a complete backup; absent if it sent none since it started",
         ),
         MetricInfo(
             "raftq_volume_bytes",
@@ -200,13 +198,11 @@ METRICS: Mapping[str, MetricInfo] = {
             ("limit", "limited_namespace"),
         ),
         # Kubernetes
-        MetricInfo(
-            "raftq_reconciles_total", "counter", "Number of reconciliations by each controller", ("controller",)
-        ),
+        MetricInfo("raftq_reconciles_total", "counter", "Reconciliations by each controller", ("controller",)),
         MetricInfo(
             "raftq_reconcile_errors_total",
             "counter",
-            "Number of failed reconciliations; write conflicts do not count as failures",
+            "Failed reconciliations; write conflicts do not count as failures",
             ("controller",),
         ),
         MetricInfo(
@@ -223,13 +219,13 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_labelled_leaders",
             "gauge",
-            "Number of pods that had the leader label when this agent last read them; normally 1",
+            "Pods that had the leader label when this agent last read them; normally 1",
         ),
         MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
         MetricInfo(
             "raftq_leader_endpoints",
             "gauge",
-            "Number of Ready pods with the leader label; if it is 0, Services that select the label have no endpoint",
+            "Ready pods with the leader label; if there are none, Services that select the label have no endpoint",
         ),
         MetricInfo(
             "raftq_label_lag_seconds",
@@ -239,8 +235,8 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_label_writes_total",
             "counter",
-            "Number of attempts to write a pod's role label, by outcome: written, conflict, gone (the pod no longer "
-            "exists), rejected, unreachable, or withheld (not sent because leadership changed)",
+            "Attempts to write a pod's role label, by outcome: written, conflict, gone (no such pod), rejected, "
+            "unreachable, or withheld (not sent because leadership changed)",
             ("outcome",),
         ),
         MetricInfo(
@@ -264,34 +260,33 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_leader_service_spares",
             "gauge",
-            "Number of Ready standby pods that could take over a leader Service; reported only by the Raft leader",
+            "Ready standby pods that could take over a leader Service; reported only by the Raft leader",
             ("leader_service",),
         ),
         MetricInfo(
             "raftq_leader_service_changes_total",
             "counter",
-            "Number of times that this agent switched a leader Service to another pod, by reason",
+            "Switches of a leader Service to another pod that this agent made, by reason",
             ("leader_service", "reason"),
         ),
         MetricInfo(
             "raftq_leases_released_total",
             "counter",
-            "Number of times that this agent released a Kubernetes Lease (NAMESPACE/NAME) because its holder had "
-            "exited",
+            "Releases of a Kubernetes Lease (NAMESPACE/NAME) by this agent after its holder had exited",
             ("lease",),
         ),
         MetricInfo(
             "raftq_leases_ran_out_total",
             "counter",
-            "Number of times that a Kubernetes Lease in release_leases expired without an early release; the reason "
-            "label shows why the agents did not release it",
+            "Expirations of a Kubernetes Lease in release_leases, by the reason why the agents did not release it",
             ("lease", "reason"),
         ),
         MetricInfo(
             "raftq_election_held",
             "gauge",
-            "1 if the singleton (NAMESPACE/NAME) is considered to be running, otherwise 0. Also 0 if a singleton with "
-            "--on-outage keep has not contacted the agents for 10 seconds. Reported only by the Raft leader",
+            "1 if the singleton (NAMESPACE/NAME) may be running; 0 if not, or if it uses --on-outage keep and has "
+            "not contacted the agents for 10 seconds; absent if it has no holder and no standby. "
+            "Reported only by the Raft leader",
             ("election",),
         ),
         MetricInfo(
@@ -303,27 +298,22 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_election_waiting",
             "gauge",
-            "Number of standby candidates that are waiting to run a singleton; reported only by the Raft leader",
+            "Standby candidates that are waiting to run a singleton; reported only by the Raft leader",
             ("election",),
         ),
         MetricInfo(
-            "raftq_election_starts_total",
-            "counter",
-            "Number of times that this agent allowed a singleton to start",
-            ("election",),
+            "raftq_election_starts_total", "counter", "Starts of a singleton that this agent allowed", ("election",)
         ),
         MetricInfo(
             "raftq_api_requests_total",
             "counter",
-            "Number of requests to the Kubernetes API, by method and status code; the code is none if no response "
-            "arrived",
+            "Requests to the Kubernetes API, by method and status code; the code is none if no response arrived",
             ("method", "code"),
         ),
         MetricInfo(
             "raftq_api_last_success_timestamp_seconds",
             "gauge",
-            "Unix time of the last successful request to the Kubernetes API, or the agent's start time if no request "
-            "has succeeded yet",
+            "Unix time of the last successful request to the Kubernetes API; initially the agent's start time",
         ),
         # Application
         MetricInfo(
@@ -334,14 +324,13 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_application_state",
             "gauge",
-            "1 for the current state of the application that this agent manages, and 0 for the other states",
+            "1 for the current state of this agent's application, and 0 for the other states",
             ("state",),
         ),
         MetricInfo(
             "raftq_application_hooks_total",
             "counter",
-            "Number of calls to application hooks, by outcome: done, failed, or killed (the call timed out or was "
-            "superseded by a newer one)",
+            "Calls to application hooks, by outcome: done, failed, or killed (timed out or cancelled)",
             ("hook", "outcome"),
         ),
         # Process
@@ -349,13 +338,12 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_event_loop_lag_seconds",
             "histogram",
-            "Delay with which the agent's event loop runs timers; high values mean that the process is blocked or "
-            "short of CPU",
+            "Delay of the event loop's timers; high values mean that the agent is blocked or short of CPU",
         ),
         MetricInfo(
             "raftq_event_loop_stalls_total",
             "counter",
-            "Number of times that the agent's event loop stalled for more than 25% of the minimum election timeout",
+            "Event loop stalls that lasted longer than 25% of the minimum election timeout",
         ),
         MetricInfo(
             "process_cpu_seconds_total", "counter", "Total user and system CPU time of the agent process, in seconds"
