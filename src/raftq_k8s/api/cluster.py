@@ -217,7 +217,8 @@ class ClusterApi:
             async with self._application_suspended(target):
                 leader = await self._raftq.transfer_leadership(target, self._timeout_s)
         except InvalidTransferTarget as error:
-            raise Problem(409, "transfer-refused", "Transfer refused", f"{error}; nothing was done") from None
+            detail = f"{error}; no transfer was started"  # the application may already have been stopped
+            raise Problem(409, "transfer-refused", "Transfer refused", detail) from None
         except TransferFailed as error:
             raise Problem(503, "transfer-failed", "Transfer failed", str(error), headers=RETRY_AFTER) from None
         return json_response({"leader": leader, "term": self._raftq.leadership().term})

@@ -241,7 +241,7 @@ class ElectionApi:
         except NotServing:
             raise self._not_serving(request) from None
         except Refused as error:
-            raise _refused(error) from None
+            raise _refused(error, had_no_effect=not isinstance(call, JoinCall)) from None
         except LimitReached as error:
             raise self._limits.refuse(error, namespace_of(call.election)) from None
         except COMMIT_ERRORS as error:
@@ -430,5 +430,6 @@ def _digest(key: str) -> bytes:
     return sha256(key.encode()).digest()
 
 
-def _refused(error: Exception) -> Problem:
-    return Problem(409, "election-refused", "Refused", f"{error}; nothing was done")
+def _refused(error: Exception, *, had_no_effect: bool = True) -> Problem:
+    """Return the 409 error. A refused join can have an effect: the leader may raise the cluster version later."""
+    return Problem(409, "election-refused", "Refused", f"{error}; nothing was done" if had_no_effect else str(error))

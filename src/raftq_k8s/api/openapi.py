@@ -97,7 +97,7 @@ def _operation_object(route: Route, operation: Operation, needs_token: bool) -> 
 
 def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
     problems = {
-        400: "the request is malformed",
+        400: "the request is malformed, or has too many headers",
         431: "the request headers are too large",
         500: "an internal error occurred in the agent",
     }
@@ -213,7 +213,7 @@ _PROBLEM: Json = {
         "limit": {"type": "string", "description": "name of the setting whose limit the request exceeds"},
         "outcome": {
             "const": "unknown",
-            "description": "the write may or may not have taken effect: read the data before you retry",
+            "description": "the request may or may not have taken effect: check before you retry",
         },
         "token_kind": {
             "const": "pod",
@@ -371,7 +371,7 @@ _WRITE_RESPONSES = {
 }
 _SEQUENCE_REUSED = "this Idempotency-Key was already used for a different write"
 _WRITE_PROBLEMS = {
-    404: "not returned by this operation; listed only because earlier versions of this API description list it",
+    404: "never returned; listed only for compatibility with earlier versions of this API description",
     409: "the write conflicts with the current state, for example because its session has expired or the document is "
     "not a JSON object",
     412: "a precondition was not met; nothing was changed",
@@ -392,7 +392,8 @@ _RENEW_PROBLEMS = {
 }
 _CANDIDATE_PROBLEMS = {
     **_RENEW_PROBLEMS,
-    403: f"the service account token, API token or admin token is not accepted, or {_TLS_REQUIRED}",
+    403: "the service account token, API token or admin token is not accepted, a header such as `Host` is not allowed, "
+    f"or {_TLS_REQUIRED}",
     504: "it is unknown whether the request took effect: retry it",
     **_REFUSED,
 }
@@ -436,7 +437,9 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
             200: _response(_object(revision=_NUMBER, existed={"type": "array", "items": {"type": "boolean"}})),
             **_REDIRECTED,
         },
-        _WRITE_PROBLEMS | _INVALID_WRITE | _EXPENSIVE_PATCH,
+        _WRITE_PROBLEMS
+        | _INVALID_WRITE
+        | {413: f"the transaction has too many conditions or operations, {_EXPENSIVE_PATCH[413]}"},
         (_REDIRECT, _IDEMPOTENCY_KEY),
         _body(_TRANSACTION),
     ),
@@ -521,7 +524,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "Transfer leadership to another member",
         {200: _response(_object(leader=_TEXT, term=_NUMBER)), **_REDIRECTED},
         {
-            **_REFUSED,
+            409: "the agent refused to start the transfer for the reason given in `detail`",
             503: "the agent cannot serve the request now, or the transfer failed or timed out: check which member "
             "is the leader before you retry",
         },
@@ -548,7 +551,11 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run` and "
         "`Client.lead`). A follower forwards the request to the leader",
         {200: _response(_struct(JoinAnswer))},
-        _CANDIDATE_PROBLEMS,
+        {
+            **_CANDIDATE_PROBLEMS,
+            409: "the agent refused the candidate for the reason given in `detail`. If singletons cannot be enabled "
+            "yet, the leader may still raise the cluster version later",
+        },
         (_ELECTION, _CLUSTER, _TRIALS),
         _body(_struct(JoinRequest)),
     ),

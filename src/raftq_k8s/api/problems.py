@@ -64,7 +64,8 @@ class Problem(Exception):
 
 
 def bad_request() -> Problem:
-    return Problem(400, "bad-request", "Bad request", "this is not a well-formed HTTP/1.1 request", close=True)
+    detail = "this is not a well-formed HTTP/1.1 request, or it has too many headers"
+    return Problem(400, "bad-request", "Bad request", detail, close=True)
 
 
 def headers_too_large(limit_bytes: int) -> Problem:
@@ -79,7 +80,7 @@ def body_too_large(limit_bytes: int) -> Problem:
 
 def too_many_connections(members: Mapping[str, object] | None = None) -> Problem:
     """Return the 503 error for an agent at or near its connection limit. `members` are extra JSON fields."""
-    detail = "this agent has too many open connections (see the setting connection_limit); nothing was done"
+    detail = "this agent has too many open connections (see the setting connection_limit): retry later"
     return Problem(
         503, "too-many-connections", "Too many connections", detail, headers=RETRY_AFTER, members=members, close=True
     )
@@ -142,7 +143,7 @@ def from_error(error: Exception) -> Problem:
         case errors.VolumeFull():
             detail = (
                 "the leader's disk is full, or too few voters have free disk space to form a quorum: enlarge the "
-                "volumes or delete keys; nothing was done"
+                "volumes, or delete keys without using a condition, transaction or session; nothing was done"
             )
             return Problem(507, "volume-full", "Volume full", detail)
         case errors.OutcomeUnknown():

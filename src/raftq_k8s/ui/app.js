@@ -186,7 +186,7 @@ function judgeLabels(view) {
     return ["good", leader, "matches the Raft leader"];
   }
   const labelled = label.leaders.join(", ") || "no pod";
-  const hint = leader ? `but the Raft leader is ${leader}` : "there is no Raft leader";
+  const hint = leader ? `but the Raft leader is ${leader}` : "no Raft leader is known";
   return [label.pending ? "warn" : "bad", labelled, hint];
 }
 

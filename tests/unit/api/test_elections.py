@@ -206,6 +206,15 @@ async def test_program_is_not_moved_where_nobody_waits(scene, body, snapshot):
     snapshot(answer["detail"])
 
 
+async def test_join_that_needs_a_higher_cluster_version_is_refused(scene, monkeypatch, snapshot):
+    """The leader remembers the requested version, so the refusal must not claim that nothing was done."""
+    monkeypatch.setattr(controller, "ELECTION_VERSION", scene.node.members.version + 100)
+    monkeypatch.setattr(controller, "_VERSION_TIMEOUT_S", 0.01)
+    status, answer = await scene.ask("join", {"key": ANNA})
+    assert (status, answer["type"]) == (409, "urn:raftq:problem:election-refused")
+    snapshot(answer["detail"])
+
+
 async def test_unknown_election_is_not_moved(scene):
     assert (await scene.ask("move", {}, election="mail"))[0] == 404
 
