@@ -134,8 +134,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     nofailover: Annotated[
         Literal["off", "on"],
         _doc(
-            "whether this member is excluded from becoming the leader. It still votes and replicates data. Turn this "
-            "on for fewer than half of the voters"
+            "whether this member is excluded from becoming the leader. It still votes and replicates data. Leave this "
+            "off on a majority of the voters"
         ),
     ] = "off"
     leader_priority: Annotated[
@@ -173,7 +173,10 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ] = 5
     replace_dead_after_s: Annotated[
         Annotated[float, Meta(ge=1, le=1 << 31)] | None,
-        _doc("number of seconds after which an unresponsive voter is replaced by a learner (default: never)"),
+        _doc(
+            "number of seconds after which an unresponsive voter is replaced by a learner, if one has caught up with "
+            "the leader (default: never)"
+        ),
     ] = None
 
     lease_reads: Annotated[
@@ -272,8 +275,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         int,
         _doc(
             "maximum number of requests per second with which the pods of one namespace may join elections. Short "
-            "bursts may exceed this rate. A standby sends such a request twice per lease duration. The value 0 means "
-            "no limit. Use the same value on all members",
+            "bursts may exceed this rate. A standby normally sends such a request twice per lease duration. The value "
+            "0 means no limit. Use the same value on all members",
             ge=0,
             le=1_000_000,
         ),
@@ -282,9 +285,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     token_file: Annotated[
         str,
         _doc(
-            "file that contains the API tokens, one per line. Clients must send one of them as a bearer token to "
-            "write data or administer the cluster. The file is reloaded when it changes. Without this file, the agent "
-            "is read-only unless http_host is a loopback address or auth_writes is off"
+            "file that contains the API tokens, one per line. Clients must send one of them as a bearer token to write "
+            "data or administer the cluster. The file is reloaded when it changes. Without this file, clients cannot "
+            "write data unless http_host is a loopback address or auth_writes is off"
         ),
     ] = ""
     admin_token_file: Annotated[
@@ -440,8 +443,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "comma-separated namespaces in which the agents manage leader Services. A leader Service has the label "
-            "raftq.io/leader-of, and the agents route it to one healthy pod. Requires RBAC permission to write "
-            "EndpointSlices in those namespaces"
+            "raftq.io/leader-of, and the agents route it to one healthy pod. Requires RBAC permission to watch "
+            "Services and Leases, and to manage EndpointSlices, in those namespaces"
         ),
     ] = ""
 
@@ -449,9 +452,10 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "comma-separated Kubernetes Leases of other workloads, each in the form NAMESPACE/LEASE. The agents "
-            "release such a Lease as soon as its holder crashes. An entry can be followed by space-separated options. "
-            "Add pods=NAMESPACE if the workload's pods are in another namespace. Add container=NAME if only that "
-            "container can hold the Lease. Requires RBAC permission to read the pods and patch the Leases"
+            "release such a Lease as soon as they can confirm that its holder has exited. An entry can be followed by "
+            "space-separated options. Add pods=NAMESPACE if the workload's pods are in another namespace. Add "
+            "container=NAME if only that container can hold the Lease. Requires RBAC permission to read and watch the "
+            "pods and the Leases, and to patch the Leases"
         ),
     ] = ""
 
@@ -459,15 +463,16 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _Wait | None,
         _doc(
             "maximum time in milliseconds for which an agent delays its shutdown until a missing voter returns. The "
-            "agent waits only if its shutdown would leave the cluster without a quorum. The default is 10000 on "
-            "Kubernetes, and 0 elsewhere"
+            "agent waits only if its shutdown would leave the cluster without a quorum. The default is 10000 if the "
+            "agent uses the Kubernetes API, and otherwise 0"
         ),
     ] = None
     endpoint_settle_ms: Annotated[
         _Wait | None,
         _doc(
             "time in milliseconds for which the agent keeps forwarding requests during shutdown. This gives Services "
-            "time to stop routing to the pod. The default is 3000 on Kubernetes, and 0 elsewhere"
+            "time to stop routing to the pod. The default is 3000 if the agent uses the Kubernetes API, and otherwise "
+            "0"
         ),
     ] = None
 
@@ -495,15 +500,16 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_file: Annotated[
         str,
         _doc(
-            "file to which the agent writes this member's role and the current leader. On the leader, the file also "
-            "contains the time until which the application may act as the leader"
+            "file to which the agent writes the application's role and the current leader. While the role is leader, "
+            "the file also contains the time until which the application may act as the leader"
         ),
     ] = ""
     application_status_source: Annotated[
         Literal["hook", "put"],
         _doc(
-            "how the agent learns that the application has started as the leader or has stopped. With hook, it uses "
-            "the result of the application hook. With put, the application reports its state with PUT /v1/application"
+            "how the agent learns that the application has started as the leader or has stopped. With hook, it relies "
+            "on application_exec, application_webhook, application_file or raftq run. With put, it also waits for the "
+            "application to report its state with PUT /v1/application"
         ),
     ] = "hook"
     application_stop_timeout_ms: Annotated[

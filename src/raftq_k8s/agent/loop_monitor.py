@@ -63,7 +63,7 @@ class LoopMonitor:
             self._not_logged += 1
             return
         cause = (
-            "the agent was probably busy with a blocking operation or a high load"
+            "the agent was probably busy with a long computation or a high load"
             if cpu_s > lag_s / 2
             else "the process was probably frozen, throttled or starved of CPU"
         )

@@ -115,10 +115,8 @@ async def _start_and_wait(agent: Agent, log_filter: process.MemberLogFilter) -> 
     await agent.start(log_filter)
     try:
         await agent.wait_failed()
-    except DiskFull as error:  # a restart would free no space, so keep running and report the problem
-        logger.error(
-            "the disk is full; the agent restarts automatically once enough space is free. The error was: %s", error
-        )
+    except DiskFull:  # a restart would free no space, so keep running; the Raft node has logged the error
+        logger.error("the disk is full: free some space; the agent restarts automatically once enough space is free")
         await agent.wait_for_disk_space()
         agent.restart.request(process.no_work)
         await agent.restart.wait_requested()

@@ -102,8 +102,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         return
     if not await may_be_archived(fenced, has_leader):
         log.warning(
-            "this member cannot rejoin yet, because its volume is an outdated copy; once cluster %s has a leader with "
-            "a quorum, the agent automatically archives the volume and rejoins",
+            "this member cannot rejoin yet, because its volume is an outdated copy; the agent archives the volume "
+            "and rejoins automatically once it can confirm that cluster %s has a leader with a quorum",
             fenced.cluster,
         )
         return
@@ -113,7 +113,7 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         _delete_earlier_archives(folder)
     log.warning(
         "the cluster no longer accepts this member's volume (reason: %s); the agent has archived it in %s, and will "
-        "rejoin with an empty volume",
+        "ask to rejoin with an empty volume",
         fenced.kind,
         folder,
     )

@@ -163,7 +163,8 @@ class PeerTls:
             context.load_verify_locations(self._files.ca)
         except ssl.SSLError as error:
             raise UnusableFile(
-                f"{self._files.ca} contains no valid CA certificate: {describe_tls_error(error)}"
+                f"cannot load the CA certificates in {self._files.ca} ({describe_tls_error(error)}); the file must "
+                "contain valid certificates in PEM format"
             ) from None
         load_certificate(context, self._files.certificate, self._files.key)
         return context
