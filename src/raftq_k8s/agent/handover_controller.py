@@ -2,7 +2,8 @@
 
 `node/handover.py` decides whether to transfer and to which member. This controller collects the inputs for that
 decision and starts the transfer. While the leader is healthy, the controller sleeps until a pod, the health check or
-the leadership changes. While the leader is unhealthy, the controller queries the other agents' health once a second.
+the leadership changes. While the leader is unhealthy, the controller queries the other agents' health about once a
+second, except during the back-off after a failed attempt.
 """
 
 import asyncio

@@ -33,8 +33,8 @@ _MAX_OPEN_FILES_OF_MACOS = 10240
 def raise_open_file_limit() -> None:
     """Increase the soft limit on open files to `MAX_OPEN_FILES`. If the system's maximum is lower, use that.
 
-    Sockets count as open files, and many systems allow only 1024 by default. The HTTP API adapts its connection limit
-    to the new value.
+    Sockets count as open files, and many systems allow only 1024 by default. If the new limit is still too low, the
+    HTTP API lowers its connection limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for most in (MAX_OPEN_FILES, _MAX_OPEN_FILES_OF_MACOS):

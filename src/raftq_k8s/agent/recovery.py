@@ -63,7 +63,7 @@ class LocalAgentOperations:
         self._recent_log = recent_log
         self._objection: OperationRefused | None = None
         self.on_drain: Callable[[], object] = lambda: None
-        """Called when an operator requests a drain of this agent."""
+        """Called when a client requests a drain of this agent (`POST /v1/drain`)."""
 
     def diagnose(self) -> Diagnostics:
         system = os.uname()

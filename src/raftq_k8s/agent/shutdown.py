@@ -43,7 +43,7 @@ QUORUM_WAIT_S, ROUTE_WAIT_S, ENDPOINT_SETTLE_S = 10.0, 5.0, 3.0
 The steps are waiting for a missing voter, waiting for the Services to route to the new leader, and forwarding the last
 requests.
 
-Outside of Kubernetes, all three default to 0.
+If the agent does not use the Kubernetes API, all three default to 0.
 """
 
 _POLL_S = 0.1

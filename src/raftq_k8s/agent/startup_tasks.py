@@ -12,8 +12,8 @@ it has caught up restarts as soon as its volume may be archived. A pod that retu
 automatically.
 
 Two more files on the volume support recovery. `raftq.joins` contains the only cluster that this member may join, as
-requested by `raftq recover --join`. `raftq.recovered` contains the IDs of the old and the new cluster, which are needed
-to update the bootstrap ConfigMap.
+requested by `raftq recover --join` or shown by the bootstrap ConfigMap. `raftq.recovered` contains the IDs of the old
+and the new cluster, which are needed to update that ConfigMap.
 """
 
 import asyncio

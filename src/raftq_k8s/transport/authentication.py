@@ -2,8 +2,8 @@
 
 **TLS.** Both sides present a certificate from the same certificate authority (CA), over TLS 1.3 only. The files are
 checked for changes before each handshake, and new files apply to new connections. Before using the files, this process
-performs an in-memory handshake with itself. If that fails, no peer would accept them either, so the error is logged and
-the previous files stay in use.
+performs an in-memory handshake with itself. If that fails, the error is logged and the previous files stay in use. At
+startup, there are no previous files, so the agent does not start.
 
 A certificate belongs to a member if one of its DNS names is the member's name (`raftq-1`) or its name in the cluster's
 DNS (`raftq-1.raftq-headless.NAMESPACE.svc`, with or without the cluster domain), so that common issuers can be used. A
@@ -14,7 +14,7 @@ share one certificate. The subject's common name is ignored.
 random challenge with its request. The listener answers with its own challenge and an HMAC of both challenges. The
 dialer verifies that HMAC and answers with its own. Each HMAC covers a label for the side that computed it, so that a
 proof cannot be reflected, and both challenges, so that it cannot be replayed. Only then does either side send its
-member name. The secret controls who may connect. It does not protect later traffic from being read or modified, which
+hello message. The secret controls who may connect. It does not protect later traffic from being read or modified, which
 requires TLS.
 """
 

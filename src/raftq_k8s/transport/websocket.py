@@ -184,7 +184,7 @@ class WebsocketTransport:
     def send(self, destination: MemberId, messages: Sequence[PeerMessage]) -> None:
         """Queue messages for one peer.
 
-        If the peer is not connected or its queue is full, drop and count the messages.
+        A message is dropped and counted if the peer is not connected, its queue is full, or the message is too large.
         """
         peer = self._peers.get(destination)
         if peer is None or peer.preferred is None:
@@ -195,7 +195,7 @@ class WebsocketTransport:
     def relay(self, destination: MemberId, payload: bytes) -> bool:
         """Queue `payload` for a peer's `relay_receiver`.
 
-        Return `False` if the peer is not connected, its version is too old, or its queue is full.
+        Return `False` if the peer is not connected, its version is too old, or the payload does not fit in its queue.
         """
         connection = self._peers[destination].preferred if destination in self._peers else None
         if connection is None or not connection.relays:
