@@ -72,7 +72,7 @@ class BenchRequest(NamedTuple):
 class Load(msgspec.Struct):
     """The result of one benchmark run: its throughput and latency.
 
-    The throughput (`per_second`) counts failed requests too.
+    The throughput (`per_second`) counts error responses too. `failed` counts error responses and lost connections.
     """
 
     per_second: int
@@ -127,7 +127,7 @@ def bench(
     try:
         authorization = BearerToken(find_token(token_file)).headers().get("Authorization", "")
     except (TokenUnreadable, ValueError) as error:
-        raise typer.BadParameter(str(error), param_hint="'--token-file'") from error
+        raise typer.BadParameter(str(error), param_hint="'--token-file'" if token_file else "RAFTQ_TOKEN") from error
     raise typer.Exit(_run(_server(server, authorization, ca_file), wanted, counts, seconds, json))
 
 
@@ -219,7 +219,7 @@ def _paths() -> list[str]:
 
 
 async def fill(server: Server, requests: Sequence[BenchRequest]) -> None:
-    """Send each request once, to create the benchmark's keys.
+    """Send each request once, to create the benchmark's keys. Requests that remain after 60 seconds are not sent.
 
     Raises `LoadFailed` if a request fails, and `ServerUnreachable` if a connection cannot be opened.
     """

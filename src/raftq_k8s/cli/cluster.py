@@ -204,11 +204,7 @@ async def recover(
         )
     before = await client.status()
     if cluster is not None and before.cluster != cluster:
-        return fail(
-            f"cannot recover cluster {cluster}: {before.member} is not one of its members (the agent's cluster ID: "
-            f"{before.cluster or 'none'}); check the ID and --server",
-            Exit.FAILURE,
-        )
+        return fail(f"cannot recover cluster {cluster}: {_describe_mismatch(before)}", Exit.FAILURE)
     consequence = _JOIN_CONSEQUENCE if join else _RECOVER_CONSEQUENCE
     if (refused := confirm(_facts(before), consequence, is_confirmed=yes)) is not None:
         return refused
@@ -233,6 +229,14 @@ async def recover(
         return fail(unfinished, Exit.OUTCOME_UNKNOWN)
     print_result(as_json, {"cluster": new, "member": after.member, "term": after.term}, done)
     return 0
+
+
+def _describe_mismatch(status: AgentStatus) -> str:
+    """Explain that the agent does not report the cluster ID that the user has given."""
+    if not status.member:  # see `remote/pod_proxy.py`
+        return "either the agent has not started yet, or your account lacks permission for pods/portforward"
+    reported = "no cluster ID" if status.cluster is None else f"the cluster ID {status.cluster}"
+    return f"{status.member} reports {reported}; check the ID and --server"
 
 
 def _facts(status: AgentStatus) -> tuple[str, str]:

@@ -245,8 +245,9 @@ async def watch(
 ) -> None:
     """Print changes to the document, one per line, until interrupted.
 
-    If the connection breaks, the watch reconnects and resumes. It can switch to
-    another agent only if it has several addresses, or the address of a Service.
+    If the connection breaks, the watch tries for 60 seconds to reconnect and
+    resume. It can switch to another agent only if it has several addresses, or
+    the address of a Service.
     """
     async for changes in client.watch(after, prefix=prefix):
         for change in changes.changes:

@@ -70,7 +70,7 @@ async def list_elections(
 
     A singleton is a program started with [bold]raftq run --election[/], or a coroutine
     that a Python program runs with [bold]Client.lead[/]. The exit code is 1 if a
-    singleton is not running or has another problem.
+    listed singleton is not running or has another problem.
 
     A pod with several standbys is listed once, with their number in parentheses.
     Standbys in the pod that runs the singleton are listed only with --json.
@@ -79,8 +79,9 @@ async def list_elections(
     you do not have, the command requests a service account token. It then shows
     only one namespace: that of --in, or else that of your kubeconfig context.
 
-    When the output is piped, --watch prints the table again after each change.
-    With --json, it prints one object per line.
+    When the output is piped, --watch prints the table again after important
+    changes, such as a new holder or a problem. With --json, it prints one line
+    about once a second.
     """
     if context.invoked_subcommand is not None:
         refuse_group_options(context)
@@ -151,8 +152,8 @@ async def release(
     sure that its node is powered off or permanently gone.
 
     With --on-outage keep, a program keeps running when it cannot reach the
-    agents. The agents cannot tell a lost node from a network partition, so they
-    wait for this command before they start a standby.
+    agents. The agents cannot tell a lost node from a network partition, so a
+    standby waits for proof that the program has exited, or for this command.
 
     The command is rejected until the agents have had no heartbeat from the
     program's pod for 10 seconds.
@@ -218,7 +219,7 @@ def draw(found: ElectionList) -> RenderableType:
     if problems:
         parts += [Text(), problem_paragraphs(problems)]
     if earlier := sorted({pod for each in found.elections for pod in each.earlier_wrappers}):
-        note = f"raftq run or the Python client is older than the agents in these pods: {', '.join(earlier)}"
+        note = f"these pods use an older version of raftq than the agents: {', '.join(earlier)}"
         parts += [Text(), Text(note, "dim")]
     return Padding(Group(*parts), (1, 1), expand=False)
 

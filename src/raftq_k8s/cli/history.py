@@ -51,7 +51,8 @@ async def history(
     """List recent leader changes, with the reason for each and the time without a leader.
 
     Each member keeps the last 50 leader changes that it observed. With --watch
-    and --json, the command prints one object per line.
+    and --json, the command prints one object per line. --watch ends with an error
+    if no agent responds for 60 seconds.
     """
     if watch:
         await watch_failovers(client, as_json)
@@ -68,7 +69,7 @@ async def history(
 
 
 async def watch_failovers(client: Client, as_json: bool) -> None:
-    """Print all recorded failovers, then print each new one as it happens."""
+    """Print the recorded failovers as soon as a leader is known, and then each new one as it happens."""
     last_term = -1
     async for leader in client.watch_leader():
         for attempt in range(_ATTEMPTS):

@@ -75,7 +75,7 @@ def draw(found: LeaseList) -> RenderableType:
 def _describe(each: LeaseStatus) -> str | None:
     """Return the note about a Lease that `raftq leases` prints below its table, or `None` if there is no note.
 
-    A current problem takes priority. Next comes the reason why the Lease last expired, and then any advice.
+    A current problem takes priority. If the last failover was an expiry, its reason comes next, and then any advice.
     """
     if each.problem is None and each.last is not None and each.last.result == "ran-out":
         return f"expired instead of being released, because {each.last.why}"

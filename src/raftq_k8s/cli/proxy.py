@@ -1,7 +1,8 @@
 """`raftq proxy`: forwards a TCP port to the leader, for clients that can use only one address.
 
-The proxy follows the agents' event stream. When the leader changes, it closes the connections to the former leader,
-because the application there must stop serving them. New connections wait a limited time for a leader.
+The proxy follows the agents' event stream. When the leader's host changes, it closes the connections to the former
+leader, because the application there must stop serving them. While the agents have no leader, the proxy keeps using the
+last one. A new connection waits a limited time until a leader is known and accepts it.
 
 The proxy never blocks on its own output, so it keeps forwarding even if that output is not being read.
 """
@@ -28,7 +29,7 @@ _CHUNK_BYTES = 64 << 10
 _RECONNECT_DELAY_S = 0.1
 _WATCH_AGAIN_DELAY_S = 1.0
 _CONNECT_WITHOUT_WAIT_S = 1.0
-"""The time allowed for connecting to a known leader with `--wait 0`."""
+"""Seconds allowed for connecting to a known leader with `--wait 0`."""
 _MAX_SESSIONS = 4096
 
 Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -64,19 +65,21 @@ def proxy(
     token_file: TokenFile = None,
     ca_file: CaFile = None,
     wait: Annotated[
-        float, typer.Option(min=0, max=3600, metavar="SECONDS", help="How long a new connection waits for a leader.")
+        float,
+        typer.Option(min=0, max=3600, metavar="SECONDS", help="How long a new connection waits to reach a leader."),
     ] = 10.0,
     json: AsJson = False,
 ) -> None:
     """Forward a local TCP port to the current leader.
 
-    When the leader changes, the proxy closes all open connections, so that
-    clients reconnect to the new leader.
+    When the leadership moves to another host, the proxy closes all open
+    connections, so that clients reconnect to the new leader. While no leader is
+    known, the proxy keeps forwarding to the last one.
 
     With --json, the proxy prints one object per line for each event: listening,
-    leader-changed, leader-unknown, opened and closed. The events opened and
-    closed refer to client connections, and include the number of open
-    connections.
+    leader-changed, leader-unknown, opened and closed. The event leader-unknown
+    means that the agents cannot be queried. The events opened and closed refer to
+    client connections, and include the number of open connections.
     """
     nonblocking_output.install()
     logging.basicConfig(format="%(asctime)s %(levelname)-7s %(message)s", level=logging.INFO, stream=sys.stderr)
@@ -173,7 +176,7 @@ class Proxy:
             self._changed.notify_all()
 
     async def serve(self, listen: HostPort) -> asyncio.Server:
-        """Start accepting connections on `listen`. Raises `OSError` if the port is in use."""
+        """Start accepting connections on `listen`. Raises `OSError`, for example if the port is in use."""
         return await asyncio.start_server(self._accept, listen.host or None, listen.port)
 
     async def close(self) -> None:

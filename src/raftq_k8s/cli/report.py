@@ -84,6 +84,9 @@ def report(
     findings of [bold]raftq doctor[/]. It does not include the replicated document, tokens
     or private keys. It does contain names and addresses, so review it before you
     share it.
+
+    If the agents use tokens, their settings and logs are collected only with the
+    admin token, or with the API token if there is no admin token.
     """
     name = time.strftime("raftq-report-%Y%m%d-%H%M%S")
     target = file or Path(f"{name}.tar.gz")
@@ -164,7 +167,7 @@ async def _ask(client: Client, server: str) -> dict[str, str] | str:
     try:
         settings = json.loads(diagnostics.body)
         log = "\n".join(settings.pop("log"))
-    except (ValueError, KeyError):  # an error response: the API token is missing, or the member has another version
+    except (ValueError, KeyError):  # an error response, for example because the admin token is missing
         return files | {"settings.json": diagnostics.body.decode(errors="replace")}
     return files | {"settings.json": json.dumps(settings, indent=2), "log.txt": log}
 

@@ -46,12 +46,13 @@ async def list_services(
 ) -> int:
     """Show the active pod of each leader Service, why it was chosen, and the number of standbys.
 
-    A leader Service routes all connections to one pod of a workload. The exit
+    A leader Service routes all new connections to one pod of a workload. The exit
     code is 1 if a leader Service has no healthy active pod or has another
     problem.
 
-    When the output is piped, --watch prints the table again after each change.
-    With --json, it prints one object per line.
+    When the output is piped, --watch prints the table again after important
+    changes, such as a new active pod or a problem. With --json, it prints one
+    line about once a second.
     """
     if context.invoked_subcommand is not None:
         refuse_group_options(context)
@@ -123,9 +124,10 @@ def create(
 ) -> None:
     """Generate a leader Service from an existing Service, and print or apply its manifest.
 
-    The leader Service has the type ClusterIP and the ports of the existing
-    Service. The command lists the settings that it does not copy. It uses your
-    kubeconfig, and does not contact the agents.
+    The leader Service has the type ClusterIP. Only the ports and IP families of
+    the existing Service are copied. The command warns if that Service has another
+    type, external IPs or annotations. It uses your kubeconfig, and does not
+    contact the agents.
     """
     from raftq_k8s.controllers.services.definition import InvalidService
     from raftq_k8s.kube.errors import KubeError
@@ -201,7 +203,8 @@ async def _define(
 def omitted_settings(service: Mapping[str, Any]) -> Iterator[str]:
     """Describe the settings through which clients may reach `service`, and which its leader Service does not get.
 
-    A copy could order a second load balancer, or compete with `service` for its addresses and DNS names.
+    If they were copied, the leader Service could create a second load balancer, or compete with `service` for its
+    addresses and DNS names.
     """
     spec = service["spec"]
     if spec.get("type", "ClusterIP") != "ClusterIP":

@@ -44,12 +44,13 @@ async def status(
     has not acknowledged, and "rtt" is its round-trip time. If the agent that
     responds is cut off from the others, the output shows only that agent's view.
 
-    The command also reports if traffic does not reach the leader's application,
-    but this does not affect the exit code. The exit code is 1 if the cluster has
-    no leader or no quorum.
+    The command also reports routing problems, such as a leader whose pod is not
+    ready, but they do not affect the exit code. The exit code is 1 if the output
+    shows no leader or no quorum.
 
-    When the output is piped, --watch prints the status again after each change.
-    With --json, it prints one object per line.
+    When the output is piped, --watch prints the status again after important
+    changes, such as a new leader or an unreachable member. With --json, it prints
+    one line about once a second.
     """
     if watch:
         await LiveView(partial(fetch_cluster, client), draw, _essentials).watch(as_json=as_json)
@@ -79,6 +80,8 @@ def draw(view: ClusterView) -> RenderableType:
 
 def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     yield _title(view)
+    if _may_be_cut_off(view):
+        yield Text(f"as seen by {view.asked}; the voters that it cannot reach may still have a quorum", style="dim")
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
         yield Text(
@@ -103,11 +106,17 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
         yield Text(f"last failover {ago} ago: {change}")
 
 
+def _may_be_cut_off(view: ClusterView) -> bool:
+    """Return whether the view comes from an agent that knows no leader and cannot reach a majority of the voters."""
+    away = sum(each.kind == "voter" and each.role == "away" for each in view.members)
+    return view.version is not None and view.leader is None and 2 * away > view.voters
+
+
 def _routing_problems(view: ClusterView) -> RenderableType:
     grid = Table.grid(padding=(0, 1, 0, 0))
     for problem in view.routing_problems:
         grid.add_row("✗", Text(problem.message), style="bold red")
-    grid.add_row("→", "Run raftq doctor for advice.")
+    grid.add_row("→", "For advice, run raftq doctor with the same connection options.")
     return grid
 
 

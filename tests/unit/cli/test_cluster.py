@@ -1,5 +1,8 @@
 import json
 
+from raftq_k8s.cli.cluster import _describe_mismatch
+from raftq_k8s.client import AgentStatus
+
 
 def test_members_and_status(raftq):
     printed = json.loads(raftq("members", "list", "--json")[1])
@@ -23,3 +26,14 @@ def test_pause_is_shown_until_resume(raftq):
     assert "new disks" in raftq("status")[1]
     assert raftq("resume", "--json") == (0, '{"paused": null}\n', "")
     assert "new disks" not in raftq("status")[1]
+
+
+def test_recovery_of_another_cluster_names_the_reported_id(raftq):
+    reported = json.loads(raftq("status", "--json")[1])["cluster"]
+    code, _, err = raftq("recover", "another", "--yes")
+    assert code == 1
+    assert f"a-0 reports the cluster ID {reported}" in err
+
+
+def test_agent_without_a_name_does_not_blame_the_cluster_id():
+    assert "pods/portforward" in _describe_mismatch(AgentStatus(""))

@@ -192,3 +192,12 @@ def test_no_failure_tolerance_is_claimed_without_a_leader():
 
 def test_unknown_time_without_a_leader_is_not_shown():
     assert "no leader ·" in as_text(draw(replace(cluster(), leader=None, leaderless_s=0.0)))
+
+
+def test_agent_that_is_cut_off_says_that_the_others_may_have_a_quorum():
+    view = cluster()
+    members = tuple(each if each.name == view.asked else replace(each, role="away") for each in view.members)
+    cut_off = replace(view, leader=None, tolerates=-1, members=members, version="0.3.0")
+    assert "may still have a quorum" in as_text(draw(cut_off))
+    assert "may still have a quorum" not in as_text(draw(replace(cut_off, members=view.members)))
+    assert "may still have a quorum" not in as_text(draw(replace(cut_off, version=None))), "built from the pods only"
