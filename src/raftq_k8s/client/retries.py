@@ -307,8 +307,8 @@ class RetryingTransport:
             unreachable = error.as_unreachable()
             if server == self.endpoints.leader and server not in self.endpoints and not unreachable.tls_failed:
                 unreachable = Unreachable(
-                    f"{error}; this is the leader's own address. If you cannot reach that address from this machine, "
-                    "connect through the leader's Service instead"
+                    f"{error}; this is the leader's own address. If this machine cannot reach the agents' own "
+                    "addresses, use an address that routes to the leader, such as the chart's Service NAME-leader"
                 )
             return NotExecuted(unreachable, is_untrusted=error.is_untrusted)
         except NoResponse as error:
