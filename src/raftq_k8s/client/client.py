@@ -61,7 +61,7 @@ class Client(WriteMethods):
     """An asyncio client for a raftq cluster. Use it as an async context manager.
 
     Each request, including its retries, is limited to `timeout_s` seconds, and raises `ClientError` if it fails.
-    Watches, snapshot downloads and `lead` can run for longer.
+    Watches, snapshot downloads, `lead` and calls that send several requests, such as an upload, can run for longer.
     """
 
     def __init__(
@@ -312,7 +312,7 @@ class Client(WriteMethods):
     ) -> _T:
         """Run the coroutine function `work(token)` while this call holds `election`, and otherwise wait as a standby.
 
-        Two runs of `work` never overlap, provided that `work` ends when it is cancelled and that its process keeps
+        Two runs of `work` never overlap, provided that `work` ends promptly when cancelled and that its process keeps
         running. There is no watchdog. With a blocked event loop, a paused process or an ignored cancellation, `work`
         can outlive the lease, which is logged as an error. A thread or task that `work` leaves behind is not watched at
         all. Send `token` with your writes so that the receiver can reject a former holder, and check `token.is_valid`
@@ -324,9 +324,9 @@ class Client(WriteMethods):
           error.
         - If the call is cancelled, it cancels `work`, and hands over as soon as `work` has ended.
 
-        After a crash, a standby takes over in `lease_s` seconds (5 to 60). If renewals fail, `work` is cancelled when
-        30% of that time is left. The call retries for as long as the agents are unreachable or refuse it, and logs the
-        cause to a child of the logger `raftq_k8s.client`.
+        After a crash, a standby normally takes over in about `lease_s` seconds (5 to 60). If renewals fail, `work` is
+        cancelled when 30% of the lease is left. The call retries for as long as the agents are unreachable or refuse
+        it, and logs the cause to a child of the logger `raftq_k8s.client`.
 
         Each call is a separate candidate with its own connection, for which the client need not be open and `resolver`
         is not used. If /var/run/secrets/raftq/token is mounted, it takes the place of `token`. The file `ca.crt` beside
@@ -417,8 +417,8 @@ class Client(WriteMethods):
     async def drain(self) -> None:
         """Prepare the first server in `servers` for shutdown.
 
-        The server moves its clients to other members, stops any application that it manages, and transfers its
-        leadership.
+        The server reports itself as not ready, stops any application that it manages, and hands over leadership if it
+        is the leader. It continues to serve requests.
 
         Call this before stopping that server. The call returns as soon as the drain has begun. To undo a drain, restart
         the server.
@@ -437,7 +437,11 @@ class Client(WriteMethods):
         return decode_field(response.body, "cluster", str)
 
     async def join(self, cluster: str) -> None:
-        """Make the first server in `servers` archive its volume and join `cluster` with an empty volume."""
+        """Make the first server in `servers` archive its volume and join `cluster` with an empty volume.
+
+        The server refuses if it has a leader, or had one recently. The call returns as soon as the server has accepted
+        the request, so use `status` to check the result.
+        """
         request = HttpRequest("POST", "/v1/recover", body=msgspec.json.encode({"join": cluster}))
         await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)
 

@@ -41,7 +41,7 @@ _REMEDIES = Remedies(
 class LinkResult(NamedTuple):
     answer: Mapping[str, Any] | AgentUnavailable | ElectionRequestRefused
     ends_round: bool
-    """Whether every agent has now been asked since the last success."""
+    """For an error, whether this attempt completes a pass through the list of agents. Always true for a success."""
 
 
 Exchange: TypeAlias = "asyncio.Future[LinkResult | None]"
@@ -116,7 +116,7 @@ class ElectionLink:
         Thread(target=self._serve, name=f"raftq election {election}", daemon=True).start()
 
     def send(self, request: ElectionRequest, *, urgent: bool) -> Exchange:
-        """Send a request, after the future of the previous one is done. An `urgent` request never waits for DNS."""
+        """Send a request. The previous request must have completed. An `urgent` request never waits for DNS."""
         self._latest = asyncio.get_running_loop().create_future()
         self._jobs.put(partial(self._complete, self._latest, request, urgent))
         return self._latest

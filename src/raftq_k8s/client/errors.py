@@ -94,7 +94,7 @@ class PreconditionFailed(RequestRejected):
 
     @property
     def found(self) -> int | None:
-        """Actual revision of the key in the failed condition.
+        """Actual revision of the key, or of the whole document, that the failed condition tested.
 
         It is 0 if the key does not exist, and `None` if the server did not report a revision.
         """
@@ -111,7 +111,7 @@ class NotAnObject(RequestRejected):
 
 
 class StorageFull(RequestRejected):
-    """A write was rejected because the document would exceed its maximum size, or because too many volumes are full."""
+    """A write was rejected because the document would exceed its maximum size, or for lack of disk space."""
 
 
 class Compacted(RequestRejected):

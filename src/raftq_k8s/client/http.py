@@ -39,7 +39,7 @@ This is shorter than the servers' idle timeout, so that a request rarely uses a 
 """
 _MAX_LINE_BYTES = 4 << 20
 _AVOID_LEADER_S = 60.0
-"""Seconds for which a client that could not reach the leader's address goes there only if it is redirected."""
+"""Seconds for which a client avoids the leader's address after a failed attempt. Redirects are still followed."""
 
 
 class RequestNotSent(Exception):

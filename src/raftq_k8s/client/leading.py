@@ -5,8 +5,8 @@
 `asyncio.run` has cancelled all tasks.
 
 The agents treat a second candidate with the same `container` as proof that the first one has exited. That is not true
-of two workers in one container, so every candidate sends its own value. It begins with the pod's UID, by which a leader
-Service finds the pod.
+of two workers in one container, so every candidate sends its own value. The value begins with the pod's UID, by which a
+leader Service finds the pod. It is empty if the candidate's token names no pod.
 """
 
 import asyncio
@@ -75,7 +75,10 @@ async def lead(
 
 
 def _check_work(work: object) -> None:
-    """Raise `TypeError` unless `work` may be a coroutine function. Only calling a lambda shows what it returns."""
+    """Raise `TypeError` if `work` is not callable, or is a function that was defined without `async`.
+
+    A lambda or a callable object passes, because only calling it shows whether it returns a coroutine.
+    """
     if not callable(work):
         if inspect.iscoroutine(work):
             work.close()

@@ -45,7 +45,7 @@ class TransactionResult(msgspec.Struct, frozen=True):
 
     revision: int
     existed: tuple[bool, ...]
-    """For each operation, whether its key existed before."""
+    """For each operation, whether its key existed before. It is always true for `Patch` and `Replace`."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -97,7 +97,7 @@ class LabelStatus(msgspec.Struct, frozen=True):
     pending: bool
     """Whether the agent may still have to update its pod's label to match its Raft role."""
     labelled_leaders: int | None
-    """Number of pods with the leader label. It is `None` until the Kubernetes API has responded."""
+    """Number of pods with the leader label. It is `None` until the agent has read the pods in its current role."""
     leaders: tuple[str, ...] | None = None
     """Names of the pods with the leader label, or `None` if the agent does not report them."""
 

@@ -121,7 +121,10 @@ class WriteMethods(ABC):
         return await self._write_document("PATCH", patch, if_revision)
 
     async def replace(self, document: Any, *, if_revision: int | None = None) -> int:
-        """Replace the whole document. Returns the new revision."""
+        """Replace the whole document in one request. Returns the new revision.
+
+        For a document that is too large for one request, use `Client.replace`.
+        """
         return await self._write_document("PUT", document, if_revision)
 
     async def _write_document(self, method: str, body: Any, if_revision: int | None) -> int:

@@ -28,7 +28,7 @@ class WorkRun(Generic[_T]):
         """Acquired, and never released, by the first thread that logs an overrun."""
         self._process = os.getpid()
         self._sentinel = asyncio.create_task(asyncio.Event().wait(), name=f"raftq sentinel {election}")
-        """An idle task. If it is cancelled while the work runs, all tasks were, as at the exit of `asyncio.run`."""
+        """An idle task that detects the cancellation of all tasks, which happens at the exit of `asyncio.run`."""
         self.task = asyncio.create_task(self._run(work), name=f"raftq work {election}")
         self.task.add_done_callback(lambda _: self._sentinel.cancel())
 
@@ -71,7 +71,7 @@ class WorkRun(Generic[_T]):
     def result(self) -> tuple[_T] | None:
         """Return the result of the finished work in a tuple, or raise its error.
 
-        Return `None` if the work did not finish on its own, but after it was cancelled or had found its token invalid.
+        Return `None` if the work was never called, or if it ended after `cancel` or after it found its token invalid.
         """
         if self.task.cancelled() and self._was_told_to_stop:
             return None

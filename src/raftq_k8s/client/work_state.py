@@ -14,7 +14,7 @@ from enum import Enum, auto
 from raftq_k8s.run.election_client import CandidateState
 
 SLOW_STOP_MS = 30_000.0
-"""Milliseconds after a cancellation at which work that is still running is logged."""
+"""Milliseconds that cancelled work may keep running before a warning is logged."""
 
 
 class WorkAction(Enum):
@@ -23,7 +23,7 @@ class WorkAction(Enum):
     REPORT_OVERRUN = auto()
     REPORT_SLOW_STOP = auto()
     RELEASE = auto()
-    """Hand over without having started, because the lease was withdrawn before the work could start."""
+    """Hand over without having started, because the candidate was told to stop before the work could start."""
 
 
 class WorkState:

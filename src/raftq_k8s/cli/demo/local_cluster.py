@@ -178,7 +178,7 @@ class LocalCluster:
         await asyncio.shield(asyncio.gather(*(agent.kill() for agent in self.agents)))
 
     async def leader(self, within_s: float = WAIT_S) -> LocalAgent:
-        """Wait until there is a leader, and return it. Raises `ClusterFailed` on timeout."""
+        """Wait until there is a leader, and return it. Raises `ClusterFailed` on timeout, or if an agent crashes."""
         found: LocalAgent | None = None
         found_in = 0
 

@@ -1,8 +1,8 @@
 """Clients that write continuously, and an audit that checks whether the cluster kept their writes.
 
-Every put has its own key and is sent at most once. The audit compares the recorded results with the replicated
-document. An acknowledged put is lost if its value is missing from the document. It was applied twice if its key has a
-different revision than the acknowledged one, or if the response said that the key already existed.
+Every put is sent at most once, and by default has its own key. The audit compares the recorded results with the
+replicated document. An acknowledged put is lost if its value is missing from the document. It was applied twice if its
+key has a different revision than the acknowledged one, or if the response said that the key already existed.
 """
 
 import asyncio
@@ -41,9 +41,9 @@ class Ledger:
         """Number of puts that may or may not have been applied. They got status 504 or no response."""
         self.rejected = 0
         self.already_present: set[str] = set()
-        """Keys that already existed when the client wrote them.
+        """Keys that already existed when their put was applied.
 
-        If each key is written only once, a write was applied twice.
+        Unless `keys` is set, each key is sent only once, so such a key proves that its put was applied twice.
         """
 
     async def put(self, agent: LocalAgent) -> bool:
