@@ -261,8 +261,7 @@ class DirectRouteController:
                 await self._reconcile()
         except (TimeoutError, KubeError) as error:
             log.warning(
-                "could not remove this pod's address from the Service %s before shutting down: %s; the Service may "
-                "still route to this pod",
+                "could not check or update the Service %s before shutting down, so it may still route to this pod: %s",
                 self._own.service,
                 str(error) or "the Kubernetes API did not respond in time",
             )
@@ -312,7 +311,7 @@ class DirectRouteController:
                     delay_s = self._timings.after_failure(self._loop)
                 else:
                     self._loop.succeeded()
-                    self._loop.resolved("the direct route is up to date")
+                    self._loop.resolved("the direct route needs no further changes from this member")
                     soon = changed or self._node.leadership().leader is None
                     delay_s = self._timings.recheck if soon else self._timings.check
             changed = await self._loop.wait(delay_s)
@@ -374,11 +373,11 @@ def _describe(error: KubeError) -> str:
     match error:
         case KubeForbidden():
             return (
-                "cannot update the direct route, because the Kubernetes API refused a request (403). If an RBAC "
-                "permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart to this pod's "
-                "ServiceAccount. To route by label only, set directRoute.enabled=false"
+                "cannot check or update the direct route, because the Kubernetes API refused a request (403). If an "
+                "RBAC permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart to this "
+                "pod's ServiceAccount. To route by label only, set directRoute.enabled=false"
             )
         case KubeInvalid():
             return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
         case _:
-            return "cannot update the direct route, because a request to the Kubernetes API failed (will retry)"
+            return "cannot check or update the direct route, because a Kubernetes API request failed (will retry)"

@@ -128,13 +128,13 @@ class MemberController(Reconciler):
         except TimeoutError:
             log.warning(
                 "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
-                "down, the leader will remove the surplus members when it has a quorum and can read the StatefulSet",
+                "down, the leader will keep trying to remove the surplus members",
                 waiting_for,
             )
         except KubeError as error:
             log.warning(
                 "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
-                "down, the leader will remove the surplus members when it has a quorum and can read the StatefulSet",
+                "down, the leader will keep trying to remove the surplus members",
                 error,
             )
 

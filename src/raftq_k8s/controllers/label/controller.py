@@ -296,7 +296,7 @@ class LabelController:
             if decision.blocked_by is not None:
                 return False
             if not decision.writes:
-                self._loop.resolved("the role labels of the pods are up to date")
+                self._loop.resolved("the role labels of the pods need no further changes from this member")
                 return True
             await self._send(decision.writes, role)
         return False
@@ -482,4 +482,4 @@ def _describe(error: KubeError) -> str:
         case KubeInvalid():
             return "the Kubernetes API rejected a request to update the leader label"
         case _:
-            return "cannot update the leader label, because a request to the Kubernetes API failed (will retry)"
+            return "cannot check or update the leader label, because a Kubernetes API request failed (will retry)"

@@ -97,7 +97,7 @@ class LeaseController(Reconciler):
         return f"cannot check or release the Lease {self.wanted.full_name} (will retry)"
 
     def describe_recovery(self) -> str:
-        return f"the Lease {self.wanted.full_name} is accessible again"
+        return f"the Lease {self.wanted.full_name} can be checked again"
 
     # ------------------------------------------------------------------------------------------------------------ watch
 

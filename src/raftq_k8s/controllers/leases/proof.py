@@ -141,8 +141,7 @@ def advise(lease: Lease, pod: Pod, container: str | None) -> str | None:
     if not _has_unique_identity(lease, pod):
         return (
             "the holder's identity is not the pod's name followed by _ and a random UUID, so it may stay the same "
-            "when the container restarts. The Lease is therefore released only when the pod terminates, not after a "
-            "crash"
+            "when the container restarts. The Lease is therefore released only when the whole pod terminates"
         )
     return None
 

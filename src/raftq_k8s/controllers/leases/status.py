@@ -6,7 +6,7 @@ import msgspec
 
 
 class HolderEnd(msgspec.Struct, frozen=True):
-    """What happened to a Kubernetes Lease after its holder stopped without releasing it."""
+    """What happened to a Kubernetes Lease after its holder exited or stopped renewing it."""
 
     result: Literal["released", "ran-out"]
     at: str
@@ -21,7 +21,7 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     namespace: str
     name: str
     holder: str | None
-    """The identity of the Lease's current holder. `None` if the Lease is free or has expired."""
+    """The identity of the Lease's current holder. `None` if the Lease is free, has expired or has not been found."""
     since: str | None
     """The time at which the current holder acquired the Lease, in RFC 3339 format. `None` if unknown or not held."""
     released: int
@@ -33,7 +33,7 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     """
     last: HolderEnd | None
     problem: str | None
-    """Why the agents cannot release the Lease and, where possible, how to fix it. `None` if there is no problem."""
+    """Why the agents cannot release the Lease and, where possible, how to fix it. `None` if no problem is known."""
     advice: str | None = None
     """A warning that the Lease will not be released after some kinds of crash, with the remedy if there is one."""
 

@@ -75,7 +75,10 @@ class OrphanedSliceCollector(Reconciler):
         return Result(requeue_after=delay_s)
 
     def describe_failure(self, error: KubeError) -> str:
-        return "cannot remove the endpoints of former leader Services (will retry)"
+        return (
+            "cannot check for or remove the endpoints of former leader Services in namespace "
+            f"{self._client.namespace} (will retry)"
+        )
 
     async def _empty(self) -> float:
         """Empty the EndpointSlices of former leader Services.

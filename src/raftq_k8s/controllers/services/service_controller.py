@@ -169,7 +169,7 @@ class ServiceController(Reconciler):
             if isinstance(error, KubeForbidden):
                 self._reporter.report(
                     f"cannot update the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
-                    "missing, apply the chart again"
+                    "missing, apply the chart again with rbac.create=true"
                 )
             raise
 
@@ -179,7 +179,7 @@ class ServiceController(Reconciler):
         return f"cannot update the EndpointSlices of the leader Service {self.namespace}/{self.name} (will retry)"
 
     def describe_recovery(self) -> str:
-        return f"the EndpointSlices of the leader Service {self.namespace}/{self.name} can be updated again"
+        return f"this agent has now reconciled the leader Service {self.namespace}/{self.name} without an error"
 
     async def _sync(self, *, is_changed: bool) -> float | None:
         """Read the cache if `is_changed`, and do the work of this agent's role.

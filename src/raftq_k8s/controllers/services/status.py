@@ -28,7 +28,7 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     follows: str | None
     """The value of the annotation `raftq.io/follow`. `None` if the agents choose the active pod."""
     problem: str | None
-    """What is wrong with the leader Service and, where possible, how to fix it. `None` if there is no problem."""
+    """What is wrong with the leader Service and, where possible, how to fix it. `None` if no problem is known."""
     advice: str | None = None
     """A warning that a setting of the Service may keep some clients from reaching the active pod, with the remedy."""
 

@@ -57,8 +57,8 @@ class RemoteClient(KubeApi):
         if self._proxy is not None and self._proxy.scheme.startswith("socks"):
             if self._tls_server_name:
                 raise KubeconfigUnusable(
-                    "the kubeconfig's tls-server-name is not supported with a SOCKS proxy; instead, run kubectl "
-                    "port-forward to an agent pod, and pass the local address to --server"
+                    "the kubeconfig's tls-server-name is not supported with a SOCKS proxy; if the command needs only "
+                    "the agents, run kubectl port-forward to an agent pod, and pass the local address to --server"
                 )
             import aiohttp_socks  # installed by the pip extra `kubectl`
 
@@ -85,7 +85,8 @@ class RemoteClient(KubeApi):
         if status == HTTPStatus.UNAUTHORIZED:
             raise error_for_status(
                 status,
-                f"the Kubernetes API {self._server} rejected the credentials of the kubeconfig or service account",
+                f"cannot authenticate to the Kubernetes API {self._server} (401): check the credentials of the "
+                "kubeconfig or service account",
             )
         try:
             if status in (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED):
@@ -218,7 +219,8 @@ def _choose_proxy(cluster: Cluster, server: URL) -> URL | None:
     try:
         return parse_proxy(cluster.proxy_url) if cluster.proxy_url else find_proxy(server)
     except ValueError:
-        source = "kubeconfig's proxy-url" if cluster.proxy_url else f"variable {server.scheme.upper()}_PROXY"
+        variable = f"{server.scheme}_proxy"
+        source = "kubeconfig's proxy-url" if cluster.proxy_url else f"variable {variable.upper()} or {variable}"
         raise KubeconfigUnusable(f"the {source} is not a valid http, https or socks5 URL") from None
 
 

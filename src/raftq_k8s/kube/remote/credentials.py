@@ -78,7 +78,8 @@ class UserCredentials:
             headers.append(("Authorization", authorization))
         if not all(value.isprintable() for _, value in headers):
             raise KubeconfigUnusable(
-                "the credentials in the kubeconfig contain a line break or another control character"
+                "the Kubernetes token, or an identity to impersonate, contains a line break or another control "
+                "character"
             )
         return RequestIdentity(headers, self._tls)
 
@@ -149,9 +150,9 @@ def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext
                 context.load_cert_chain(file, password="")  # stops OpenSSL from prompting for a password
     except ssl.SSLError as error:
         reason = error.reason or "a certificate or key is not valid PEM data, or the key is missing or encrypted"
-        raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {reason}") from error
+        raise KubeconfigUnusable(f"cannot load the certificates for the Kubernetes API: {reason}") from error
     except (OSError, ValueError) as error:
-        raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {error}") from error
+        raise KubeconfigUnusable(f"cannot load the certificates for the Kubernetes API: {error}") from error
     return context
 
 
@@ -162,9 +163,11 @@ def _read(path: str, data: str) -> bytes:
             return b64decode(data)
         return Path(path).read_bytes() if path else b""
     except OSError as error:
-        raise KubeconfigUnusable(f"cannot read {path}, which the kubeconfig refers to: {error.strerror}") from error
+        raise KubeconfigUnusable(
+            f"cannot read the Kubernetes certificate or key file {path}: {error.strerror}"
+        ) from error
     except ValueError as error:
-        raise KubeconfigUnusable("the certificate data in the kubeconfig is not valid base64") from error
+        raise KubeconfigUnusable("the certificate or key data in the kubeconfig is not valid base64") from error
 
 
 # -------------------------------------------------------------------------------------------------------------- plugins

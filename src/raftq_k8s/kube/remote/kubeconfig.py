@@ -178,7 +178,8 @@ def _read_file(path: Path) -> _KubeconfigFile | None:
 
 def _describe_missing_context(name: str, contexts: Iterable[str], files: Iterable[Path]) -> str:
     if not contexts:
-        return f"no usable kubeconfig: no contexts in {', '.join(map(str, files)) or 'an empty file'}"
+        paths = ", ".join(map(str, files))
+        return f"no usable kubeconfig: {f'no contexts in {paths}' if paths else 'the file is empty or missing'}"
     what = f"context {name}" if name else "current context"
     return f"no {what} in the kubeconfig; use --context to select one of: {', '.join(contexts)}"
 

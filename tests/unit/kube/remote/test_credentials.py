@@ -83,7 +83,7 @@ async def test_plugin_learns_about_the_cluster(plugin):
 @pytest.mark.parametrize("authority", [{"certificate_authority_data": "x"}, {"certificate_authority": "/no/ca.crt"}])
 async def test_unreadable_authority_for_a_plugin_is_an_error_in_the_kubeconfig(plugin, authority):
     credentials = credentials_of(plugin.user(provide_cluster_info=True), Cluster(server="https://api", **authority))
-    with pytest.raises(KubeconfigUnusable, match="kubeconfig"):
+    with pytest.raises(KubeconfigUnusable, match=r"not valid base64|/no/ca\.crt"):
         await authorization(credentials)
 
 
