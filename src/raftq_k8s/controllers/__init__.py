@@ -52,7 +52,7 @@ CONTROLLERS: Final = (
     ControllerInfo(
         "label.controller",
         watches="The Raft role, the agents' pods, and a 32-second timer",
-        writes="The role label and the term annotation of the agents' pods, and the Event `LeaderElected`",
+        writes="The role label and the term and cluster annotations of the agents' pods, and the Event `LeaderElected`",
         permissions="get, list, patch pods; list endpointslices; create events",
     ),
     ControllerInfo(

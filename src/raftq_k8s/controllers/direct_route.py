@@ -33,7 +33,8 @@ Kubernetes 1.34, the garbage collector may delete a slice just after a new leade
 
 *Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
 meantime, and an empty slice would delay the switch by another second. It removes the address only if no leader is known
-for 5 seconds, or if its pod has an application that must no longer receive traffic.
+for 5 seconds, if it shuts down without a successor, or if its pod has an application that must no longer receive
+traffic.
 """
 
 import asyncio
@@ -252,8 +253,8 @@ class DirectRouteController:
     async def release(self) -> None:
         """Stop publishing this pod's address, because the process is about to exit.
 
-        If no other member has become the leader, also try to remove the address from the EndpointSlices. That attempt
-        times out after `RouteTimings.release` seconds.
+        If no other member is known to lead, or if the agent manages an application, also try to remove the address
+        from the EndpointSlices. That attempt times out after `RouteTimings.release` seconds.
         """
         self._releasing = True
         try:

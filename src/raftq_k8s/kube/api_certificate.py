@@ -34,7 +34,10 @@ def api_tls(url: str, authority: Path | None) -> ReloadingFile[TlsOption]:
 
 
 def create_context(authority: Path | None = None, data: str = "") -> ssl.SSLContext:
-    """Create a TLS context that trusts the PEM certificates in the file `authority` and in the string `data`."""
+    """Create a TLS context that trusts the PEM certificates in the file `authority` and in the string `data`.
+
+    If neither is given, the context trusts the CA certificates of the operating system.
+    """
     context = ssl.create_default_context(cafile=authority, cadata=data or None)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # `ca.crt` may contain an intermediate CA certificate without its root.

@@ -162,8 +162,9 @@ class KubeClient(KubeApi):
     ) -> None:
         """Call `on_event` for each change of an object after the version `since`, until the API server ends the watch.
 
-        That happens after `duration_s`. With a `name`, only that object is watched. `on_start` is called when the API
-        server has accepted the watch. Raises `KubeExpired` if `since` is too old.
+        That normally happens after `duration_s`. `on_event` also receives bookmarks. With a `name`, only that object is
+        watched. `on_start` is called when the API server has accepted the watch. Raises `KubeExpired` if `since` is too
+        old, and another `KubeError` for other failures.
         """
         query = {
             "watch": "true",

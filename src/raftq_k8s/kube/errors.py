@@ -5,21 +5,21 @@ class KubeError(Exception):
     """A request to the Kubernetes API failed."""
 
     status: int | None = None
-    """The HTTP status of the response, or `None` if there was no response or its body could not be decoded."""
+    """The HTTP status of the response, or `None` if there was no usable response."""
     retry_after_s = 0.0
     """Seconds to wait before the next attempt, according to the `Retry-After` header.
 
-    The value is at most 10. It is 0 if the response has no such header.
+    The value is at most 10. It is 0 unless the agent's client has received that header with status 429 or 503.
     """
 
     @property
     def is_refusal(self) -> bool:
-        """Whether the Kubernetes API accepted the credentials, and then responded with an error status."""
+        """Whether the response had an error status other than 401 (Unauthorized). That includes 429 and 5xx."""
         return self.status not in (None, 401)
 
 
 class KubeUnreachable(KubeError):
-    """The Kubernetes API did not respond in time or failed temporarily. A write may still have taken effect."""
+    """The request got no valid response, or one that reports a temporary failure. A write may have taken effect."""
 
 
 class KubeBusy(KubeUnreachable):
@@ -39,7 +39,7 @@ class KubeConflict(KubeError):
 
 
 class KubeRejected(KubeError):
-    """The Kubernetes API will keep rejecting this request until RBAC permissions or the configuration change."""
+    """The request was rejected or could not be sent. Repeating it unchanged is unlikely to help."""
 
 
 class KubeUnauthorized(KubeRejected):

@@ -1,4 +1,4 @@
-"""Creates Kubernetes Events in the background, one at a time. Callers therefore never wait for the Kubernetes API."""
+"""Creates Kubernetes Events. `EventRecorder` does so in the background, one at a time, so its callers never wait."""
 
 import asyncio
 import logging

@@ -7,8 +7,8 @@ tokens. It is restarted when the API server's CA certificate changes, because it
 
 Each watch costs two threads and about 10 file descriptors, so use `object_watch.py` to watch a single object.
 
-Correctness does not depend on the watch. An event only triggers a reconciliation, so events may be late, repeated or
-lost. If kopf exits with an error, such as a missing RBAC permission, it is restarted after a delay.
+Correctness does not depend on the watch. The controllers also list the objects periodically, so events may be late,
+repeated or lost. If kopf exits with an error, such as a missing RBAC permission, it is restarted after a delay.
 """
 
 import asyncio

@@ -1,10 +1,10 @@
 """Creates and updates the EndpointSlices of the direct route and of leader Services.
 
 Kubernetes routes a Service to the addresses in its EndpointSlices, and the agents keep one slice for each IP family.
-Other modules decide what to write. Three rules apply to all of these writes:
+Other modules decide what to write. The writes follow three rules:
 
- 1. *Conditional writes.* Every write specifies the uid and resourceVersion of the slice on which it was decided. If the
-    slice has been changed or replaced since, the API rejects the write (409) and nothing happens.
+ 1. *Conditional writes.* Every update specifies the uid and resourceVersion of the slice on which it was decided. If
+    the slice has been changed or replaced since, the API rejects the write (409) and nothing happens.
  2. *All addresses together.* A write replaces the whole list of endpoints.
  3. *A new slice is empty.* The request that creates a slice sets none of the fields that later writes set, so it is
     harmless even if it arrives late.

@@ -12,8 +12,8 @@ Rules:
     therefore accepts only one of several competing writes, however late they arrive, and rejects the others with 409. A
     record takes effect only when it is read back, even for the node that wrote it, so a lost response or a crash after
     the write makes no difference.
- 2. *One cluster.* A recorded cluster is replaced only by a cluster that an administrator recovered from it. A node that
-    finds a cluster other than its own reports the conflict and writes nothing.
+ 2. *One cluster.* A recorded cluster is replaced only by a cluster that an administrator recovered from it. A member
+    of any other cluster writes nothing, and reports the conflict if it is the leader.
  3. *The term never decreases.*
  4. *Invalid data does not count as an empty ConfigMap.* Nothing is bootstrapped or overwritten until an administrator
     has removed the invalid data.
@@ -90,7 +90,7 @@ class ClusterNode(msgspec.Struct, frozen=True):
     leading_term: Term | None = None
     """This node's term if it is the leader and has a quorum, otherwise `None`."""
     recovered_from: ClusterId | None = None
-    """If this node's cluster was created by a recovery, the ID of the cluster that it replaced. Otherwise `None`."""
+    """The ID of the cluster that this node's cluster replaced, or `None` if its volume records no such recovery."""
     leaderless: bool = False
     """Whether the node has been without a leader for a long time, which suggests that the quorum is lost."""
 

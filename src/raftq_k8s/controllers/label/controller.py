@@ -161,7 +161,7 @@ class LabelController:
         """Number of pods with the leader label. It is `None` from a change of this member's role until the next count.
         """
         self.lag = Histogram(_LAG_BUCKETS_S)
-        """Histogram of the seconds from this member's election until its pod has the leader label."""
+        """Histogram of the seconds from when this member starts to serve as the leader until its pod has the label."""
 
     async def clear_own_label(self) -> None:
         """Try to remove a leader label that a previous process left on this pod. Await this before starting Raft."""

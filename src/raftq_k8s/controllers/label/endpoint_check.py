@@ -3,8 +3,8 @@
 The verification works around a race in the EndpointSlice controller of Kubernetes, which reads its own last write from
 a cache. If it sees the new label before the cache shows the removal of the previous leader, it backs off. The back-off
 starts at one second and can grow to minutes, but a further label change cuts it short. The leader therefore removes and
-reapplies its label whenever the endpoints have changed but are still wrong. No pod has the label for a moment when it
-does so.
+reapplies its label if the endpoints are wrong, and again whenever they have changed but are still wrong. No pod has the
+label for a moment when it does so.
 """
 
 import asyncio
@@ -101,8 +101,9 @@ class EndpointCheck:
     async def _check_endpoints(self, term: Term, uid: Uid) -> None:
         """Poll the Service's endpoints until they include this pod and no other agent's pod.
 
-        Reapply the leader label each time that the endpoints change but are still wrong. Give up after `_MAX_CHECKS`
-        checks, or when this member stops being the leader.
+        Reapply the leader label if the endpoints are wrong, and again each time that they change but are still wrong.
+        Give up after `_MAX_CHECKS` checks, if the Service has no EndpointSlices, if the Kubernetes API rejects a
+        request, or when this member stops being the leader.
         """
         seen: set[Uid] | None = None
         requested_s = 0.0

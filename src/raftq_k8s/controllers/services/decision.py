@@ -13,7 +13,7 @@ Each pod that the source Service lists has a rank:
  3. *Unproven* (`UNPROVEN`): the pod has none of the other ranks. It is starting, it is not ready, or its port does not
     respond.
  4. *Down* (`DOWN`): the probes suggest that the pod's process has exited, that its node is lost, or that it is
-    unreachable (see `probe_state.py`). The pod keeps this rank until its port responds again.
+    unreachable (see `probe_state.py`). The pod normally keeps this rank until its port accepts connections again.
 
 Rules, in order of precedence:
 
@@ -43,7 +43,7 @@ Rules, in order of precedence:
     ready becomes active, whatever the probes of its port show. The program may have closed that port on purpose, and
     clients that are being refused anyway lose nothing.
 
-Which pods are probed:
+Which pods are probed, unless the workload elects its own leader:
 
  - The active pod is probed four times a second. Behind a proxy, where probes can detect only a lost node, it is probed
    once a second.
@@ -512,8 +512,8 @@ class Decider:
 
         This implements rules 3 to 8.
 
-        Return `None` if no other pod should take over. `is_gone` is whether the active pod has been missing for so long
-        that its address must be removed.
+        Return `None` if no other pod should take over, and `KeepRoute` if rule 8 postpones the change. `is_gone` is
+        whether the active pod has been missing for so long that its address must be removed.
         """
         leader, listed = self.seen.leader, self.seen.listed
         for wanted, reason in ((self.move_to, Reason.MOVED), (self.seen.elsewhere, Reason.JOINED)):

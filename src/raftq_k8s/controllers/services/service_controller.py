@@ -1,8 +1,9 @@
 """Keeps a leader Service routed to a single healthy pod (the *active pod*).
 
 The controller reads the state from the Kubernetes API, probes the pods' ports, lets `decision.py` choose the active
-pod, and writes the route. The Raft leader does this four times a second. The other agents probe the active pod only
-until it has responded once, so that they can interpret later probes if they become the Raft leader.
+pod, and writes the route. The Raft leader normally does this four times a second. If the workload elects its own
+leader, the Raft leader follows that election instead of probing. The other agents probe the active pod only until it
+has responded once, so that they can interpret later probes if they become the Raft leader.
 """
 
 import asyncio

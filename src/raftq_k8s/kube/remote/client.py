@@ -97,7 +97,7 @@ class RemoteClient(KubeApi):
         raise error_for_status(status, message or f"the Kubernetes API returned status {status} for {request.path}")
 
     async def is_allowed(self, verb: str, resource: Resource[Any], name: str = "", *, subresource: str = "") -> bool:
-        """Return whether the user may perform `verb`. If the API refuses to review the access, the answer is no."""
+        """Return whether the user may perform `verb`. An error status other than 401 also results in `False`."""
         try:
             return await super().is_allowed(verb, resource, name, subresource=subresource)
         except KubeError as error:
@@ -146,7 +146,7 @@ class RemoteClient(KubeApi):
             yield each
 
     async def execute(self, pod: str, container: str, command: Sequence[str]) -> bytes:
-        """Run a command in a container and return its standard output."""
+        """Run a command in a container and return its standard output, whatever its exit code is."""
         query = {"container": container, "stdout": "true", "command": command}
         printed = b""
         async with self._channels(PODS.path(self.namespace, pod, "exec"), query) as channels:
