@@ -93,7 +93,7 @@ def plan_steps(deployment: Manifest, patch: Manifest, writer: str, scaler: str |
     yield Step(
         "Run raftq adopt again, and leave out `--` and everything after it. This deletes the old ReplicaSets, so "
         "that kubectl rollout undo cannot start the program without raftq run. Do not revert these steps with helm "
-        "rollback or git revert, because two instances of the program would run."
+        "rollback or git revert, because two instances of the program could run."
     )
 
 
@@ -159,7 +159,7 @@ def _post_renderer(metadata: Manifest) -> _Delivery:
         f"With Helm 3, add `--post-renderer ./{folder}/render`.\n"
         f"With Helm 4, run `helm plugin install ./{folder}` once on each machine, and add `--post-renderer {folder}`.",
         "Warning: Every later helm upgrade needs this option too, also in CI. Without it, Helm removes raftq run, and "
-        "two instances of the program run during the rollout.",
+        "two instances of the program may run during the rollout.",
     ]
     return _Delivery("\n\n".join(paragraphs), folder)
 
@@ -174,9 +174,9 @@ def draw_advice(title: str, advice: Advice) -> str:
         ]
     else:
         lines = [
-            f"{title} is managed by {advice.writer}, which would interfere with the adoption, so nothing was changed.",
+            f"{title} is managed by {advice.writer}, which could interfere with the adoption, so nothing was changed.",
             "Make these changes in the source of the Deployment, and deploy each step separately.",
-            "If you combine the steps, two instances of the program will run at the same time.",
+            "If you combine the steps, two instances of the program may run at the same time.",
             "",
         ]
     for number, step in enumerate(advice.steps, 1):

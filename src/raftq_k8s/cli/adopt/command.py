@@ -32,8 +32,8 @@ def _parse_signal(text: str) -> str:
     """Return the name of the signal that `--stop-signal` specifies, or an empty string if its value is blank."""
     if (name := stop_signal_name(text) if trim(text) else "") is None:
         raise typer.BadParameter(
-            f"{text!r} is not a signal with which raftq run can stop a program: use the image's STOPSIGNAL, such as "
-            "SIGQUIT",
+            f"{text!r} is not a signal with which raftq run can stop a program: use a signal that the program can "
+            "handle, such as SIGTERM or SIGQUIT",
             param_hint="'--stop-signal'",
         )
     return name
@@ -110,14 +110,16 @@ def adopt(
 ) -> None:
     """Turn an existing Deployment into a singleton with a standby pod.
 
-    The command shows the planned changes and asks for confirmation. It then stops
-    the program and restarts it under [bold]raftq run --election[/] in two pods: one runs
-    the program, and the other is a standby. Use --namespace and --release to select
-    the Helm release of the agents.
+    The command shows the planned changes and asks for confirmation. It then
+    stops the program and restarts it under [bold]raftq run --election[/] in two pods:
+    one runs the program, and the other is a standby. Use --namespace and
+    --release to select the Helm release of the agents. If a tool such as Helm
+    manages the Deployment, the command only prints the steps for you to take.
 
-    The command succeeds once the program has passed its trial, the standby is ready,
-    and its leader Services route to it. Otherwise, the original Deployment is
-    restored. If the program does not start then either, the exit code is 6.
+    The command succeeds once the program has passed its trial, the standby is
+    ready, and its leader Services route to the program. If one of these checks
+    fails, the original Deployment is restored. If the program does not become
+    ready then either, the exit code is 6.
 
     If the agents serve TLS, the singleton uses it. To switch an adopted Deployment
     to TLS or to a new CA, run the command again. That is an ordinary rollout.

@@ -49,8 +49,8 @@ async def check_recreate(
     notes += await _check_pod(rollout, target, is_rolling=False)
     if verified and not await api.is_allowed("list", ENDPOINT_SLICES):
         notes.append(
-            f"Your account may not list EndpointSlices, so raftq cannot verify that {', '.join(verified)} will route "
-            "to the program. Check that afterwards with raftq --namespace AGENTS_NAMESPACE services."
+            f"Your account is not allowed to list EndpointSlices, so raftq cannot verify that {', '.join(verified)} "
+            "will route to the program. Check that afterwards with raftq --namespace AGENTS_NAMESPACE services."
         )
     return notes
 
@@ -84,8 +84,8 @@ async def _check_pod(rollout: RecreateRollout, target: Manifest, *, is_rolling: 
         return []
     if not await rollout.api.is_allowed("create", PODS):
         return [
-            "Your account may not create pods, so raftq could not check with a dry run that Kubernetes admits the new "
-            "pods. A policy or a quota may still refuse them."
+            "Your account is not allowed to create pods, so raftq could not check with a dry run that Kubernetes "
+            "admits the new pods. A policy or a quota may still refuse them."
         ]
     pod = _pod_of(target, await rollout.replica_sets())
     if (denial := await _find_denial(rollout.api.create(PODS.raw, pod, dry_run=True))) is None:

@@ -64,7 +64,10 @@ _LIMITS_S: Final = {
 """Seconds that a change may spend in each stage. A goal adds the time that the program's own settings allow."""
 _STARTING: Final = (Stage.PODS, Stage.TRIAL, Stage.READINESS, Stage.STANDBY)
 """The stages in which a change may be waiting for a container to pass its probes."""
-_MORE_TIME: Final = "If the program needs more time to start, pass a longer --trial, or give it a startupProbe"
+_MORE_TIME: Final = (
+    "If the program needs more time to start, pass a longer --trial, or give it a startupProbe (in the option --probes "
+    "of raftq run if the Deployment is already adopted)"
+)
 
 
 class Observation(NamedTuple):
@@ -272,11 +275,13 @@ def _explain_absence(seen: Observation, container: str) -> Obstacle:
             return Obstacle(Stage.AGENTS, problem, running)
         if seen.election is None:
             return Obstacle(Stage.PROGRAM, "none of the Deployment's pods has joined the election", running)
-        return Obstacle(Stage.PROGRAM, seen.election.problem or "the program did not start", running)
+        names = ", ".join(pod.metadata.name for pod in seen.pods)
+        problem = seen.election.problem or f"the program does not run in any of these pods: {names}"
+        return Obstacle(Stage.PROGRAM, problem, running)
     if not seen.pods and seen.refusal is not None:
         return Obstacle(Stage.CREATION, f"Kubernetes cannot create the pods: {seen.refusal}")
     if not seen.pods:
-        return Obstacle(Stage.PODS, "Kubernetes has created no pod")
+        return Obstacle(Stage.PODS, "Kubernetes has created no new pod")
     pod = next((pod for pod in seen.pods if _find_unschedulable(pod) is None), seen.pods[0])
     return _explain_unready(pod, Stage.SCHEDULING if _find_unschedulable(pod) else Stage.PODS)
 
@@ -289,11 +294,11 @@ def _find_missing_standby(seen: Observation, holder: Pod) -> Obstacle | None:
     if not others and seen.refusal is not None:
         return Obstacle(Stage.CREATION, f"Kubernetes cannot create the standby pod: {seen.refusal}")
     if not others:
-        return Obstacle(Stage.STANDBY, "there is no standby, because Kubernetes has created no second pod")
+        return Obstacle(Stage.STANDBY, "no new pod is on standby, because Kubernetes has created only one")
     pod = others[0]
     cause = _explain_unready(pod, Stage.STANDBY)
     problem = f"the pod {pod.metadata.name} has not joined the election" if pod.is_ready else cause.problem
-    return cause._replace(problem=f"there is no standby, because {problem}")
+    return cause._replace(problem=f"no new pod is on standby, because {problem}")
 
 
 def _find_missing_route(seen: Observation, holder: str) -> Obstacle | None:

@@ -120,9 +120,9 @@ def _check_init_system(container: str, words: Sequence[str]) -> None:
     program = words[0] if words else ""
     if system := _INIT_SYSTEMS.get(program) or _INIT_SYSTEMS.get(posixpath.basename(program)):
         raise CannotAdopt(
-            f"the container {container} runs {system} ({program}), which must be PID 1 and therefore cannot run under "
-            "raftq run. Use an image without an init system, or pass a command after `--` that starts the program "
-            "directly"
+            f"the container {container} appears to run {system} ({program}), which must be PID 1 and therefore cannot "
+            "run under raftq run. Use an image without an init system, or pass a command after `--` that starts the "
+            "program directly"
         )
 
 
@@ -181,7 +181,7 @@ async def _look_up(
         raise RegistryError("its name is invalid")
     running = [places for each in image_ids if (places := locate_image_id(each, named.repository))]
     if not running and container.get("imagePullPolicy") == "Never":
-        raise RegistryError("no pod runs it, and it does not come from a registry")
+        raise RegistryError("no pod reports its digest, and its imagePullPolicy is Never")
     architectures = await _read_architectures(api, specs)
     configs: set[ImageConfig] = set()
     try:

@@ -272,10 +272,7 @@ class RecreateRollout:
                 self.has_begun = True
                 return
             self._check_unchanged(found)
-        raise KubeError(
-            "cannot update the Deployment: the Kubernetes API kept failing or reporting conflicts, although no "
-            "other client has changed the Deployment"
-        )
+        raise KubeError("cannot update the Deployment: the Kubernetes API kept failing or reporting conflicts")
 
     def _is_written(self, found: Manifest, wanted: Manifest) -> bool:
         """Return whether the newly read Deployment `found` shows that the write of `wanted` has succeeded."""
@@ -384,7 +381,9 @@ class RecreateRollout:
         Deployment.
         """
         if _essence(found) != _essence(self.current):
-            message = f"{find_last_writer(found)} changed the Deployment while this command was running"
+            message = (
+                f"the Deployment was changed while this command was running, probably by {find_last_writer(found)}"
+            )
             was_wrapped, is_wrapped = (election_of(each["spec"]["template"]) for each in (self.current, found))
             if was_wrapped is not None and is_wrapped is None and (replicas := found["spec"].get("replicas", 1)) > 1:
                 message += (

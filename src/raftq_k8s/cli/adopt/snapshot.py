@@ -96,7 +96,7 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
     if not containers:
         raise KubeError(
             f"no agent pods were found for the Helm release {release} in the namespace {namespace}: to find the "
-            f"cause, run raftq --namespace {namespace} doctor"
+            f"cause, run raftq --namespace {namespace} --release {release} doctor"
         )
     port = next(each.port for each in service.spec.ports or () if each.name == "http")
     server = f"http://{service.metadata.name}.{namespace}:{port}"

@@ -94,9 +94,9 @@ def plan_update(
     if patch and not ELECTION_NAME.fullmatch(dict(present).get("--election", "")):
         patch = {}
         notes = [
-            "The Deployment was not updated, because raftq adopt could not confirm that the program still starts: "
-            f"raftq run has no --election with a fixed name. The agents' URL is {agents.server}. Change the options of "
-            "raftq run by hand."
+            "The Deployment was not updated, because raftq run has no --election with a fixed name, which raftq adopt "
+            "needs to verify an update. Change the options of raftq run by hand. The agents' URL is "
+            f"{agents.server}."
         ]
     return Update(container["name"], {"spec": patch} if patch else {}, tuple(notes), keeps)
 
@@ -122,7 +122,7 @@ def _plan_trials(
 ) -> _Change:
     """Plan to add the wrapper's readiness probe if it is missing, and to set `--trial` unless `trial_s` is `None`."""
     if agents.is_outdated:
-        note = "--trial was not set, because the agents have version 0.2.0. Upgrade their Helm release first."
+        note = "--trial was not set, because the agents are older than 0.3.0. Upgrade their Helm release first."
         return _Change(options, {}, () if trial_s is None else (note,))
     if "--election" not in dict(options):
         return _Change(options, {}, () if trial_s is None else ("--trial was not set, because it needs --election.",))
@@ -163,8 +163,8 @@ def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInf
     port = readiness.choose_port(template["spec"] | {"containers": [*others, plain, former]})
     added = [Option("--readiness-port", str(port))]
     notes = [
-        "From now on, the program must pass a trial in a new pod before a rollout continues. If the trial fails, the "
-        "program returns to an old pod, and the rollout stops."
+        "With this update, the program must pass a trial in a new pod before a rollout continues. If the trial fails, "
+        "the program returns to an old pod, and the rollout stops."
     ]
     generated = [("--health-check", health_check(former)), ("--probes", probes_option(former))]
     options = [each for each in options if each not in generated]

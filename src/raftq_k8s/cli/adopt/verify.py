@@ -84,7 +84,7 @@ async def adopt_program(
         with _rolling_back(error):
             message = "the adoption failed, so it is rolled back: stopping the new pods"
             notes = await restore_program(rollout, adoption.original, record, followers, message)
-        raise AdoptionUndone(". ".join([str(error), *notes])) from error
+        raise AdoptionUndone(_with_notes(str(error), notes)) from error
     rollout.report("deleting the earlier revisions")
     await rollout.delete_stale_replica_sets()
     assert started is not None
@@ -120,7 +120,7 @@ async def restore_program(
     goal = RestoredGoal(record.program.container, None, start_allowance_s(original))
     seen = await _until_restored(rollout, goal, None, notes)
     if (ready := sum(pod.is_ready for pod in seen.pods)) < seen.replicas:
-        notes.append(f"Only {ready} of the Deployment's {seen.replicas} pods are ready.")
+        notes.append(f"Not all of the Deployment's pods are ready (only {ready} of {seen.replicas}).")
     return notes
 
 
@@ -156,6 +156,11 @@ async def update_program(
         raise UpdateUndone(str(error)) from error
 
 
+def _with_notes(message: str, notes: Sequence[str]) -> str:
+    """Append whole sentences to an error message. Like the message, the result has no final period."""
+    return ". ".join([message, *(note.removesuffix(".") for note in notes)])
+
+
 @contextmanager
 def _rolling_back(cause: Exception) -> Iterator[None]:
     """Add to an error of a rollback why the rollback was needed."""
@@ -181,11 +186,10 @@ async def _until_restored(
             raise
         metadata = rollout.current["metadata"]
         message = (
-            f"the Deployment has its earlier pod template again, but {error}. Kubernetes keeps trying to start the "
-            f"program, so fix that cause, and then check with kubectl --namespace {metadata['namespace']} rollout "
-            f"status deployment {metadata['name']}"
+            f"the Deployment has its earlier pod template again, but {error}. Fix that cause, and then check with "
+            f"kubectl --namespace {metadata['namespace']} rollout status deployment {metadata['name']}"
         )
-        raise ProgramDown(". ".join([message, *notes])) from error
+        raise ProgramDown(_with_notes(message, notes)) from error
 
 
 async def _until_reached(

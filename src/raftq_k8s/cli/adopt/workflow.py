@@ -338,8 +338,8 @@ class AdoptWorkflow:
             return refused
         advice = (
             f"The Deployment {self._title} may have either its previous or its updated pod template. Check with "
-            f"{connection.commands.raftq('elections')} that its program runs. Only if the pod template has the update, "
-            f"you can undo the update with: {self._undo_command}"
+            f"{connection.commands.raftq('elections')} that its program runs. If the Deployment has the updated "
+            f"template and you want the previous one, run: {self._undo_command}"
         )
         with self._continued(rollout, advice):
             started = await update_program(rollout, update, connection.elections, found.services, choices.trial_s)
@@ -437,7 +437,7 @@ async def run_workflow(
             )
             return await work(workflow)
     except (CannotAdopt, InvalidRecord, KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
-        return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
+        return fail(f"adopt failed for {name}, and did not change the Deployment: {error}", Exit.FAILURE)
     except OnlyCleanedUp as error:
         return fail(f"adopt failed for {name}: {error}", Exit.FAILURE)
     except AdoptionUndone as error:

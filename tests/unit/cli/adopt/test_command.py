@@ -506,7 +506,7 @@ def test_chart_gets_the_patch_that_switches_to_tls(shop, ca, capsys):
         (True, "--ca-configmap=missing", 1, "missing"),
         (True, "--ca-configmap=a/b/c", 2, "NAME/KEY"),
         (False, "--ca-configmap=bundle/root.PEM", 1, "tls.enabled"),
-        (False, "--stop-signal=KILL", 2, "STOPSIGNAL"),
+        (False, "--stop-signal=KILL", 2, "SIGQUIT"),
     ],
 )
 def test_config_map_and_signal_are_checked_first(shop, ca, capsys, is_hardened, option, code, named):

@@ -126,4 +126,4 @@ def test_liveness_probe_becomes_a_health_check_for_an_outdated_wrapper(probe, ta
 )
 def test_outdated_wrapper_gets_a_warning_for_rollouts_and_for_each_loss(fields, named):
     warnings = describe_probes(container(**fields, **WEB), OUTDATED)
-    assert all(value in warning for value, warning in zip(["0.2.0", *named], warnings, strict=True))
+    assert all(value in warning for value, warning in zip(["0.3.0", *named], warnings, strict=True))

@@ -356,4 +356,4 @@ async def test_temporary_back_off_in_the_standby_is_waited_for():
 async def test_lasting_back_off_in_the_standby_is_named():
     world = DeploymentWorld(deployment())
     world.status_of = lambda pod: of_program(**waiting("ImagePullBackOff")) if is_standby(world, pod) else {}
-    assert re.search("no standby.*pull access denied", await failure(world))
+    assert re.search("on standby.*pull access denied", await failure(world))

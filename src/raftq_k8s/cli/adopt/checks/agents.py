@@ -52,9 +52,9 @@ def check_dns_policy(proposal: ProposedAdoption) -> Iterator[Concern]:
         yield warning(f"The pod has dnsPolicy: {policy}. Make sure that its name servers can resolve {host}.")
     else:
         yield refusal(
-            f"the pod has dnsPolicy: {policy}, so raftq run could not resolve the agents' name {host}: set dnsPolicy "
-            f"to {'ClusterFirstWithHostNet' if pod.get('hostNetwork') else 'ClusterFirst'}, or add the cluster's name "
-            "server and search domains to dnsConfig"
+            f"the pod has dnsPolicy: {policy}, so raftq run would fail to resolve the agents' name {host}: set "
+            f"dnsPolicy to {'ClusterFirstWithHostNet' if pod.get('hostNetwork') else 'ClusterFirst'}, or add the "
+            "cluster's name server and search domains to dnsConfig"
         )
 
 
@@ -76,20 +76,20 @@ def check_egress(proposal: ProposedAdoption) -> Iterator[Concern]:
     subject = f"the pod's egress is restricted (NetworkPolicy {names})"
     target = f"TCP port {_AGENT_PORT} of the agents' pods in the namespace {namespace}"
     if match is _Match.NO:
-        yield refusal(f"{subject}, so raftq run could not reach the agents: add an egress rule for {target}")
+        yield refusal(f"{subject}, so raftq run would fail to reach the agents: add an egress rule for {target}")
     elif match is _Match.MAYBE:
         yield warning(f"Make sure that raftq run can reach {target}, because {subject}.")
     # OpenShift's name servers listen on port 5353.
     allows_dns = any(_has_port(rule, "UDP", port, "dns") for rule in rules for port in (53, 5353))
     if not allows_dns and not _has_host_alias(proposal):
-        yield refusal(f"{subject}, so raftq run could not resolve the agents' name: add an egress rule for DNS")
+        yield refusal(f"{subject}, so raftq run would fail to resolve the agents' name: add an egress rule for DNS")
 
 
 def check_ca(proposal: ProposedAdoption) -> Iterator[Concern]:
     if proposal.agents.has_tls and proposal.agents.ca is None and "--ca-file" not in proposal.options:
         yield warning(
-            "The Helm release has no CA certificate of its own, so raftq run will verify the agents with the system's "
-            "CA certificates. If the program's image has none, use --ca-configmap."
+            "The Helm release has no CA certificate of its own, so by default raftq run will verify the agents with "
+            "the system's CA certificates. If the program's image has none, use --ca-configmap."
         )
 
 

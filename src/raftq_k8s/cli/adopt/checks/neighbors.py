@@ -39,7 +39,7 @@ def check_foreign_pods(proposal: ProposedAdoption) -> Iterator[Concern]:
         is_same = any(words_of(each) == words_of(program) for each in similar)
         if owner.get("kind") != "Deployment" and (is_same or (similar and replica_set)):
             concerns[title] = refusal(
-                f"the {subject} has the Deployment's labels and image, so the program would keep running there without "
+                f"the {subject} has the Deployment's labels and image, so the program could keep running there without "
                 f"raftq run: stop the {title} first, or add raftq run to its manifest by hand instead"
             )
         elif owner.get("kind") != "Deployment" or is_same:

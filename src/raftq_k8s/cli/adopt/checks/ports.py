@@ -27,14 +27,14 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
             yield warning(f"The Service {name} has no ports, so its DNS name will also resolve to the standby pod.")
         elif not (ports := _program_targets(service, proposal)):
             outage = (
-                "the program has passed its first trial, so its clients will see an outage at least as long as --trial"
+                "the program has passed its first trial, which takes at least the time of --trial"
                 if has_room_for_port(proposal) and not proposal.agents.is_outdated
                 else "a new pod is ready"
             )
             yield warning(
                 f"The Service {name} will route to both pods, because none of its ports belongs to the container "
-                f"{proposal.container['name']}. During the adoption, this Service will have no endpoint until "
-                f"{outage}."
+                f"{proposal.container['name']}. During the adoption, this Service will have no endpoint in this "
+                f"Deployment until {outage}."
                 + "".join(
                     f" Its leader Service {each['metadata']['name']} will route only to the pod that runs the program."
                     for each in leaders
@@ -114,13 +114,13 @@ def check_probes_and_hooks(proposal: ProposedAdoption) -> Iterator[Concern]:
             numbers = re.findall(r"\b\d{1,5}\b", " ".join((action.get("exec") or {}).get("command") or ()))
             if port in certain:
                 yield refusal(
-                    f"the {subject} connects to the program's port {port}, so the standby pod would never become "
-                    f"ready: remove the {kind}, or make it independent of the program"
+                    f"the {subject} connects to the program's port {port}, so it would keep failing in the standby "
+                    f"pod: remove the {kind}, or make it independent of the program"
                 )
             elif container is program or possible & {port, *map(int, numbers)}:
                 yield warning(
-                    f"The {subject} will also run in the standby pod. If it needs the program, that pod will never "
-                    "become ready."
+                    f"The {subject} will also run in the standby pod. If it needs the program, it will keep failing "
+                    "there, and that pod will not stay ready."
                 )
 
 

@@ -259,4 +259,4 @@ def _explain(server: str, error: Exception) -> RegistryError:
         case aiohttp.ClientConnectorError() | aiohttp.ServerDisconnectedError() | TimeoutError():
             return RegistryError(describe_error(server, error))
         case _:
-            return RegistryError(f"{server} sent an invalid or incomplete response")
+            return RegistryError(f"{server} did not send a complete and valid response")
