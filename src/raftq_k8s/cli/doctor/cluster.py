@@ -15,7 +15,7 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.status import describe_slow_disks
-from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized, Unreachable
+from raftq_k8s.client import AgentStatus, Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
@@ -63,8 +63,10 @@ def _advise_on_failure(error: ClientError) -> str:
     """Return the remedy for a failed request for the state of the cluster."""
     if isinstance(error, TokenUnreadable):
         return "correct the token file, or select another one with --token-file FILE"
-    if isinstance(error, Unauthorized):  # no other token would help with `forbidden`
-        return "fix the problem that is described above" if error.problem.kind == "forbidden" else token_advice()
+    if isinstance(error, Unauthorized) and error.problem.kind != "forbidden":  # no token would help with `forbidden`
+        return token_advice()
+    if isinstance(error, RequestRejected) and error.problem.kind:  # raftq itself has explained the refusal
+        return "fix the problem that is described above"
     if isinstance(error, Unreachable) and error.tls_failed:
         return "fix the TLS problem that is described above"
     if chosen_cluster() is not None:
@@ -145,10 +147,10 @@ def check_members(
         yield _check_clocks(reports)
     if full := [member.name for member in members if member.volume_full]:
         advice = (
-            "enlarge these volumes; a member with a full disk cannot store new writes. If that member is the leader, "
-            "it transfers leadership to a voter with free space, unless the cluster is paused"
+            "enlarge these volumes (see docs/storage.md#disk-full); writes fail while the leader's volume is full, or "
+            "while too few voters have free space to form a quorum"
         )
-        yield Finding.error("volumes", f"the disk is full on {', '.join(full)}", advice)
+        yield Finding.error("volumes", f"the volume is full or nearly full on {', '.join(full)}", advice)
     if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
         advice = (
             "use a faster StorageClass, or find out what else uses these disks; slow disks delay writes and Raft "
@@ -216,7 +218,7 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
         tolerance = f"the cluster tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
         advice = "check that these voters are running, and that the other members can reach them"
         if spare < 0:
-            tolerance = "there is no quorum, so writes fail"
+            tolerance = "the cluster appears to have no quorum, which it needs for writes"
         else:  # removing a member requires a quorum
             remove = place.raftq("members remove NAME")
             advice += f"; if a member and its volume are permanently lost, remove it with: {remove}"
@@ -250,7 +252,7 @@ def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:
 
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
     advice = (
-        "Services that select the leader label may not route to the leader; read the agents' logs, and check each "
+        "Services that select the leader label might not route to the leader; read the agents' logs, and check each "
         "agent with: kubectl --namespace AGENTS_NAMESPACE exec POD -- raftq doctor"
     )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:

@@ -46,8 +46,9 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
     try:
         loaded = load_config(list(flags), os.environ)
         if not (loaded.peers or loaded.service):
+            cause = "the settings include neither peers nor service" if flags else "no agent settings were found"
             found = (
-                "no agent settings were found, so only the cluster is checked; to check an agent's environment, run: "
+                f"{cause}, so only the cluster is checked; to check an agent's environment, run: "
                 "kubectl --namespace AGENTS_NAMESPACE exec POD -- raftq doctor"
             )
             return None, Finding.skipped("settings", found)
@@ -343,7 +344,8 @@ async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Fi
         return Finding.error(
             "bootstrap",
             f"ConfigMap {name}: {found.invalid}",
-            "remove all data from the ConfigMap, but keep the ConfigMap itself",
+            "remove all data from the ConfigMap, but keep the ConfigMap itself. If you do that while all volumes are "
+            "empty, the agents create a new, empty cluster",
         )
     cluster = "no cluster yet" if found.record is None else f"cluster {found.record.cluster}"
     return Finding.ok("bootstrap", f"ConfigMap {name} records {cluster}")

@@ -116,9 +116,7 @@ def _check_standbys(
     reported = [each for each in broken if each.name not in diagnosed]
     if not reported:
         return
-    states = [
-        f"{each.name} {'is not ready' if each.pod_ready is False else 'fails its health check'}" for each in reported
-    ]
+    states = [f"{each.name} is {'not ready' if each.pod_ready is False else 'unhealthy'}" for each in reported]
     standbys = [each.name for each in followers if each.kind == "voter" and each not in broken]
     remaining = f"healthy standbys: {', '.join(standbys) or 'none'}"
     advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"

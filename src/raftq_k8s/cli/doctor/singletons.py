@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
+from msgspec.structs import replace
+
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
@@ -30,7 +32,7 @@ _FIRST_PROTECTED: Final = "0.3.0"
 """First version whose wrappers and agents exchange the cluster's identity."""
 _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"
 _READ_TIMEOUT_S: Final = 5.0
-_STUCK: Final = "no standby starts until you run raftq elections release"
+_STUCK: Final = "no standby starts until you confirm the exit with raftq elections release"
 _TRUNCATED: Final = 58
 """Length to which Kubernetes truncates the name of a ReplicaSet in the names of its pods."""
 
@@ -72,7 +74,7 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
     for each in elections:
         if not each.trials or each.trials[-1].outcome != "failed":
             continue
-        revision, kubectl = each.trials[-1].revision, KubeContext(each.namespace, place.context).kubectl
+        revision, kubectl = each.trials[-1].revision, replace(place, namespace=each.namespace).kubectl
         pods = [pod for pod in (each.holder, *each.waiting) if pod and revision_of(pod) == revision]
         name = revision.rpartition("-")[0] if len(revision) < _TRUNCATED else ""
         deployment = shlex.quote(f"deployment/{name or 'DEPLOYMENT'}")
@@ -112,7 +114,7 @@ def check_wrappers(
             f"raftq run or the Python client is older than the agents in these pods: {', '.join(pods)}. Pods that use "
             f"Client.lead need no update, but version 0.2.0 of raftq run {risk}"
         )
-    command = KubeContext("NAMESPACE", place.context).kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
+    command = replace(place, namespace="NAMESPACE").kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
     advice = (
         f"update raftq run to version {_FIRST_PROTECTED} or later. If your own image contains it, rebuild that image. "
         "If the init container raftq copies it, as after raftq adopt, give that container the agents' image:"
@@ -139,7 +141,7 @@ def check_keep(
             f"the agents lack the permission to watch pods in the namespace {namespace}, which --on-outage keep needs "
             f"({names}). If a pod is deleted and its raftq run cannot report the program's exit, {_STUCK}. The agents "
             "check the permission once a minute, so this warning can remain for a minute after you have granted it",
-            describe_permission(namespace, account, place.context),
+            describe_permission(namespace, account, place.context, place.kubeconfig),
         )
     if unknown := [each.full_name for each in keeping if each.may_watch_pods is None]:
         yield Finding.skipped(
@@ -153,9 +155,9 @@ def check_keep(
             yield from _check_pod(each, pod)
 
 
-def describe_permission(namespace: str, account: str | None, context: str = "") -> str:
+def describe_permission(namespace: str, account: str | None, context: str = "", kubeconfig: str = "") -> str:
     """Return the advice and the commands that let the agents watch pods. `account` is `NAMESPACE:NAME`, if known."""
-    kubectl = KubeContext(namespace, context).kubectl
+    kubectl = KubeContext(namespace, context, kubeconfig=kubeconfig).kubectl
     objects = (
         "role raftq-programs --verb=get,list,watch --resource=pods",
         f"rolebinding raftq-programs --role=raftq-programs --serviceaccount={account or _UNKNOWN_ACCOUNT}",

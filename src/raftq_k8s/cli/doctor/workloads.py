@@ -59,7 +59,7 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
         elif described != found.problems.get(each.namespace):
             yield Finding.error(SERVICES, f"{name}: {described}", advice)
     if working:
-        yield Finding.ok(SERVICES, f"leader Services that route to a healthy pod: {working} of {len(found.services)}")
+        yield Finding.ok(SERVICES, f"leader Services without errors or warnings: {working} of {len(found.services)}")
 
 
 def check_leases(found: LeaseList) -> Iterator[Finding]:

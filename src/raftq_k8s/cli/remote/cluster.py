@@ -178,7 +178,8 @@ class RemoteCluster(AbstractResolver):
             seen = self._run(ReleaseReader(self._api, self._release).read())
         except KubeError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
-        return diagnose(seen, KubeContext(self._namespace, self._options.context), self._release)
+        place = KubeContext(self._namespace, self._options.context, kubeconfig=self._options.kubeconfig)
+        return diagnose(seen, place, self._release)
 
     async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
         """Read the Services that select the leader label, or return `None` if there are no pods.
@@ -258,8 +259,8 @@ class RemoteCluster(AbstractResolver):
         @cache
         def explain_once() -> None:
             fail(
-                "your account is not allowed to connect to pods, so this output is based only on the pods' "
-                "metadata and status",
+                "your account lacks the permissions to connect to the agents' pods (see docs/rbac.md), so this "
+                "output is based only on the pods' metadata and status",
                 0,
             )
 

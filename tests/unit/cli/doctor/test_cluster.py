@@ -8,7 +8,7 @@ from raftq_k8s.api.cluster_view import LabelReport
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s
-from raftq_k8s.client.errors import ProblemDetails, TokenUnreadable, Unauthorized, Unreachable
+from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
 from raftq_k8s.raft.types import MemberId
 from tests.support.cli.cluster_views import cluster
 
@@ -142,8 +142,10 @@ async def test_missing_cluster_id_without_a_reason_does_not_print_none(monkeypat
         (TokenUnreadable("empty"), None, ["--token-file"]),
         (Unauthorized("wrong", ProblemDetails("urn:raftq:problem:invalid-token")), None, ["--token-file"]),
         (Unauthorized("host", ProblemDetails("urn:raftq:problem:forbidden")), None, []),
+        (RequestRejected("use https", ProblemDetails("urn:raftq:problem:tls-required")), None, []),
+        (RequestRejected("not found", ProblemDetails(status=404)), None, ["--server", "--namespace"]),
     ],
-    ids=["direct", "kubeconfig", "token file", "wrong token", "forbidden"],
+    ids=["direct", "kubeconfig", "token file", "wrong token", "forbidden", "refused by raftq", "another server"],
 )
 async def test_failed_request_names_only_the_options_that_can_help(monkeypatch, error, remote, options):
     async def fetch(client):

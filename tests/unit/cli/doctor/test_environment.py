@@ -182,3 +182,8 @@ def test_without_settings_only_the_cluster_is_checked(monkeypatch):
         monkeypatch.delenv(variable, raising=False)
     planned, finding = check_settings([])
     assert (planned, finding.state) == (None, Severity.SKIPPED)
+
+
+def test_given_settings_without_peers_are_not_reported_as_absent():
+    planned, finding = check_settings(["--name", "raftq-0"])
+    assert (planned, "peers" in finding.found) == (None, True)

@@ -89,7 +89,7 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
     found = f"the {name} container exited with code {crash.exit_code}"
     if last:  # a line from the log is not always the cause
         found += f"; its log contains: {last}" if said else f": {last}"
-    if known := _explain(found, last):
+    if known := _explain(name, found, last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
         return Issue(
@@ -122,7 +122,7 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
         advice = "wait a minute; if the problem persists, check the cluster's DNS and the Helm value clusterDomain"
         return Issue(WAITS, f"the {name} is running but has not found any peers through DNS", advice)
     found = f"the {name} is running but not ready; its log contains: {quote(said.text)}"
-    if known := _explain(found, said.text):
+    if known := _explain(name, found, said.text):
         return known
     if not said.is_problem:
         return Issue(WAITS, found, "wait a moment, and run raftq doctor again", severity=Severity.WARNING)
@@ -147,9 +147,10 @@ fix it.
 """
 
 
-def _explain(found: str, said: str) -> Issue | None:
+def _explain(name: str, found: str, said: str) -> Issue | None:
+    """Return the known failure that the message `said` of the container `name` shows, or `None`."""
     for pattern, check, advice, values in _CAUSES:
-        if re.search(pattern, said):
+        if re.search(pattern, said) and (name == AGENT or check == "image"):  # the other remedies concern the agent
             return Issue(check, found, advice, values)
     return None
 

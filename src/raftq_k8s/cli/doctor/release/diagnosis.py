@@ -90,7 +90,7 @@ def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | 
     if seen.elsewhere:
         advice = with_commands(
             "raftq is installed in another namespace, so run the diagnosis there:",
-            [replace(place, namespace=each).raftq("doctor") for each in seen.elsewhere],
+            [replace(place, namespace=each, release=release or "").raftq("doctor") for each in seen.elsewhere],
         )
     else:
         command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
@@ -112,15 +112,16 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
         if _rank(trouble) == least:
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
+            remedy = trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0])
             if trouble.replaces_claim:
                 commands = [*_replace_claims(release, place, names)]
+                if not _has_top_level_values(release):
+                    size = len(release.wanted_pods) or "the current number of pods"
+                    remedy += f". To keep the number of pods, also set raftq's replicaCount to {size} in FILE"
             else:
                 commands = [*_cure(release, place, names, trouble.values)]
             hint = f". {CHART_HINT}, and fill in any other uppercase placeholders:" if commands else ""
-            advice = with_commands(
-                trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0]) + hint, commands
-            )
-            finding = Finding(trouble.severity, trouble.check, found, advice)
+            finding = Finding(trouble.severity, trouble.check, found, with_commands(remedy + hint, commands))
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
 
@@ -146,8 +147,8 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
         if not release.wanted_pods:
             name = release.statefulset.metadata.name
             advice = (
-                "scale the StatefulSet back to its previous size, for example: "
-                f"kubectl scale statefulset {name} --replicas=3"
+                "scale the StatefulSet back to its previous size. If the Helm value replicaCount is 0, raise that "
+                f"value. Otherwise run, for example: kubectl scale statefulset {name} --replicas=3"
             )
             yield name, Issue("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 
@@ -172,6 +173,23 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
             yield check_image(container, events) or check_container(container, events, log)
 
 
+def _has_top_level_values(release: ReleaseObjects) -> bool:
+    """Return whether raftq's Helm values certainly have the paths that they have in the raftq chart itself.
+
+    That is the case if the StatefulSet is named after the Helm release that owns it. Otherwise raftq was not installed
+    by Helm, or may be a subchart, whose values are nested under the subchart's name.
+    """
+    return release.statefulset is not None and release.helm_release == release.statefulset.metadata.name
+
+
+def _keep_size(release: ReleaseObjects) -> str:
+    """Return the Helm value that gives a recreated StatefulSet the current number of pods.
+
+    Once the StatefulSet is deleted, the chart falls back to `replicaCount`, even with `externalScaling`.
+    """
+    return f"replicaCount={len(release.wanted_pods)}"
+
+
 def _replace_claims(release: ReleaseObjects, place: KubeContext, unbound: Sequence[str]) -> Iterator[str]:
     """Yield the shell commands that recreate the `unbound` PVCs from a corrected volume claim template.
 
@@ -179,7 +197,8 @@ def _replace_claims(release: ReleaseObjects, place: KubeContext, unbound: Sequen
     """
     if release.statefulset is not None:
         yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
-    yield f"{place.upgrade(release.helm_release or 'RELEASE')} --values FILE"
+    values = [_keep_size(release)] if _has_top_level_values(release) else []
+    yield f"{place.upgrade(release.helm_release or 'RELEASE', values)} --values FILE"
     yield place.kubectl(f"delete pvc {' '.join(unbound)}")
 
 
@@ -193,8 +212,8 @@ def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], val
     pods. A change to `persistence.*` also requires a new StatefulSet. The old one is deleted with `--cascade=orphan`,
     so running pods keep running.
     """
-    if not values or release.statefulset is None or release.helm_release != release.statefulset.metadata.name:
-        return  # not installed by Helm, or possibly installed as a subchart, whose values have different paths
+    if not values or not _has_top_level_values(release):
+        return
     claims = [f"pvc/{each.metadata.name}" for each in release.claims if each.metadata.name in names]
     needs_claims = values[0].startswith("persistence.")
     pods = [
@@ -203,9 +222,8 @@ def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], val
         if not runs_agent(pod) and (not needs_claims or any(name.endswith(pod.metadata.name) for name in names))
     ]
     delete = [place.kubectl(f"delete --ignore-not-found {' '.join([*pods, *claims])}")] if pods or claims else []
-    upgrade = place.upgrade(release.helm_release, values)
     if needs_claims:
-        yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
-        yield from [*delete, upgrade]
+        yield place.kubectl(f"delete statefulset {release.helm_release} --cascade=orphan")
+        yield from [*delete, place.upgrade(release.helm_release, [*values, _keep_size(release)])]
     else:
-        yield from [upgrade, *delete]
+        yield from [place.upgrade(release.helm_release, values), *delete]

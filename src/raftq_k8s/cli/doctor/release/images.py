@@ -105,10 +105,12 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Issue | 
             "image's name",
         )
     if container.name == AGENT:
-        digest = (
-            ". If you have set image.digest, it overrides image.tag" if "@" in image and cure.values == _NAME else ""
-        )
-        return Issue("image", found, cure.advice + digest, cure.values)
+        advice = cure.advice
+        if cure.values == _NAME and "@" in image:
+            advice += ". If you have set image.digest, it overrides image.tag"
+        elif cure.values == _LOGIN:
+            advice += ". Helm's --set replaces that whole list, so repeat any Secrets that it already has"
+        return Issue("image", found, advice, cure.values)
     advice = (
         f"check the image of the container {container.name} and imagePullSecrets in your Helm values, and check that "
         "the nodes can pull from the registry"

@@ -5,6 +5,7 @@ groups identical results, and adds the commands that carry out the advice.
 """
 
 import re
+import shlex
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -66,9 +67,13 @@ class KubeContext(msgspec.Struct, frozen=True):
     """The kubeconfig context that the user selected, or an empty string for the current context."""
     release: str = ""
     """Value of the option `--release`, if it was given."""
+    kubeconfig: str = ""
+    """Value of the option `--kubeconfig`, if it was given."""
 
     def kubectl(self, command: str) -> str:
-        return f"kubectl{self._options('--context')} {command}"
+        """Return a kubectl command. If the namespace is unknown, the command has the placeholder AGENTS_NAMESPACE."""
+        placeholder = "" if self.namespace else " --namespace AGENTS_NAMESPACE"
+        return f"kubectl{self._options('--context')}{placeholder} {command}"
 
     def helm(self, command: str) -> str:
         return f"helm{self._options('--kube-context')} {command}"
@@ -86,8 +91,8 @@ class KubeContext(msgspec.Struct, frozen=True):
         return text.replace("AGENTS_NAMESPACE", self.namespace)
 
     def _options(self, context_option: str) -> str:
-        options = {context_option: self.context, "--namespace": self.namespace}
-        return "".join(f" {name} {value}" for name, value in options.items() if value)
+        options = {"--kubeconfig": self.kubeconfig, context_option: self.context, "--namespace": self.namespace}
+        return "".join(f" {name} {shlex.quote(value)}" for name, value in options.items() if value)
 
     def upgrade(self, release: str, values: Iterable[str] = ()) -> str:
         """Return a `helm upgrade` command that sets `values`. The user must replace CHART with the chart's location."""

@@ -48,7 +48,10 @@ def check_creation(events: Sequence[Event]) -> Issue:
             f"the ResourceQuota {quota[1]} requires a resource request or limit that the pod does not set: {quota[2]}"
         )
         if "limits.cpu" in quota[2]:
-            advice = "set a generous resources.limits.cpu, because a leader whose CPU is throttled can lose leadership"
+            advice = (
+                "give each container a CPU limit. Make the agent's limit (Helm value resources.limits.cpu) generous, "
+                "because a leader whose CPU is throttled can lose leadership"
+            )
             return Issue("pods", found, advice, ("resources.limits.cpu=1",))
         return Issue("pods", found, "add the missing request or limit to the container's resources in your Helm values")
     if violated := re.search(r'violates PodSecurity "([^"]+)": (.+)', answer):
@@ -96,7 +99,7 @@ def check_claim(
     advice = (
         "fix the problem in your storage system, or change storageClassName under extraVolumeClaimTemplates in your "
         "values file (FILE below). After such a change, recreate the StatefulSet and the unbound PVCs with the "
-        "commands below, which do not stop any running pod"
+        "commands below. Running pods restart only if the upgrade also changes their template"
     )
     return Issue(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -167,7 +170,7 @@ _CURES = (
     (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
     (
         r"pod (?:anti-)?affinity",
-        "add nodes, lower replicaCount, or change the Helm value affinity to allow several pods on one node",
+        "add nodes, run fewer members (replicaCount), or relax the rules in the Helm value affinity",
     ),
     (r"topology spread", "set whenUnsatisfiable: ScheduleAnyway in topologySpreadConstraints, or add nodes"),
     (

@@ -124,3 +124,23 @@ def test_helm_is_mentioned_if_it_tells_the_cause_or_is_in_the_way_of_the_cure():
 def test_failure_of_helm_is_a_warning_while_all_pods_are_ready():
     failed = decode_record(helm_record("failed"))
     assert [each.state.value for each in diagnose(seen([ready_pod(0)], helm=(failed,)), SHOP).findings] == ["warning"]
+
+
+def test_commands_use_the_chosen_kubeconfig():
+    place = KubeContext("shop", kubeconfig="my clusters/live")
+    commands = only(findings([pod(0, NOT_FOUND)], place=place)).splitlines()[1:]
+    assert [" --kubeconfig 'my clusters/live' " in each for each in commands] == [True, True]
+
+
+def test_kubectl_command_has_a_placeholder_for_an_unknown_namespace():
+    assert KubeContext().kubectl("get pods") == "kubectl --namespace AGENTS_NAMESPACE get pods"
+
+
+def test_diagnosis_in_another_namespace_keeps_the_chosen_release():
+    [found] = diagnose(ReleaseSnapshot(elsewhere=("raftq",)), SHOP, "mail").findings
+    assert found.advice.endswith("raftq --namespace raftq --release mail doctor")
+
+
+def test_refusal_in_the_message_of_an_application_is_not_blamed_on_the_agents_role():
+    crashed = container({"terminated": {"exitCode": 1, "message": "GET /bucket: 403"}}, name="web")
+    assert "rbac.create" not in only(findings([pod(0, container(RUNNING), crashed)]))

@@ -113,9 +113,11 @@ def test_only_unbound_claims_of_the_application_are_replaced_after_the_upgrade(h
     found = only(findings(pods, claims, classes=[storage_class("fast")], helm_release=helm_release))
     assert re.match("volume: .*fsat.*extraVolumeClaimTemplates", found)
     assert "persistence" not in found
+    size = " --set replicaCount=3" if helm_release == "raftq" else ""  # a subchart's value has another path
+    assert ("replicaCount to 3" in found) == (not size)
     assert found.splitlines()[1:] == [
         "  kubectl --namespace shop delete statefulset raftq --cascade=orphan",
-        f"  helm --namespace shop upgrade {helm_release} CHART --reuse-values --values FILE",
+        f"  helm --namespace shop upgrade {helm_release} CHART --reuse-values{size} --values FILE",
         "  kubectl --namespace shop delete pvc files-raftq-1 files-raftq-2",
     ]
 
@@ -126,7 +128,7 @@ def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
     assert only(findings(pods, claims, classes=[storage_class("fast")])).splitlines()[1:] == [
         "  kubectl --namespace shop delete statefulset raftq --cascade=orphan",
         "  kubectl --namespace shop delete --ignore-not-found pod/raftq-1 pvc/data-raftq-1",
-        "  helm --namespace shop upgrade raftq CHART --reuse-values --set persistence.storageClass=fast",
+        "  helm --namespace shop upgrade raftq CHART --reuse-values --set persistence.storageClass=fast,replicaCount=2",
     ]
 
 
