@@ -121,8 +121,9 @@ def adopt(
     fails, the original Deployment is restored. If the program does not become
     ready then either, the exit code is 6.
 
-    If the agents serve TLS, the singleton uses it. To switch an adopted Deployment
-    to TLS or to a new CA, run the command again. That is an ordinary rollout.
+    If the agents serve TLS, the singleton uses it. To switch an adopted
+    Deployment to TLS or to a new CA, run the command again. That is an
+    ordinary rollout.
     """
     from raftq_k8s.cli.adopt.workflow import AdoptWorkflow, Choices, run_workflow  # slow to import
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
