@@ -288,7 +288,7 @@ def describe_disk_full(is_full: bool, space: DiskSpace) -> str:
     if not is_full:
         return "disk has free space again: this member can store new writes"
     left = (
-        "only the space that raftq reserves for emergencies is left"
+        "almost no space is left on the volume"
         if space.is_full
         else f"the remaining {max(0, space.free_bytes):,} bytes leave too little room for the next snapshot"
     )
@@ -337,8 +337,8 @@ class SlowDisk:
         if not self._is_reported:
             return f"disk is fast again: no write to {self._volume} was slow in the last minute"
         return (
-            f"slow disk: a write to {self._volume} has taken {self.sync_time:.0f} ms, which delays Raft elections and "
-            "client writes; check what else uses the disk, or move the volume to a faster disk"
+            f"slow disk: a write to {self._volume} has taken {self.sync_time:.0f} ms, which can delay Raft elections "
+            "and client writes; check what else uses the disk, or move the volume to a faster disk"
         )
 
 

@@ -99,8 +99,7 @@ class RaftConfig(msgspec.Struct, frozen=True):
         if self.minimum_election_timeout < 2 * self.heartbeat:
             raise ValueError(
                 f"the minimum election timeout ({self.minimum_election_timeout:g} ms) must be at least two heartbeats "
-                f"({2 * self.heartbeat:g} ms); otherwise a single late heartbeat can make followers replace a healthy "
-                "leader"
+                f"({2 * self.heartbeat:g} ms); raise that timeout, or shorten the heartbeat interval"
             )
         if self.maximum_election_timeout <= self.minimum_election_timeout:
             raise ValueError(

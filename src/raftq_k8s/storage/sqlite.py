@@ -260,8 +260,8 @@ def _failure(directory: Path, error: Exception) -> WriteFailed:
             "write is lost"
         )
     return WriteFailed(
-        f"a write to volume {directory} failed ({error}), so this process cannot continue to use the volume. If this "
-        "is an I/O error, check the disk. The failed write does not by itself lose any acknowledged data"
+        f"a write to volume {directory} failed ({error}), so this process stops using the volume. If this is an I/O "
+        "error, check the disk. The failure itself loses no acknowledged write"
     )
 
 
