@@ -45,6 +45,9 @@ _HOLDER_POLL_MS: Final[Milliseconds] = 50.0
 """Interval in milliseconds at which a new leader checks whether the previous application lease was released."""
 _EXPIRY_MARGIN_S: Final = 1.0
 """Extra seconds to wait after the application's stop deadline for the hooks to confirm that it has stopped."""
+_START_TIMED_OUT: Final = "the application's start was not confirmed within application_start_timeout_ms"
+_STOP_TIMED_OUT: Final = "the application's stop was not confirmed in time, so the application may still be running"
+_NOTICE_TIMED_OUT: Final = "the application may have missed a lease renewal or a change of leader"
 
 
 class HookTimeouts(msgspec.Struct, frozen=True):
@@ -149,7 +152,7 @@ class ApplicationController:
         Await this before Raft starts.
         """
         with contextlib.suppress(HookFailed, TimeoutError):
-            async with asyncio.timeout(self._timeouts.stop):
+            async with _hook_timeout(self._timeouts.stop, _STOP_TIMED_OUT):
                 await self._tell_to_stop(self._notice("follower", NO_TERM))
 
     async def run(self) -> None:
@@ -193,7 +196,7 @@ class ApplicationController:
         self._stopping = True
         term = self._lease.lease.term if self._lease.lease is not None else NO_TERM
         with contextlib.suppress(HookFailed, TimeoutError):
-            async with asyncio.timeout(_CANCEL_TIMEOUT_S):
+            async with _hook_timeout(_CANCEL_TIMEOUT_S, _STOP_TIMED_OUT):
                 await self._tell_to_stop(RoleNotice("follower", term, self._member, None, None))
 
     async def _suspend(self) -> None:
@@ -208,8 +211,8 @@ class ApplicationController:
                 await self._application_stopped.wait()
         except TimeoutError:
             log.warning(
-                "the application did not stop within application_stop_timeout_ms; the agent continues without waiting "
-                "for it"
+                "the application's stop was not confirmed within application_stop_timeout_ms; the agent continues "
+                "without waiting for it"
             )
             return
         try:
@@ -383,7 +386,7 @@ class ApplicationController:
     async def _start_hooks(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         log.info("starting the application, because this member is the leader in Raft term %d", notice.term)
         try:
-            async with asyncio.timeout(self._timeouts.start):
+            async with _hook_timeout(self._timeouts.start, _START_TIMED_OUT):
                 await self._hooks.call(lambda hook: hook.start(notice, lease))
         except (HookFailed, TimeoutError):
             self._lease.start_failed(notice.term)
@@ -396,10 +399,10 @@ class ApplicationController:
         self._stopping = True
         await self._cancel_hooks()
         try:
-            async with asyncio.timeout(max(0.0, by - self._clock()) / 1000):
+            async with _hook_timeout(max(0.0, by - self._clock()) / 1000, _STOP_TIMED_OUT):
                 if not self._told_to_stop:
                     await self._tell_to_stop(self._notice("follower", self._raft_view().term))
-            async with asyncio.timeout(max(0.0, by - self._clock()) / 1000 + _EXPIRY_MARGIN_S):
+            async with _hook_timeout(max(0.0, by - self._clock()) / 1000 + _EXPIRY_MARGIN_S, _STOP_TIMED_OUT):
                 await self._hooks.call(lambda hook: hook.wait_stopped())
         except (HookFailed, TimeoutError):
             self._told_to_stop = False
@@ -428,7 +431,7 @@ class ApplicationController:
 
     async def _notify(self, call: HookCall) -> None:
         with contextlib.suppress(HookFailed, TimeoutError):
-            async with asyncio.timeout(self._timeouts.announce):
+            async with _hook_timeout(self._timeouts.announce, _NOTICE_TIMED_OUT):
                 await self._hooks.call(call)
 
     async def _cancel_hooks(self) -> None:
@@ -448,6 +451,17 @@ class ApplicationController:
             self._promoted_in = promoted
             self._promoted_changed.set()
             self._promoted_changed = asyncio.Event()
+
+
+@contextlib.asynccontextmanager
+async def _hook_timeout(seconds: float, consequence: str) -> AsyncIterator[None]:
+    """Limit the duration of a hook call. If it takes too long, log `consequence` and raise `TimeoutError`."""
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        log.warning("an application hook timed out: %s", consequence)
+        raise
 
 
 def _condition(phase: rules.ApplicationPhase, stopping: bool) -> hooks.ApplicationCondition:

@@ -160,6 +160,29 @@ async def test_slow_stop_is_killed_and_repeated():
         await until(lambda: scene.node.application is None)
 
 
+@pytest.mark.parametrize(
+    ("call", "consequence"),
+    [
+        ("start", controller._START_TIMED_OUT),
+        ("stop", controller._STOP_TIMED_OUT),
+        ("ended", controller._STOP_TIMED_OUT),
+        ("tell", controller._NOTICE_TIMED_OUT),
+    ],
+    ids=["start", "stop", "wait", "announcement"],
+)
+async def test_timeout_of_a_hook_is_logged(caplog, monkeypatch, call, consequence):
+    monkeypatch.setattr(controller, "_EXPIRY_MARGIN_S", 0.0)
+    async with Scene(stop_timeout=300.0) as scene:
+        await until(lambda: scene.controller.state().state == "stopped")
+        scene.controller._timeouts = msgspec.structs.replace(scene.controller._timeouts, start=0.2, announce=0.2)
+        scene.hook.slow.add(call)
+        scene.node.lead(3)
+        if call != "start":
+            await scene.promoted(3)
+            scene.node.follow("raftq-1", 4)
+        await until(lambda: any(consequence in each for each in logged(caplog, "programs.application_controller")))
+
+
 async def test_failed_commits_are_repeated():
     async with Scene() as scene:
         scene.node.refusals = [NoLeader(), OutcomeUnknown(), NoLeader()]
