@@ -94,12 +94,13 @@ class ApplicationClient:
                 content = dict(json.loads(response.body))
             except (ValueError, TypeError):
                 raise self._other_server(response) from None
+            is_success = response.status == 200 and (method != "GET" or {"wanted", "state"} <= content.keys())
+            if not is_success and not str(content.get("type")).startswith(PROBLEM_PREFIX):
+                raise self._other_server(response)
             if response.status == 401:
                 raise LocalAgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
             if content.get("type") == TLS_REQUIRED:
                 raise LocalAgentUnavailable(f"{content.get('detail', response.status)} ({USE_HTTPS})")
-            if response.status == 404 and not str(content.get("type")).startswith(PROBLEM_PREFIX):
-                raise self._other_server(response)
             if response.status == 404:
                 raise LocalAgentUnavailable(
                     "the agent is not configured to manage an application: set its application_mode to exclusive and "
@@ -107,7 +108,7 @@ class ApplicationClient:
                 )
             if response.status == 409:
                 raise ReportRefused(str(content.get("detail", response.status)))
-            if response.status != 200:
+            if not is_success:
                 raise LocalAgentUnavailable(str(content.get("detail", response.status)))
             return content
         except (OSError, MalformedResponse, ValueError) as error:

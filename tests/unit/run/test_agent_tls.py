@@ -187,6 +187,7 @@ def test_plain_request_to_a_tls_only_agent_is_told_to_use_https(serve):
 
 def test_sidecar_client_verifies_its_agent(serve, ca_file):
     trusted, other = serve(), serve(ClusterAuthority())
+    trusted.body = {"wanted": "stopped", "state": "stopped"}
     assert ApplicationClient(f"https://{trusted.address}", "", ca_file=str(ca_file)).state("key") == trusted.body
     with pytest.raises(LocalAgentUnavailable, match="--ca-file"):
         ApplicationClient(f"https://{other.address}", "", ca_file=str(ca_file)).state("key")

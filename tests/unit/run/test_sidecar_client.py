@@ -242,8 +242,21 @@ def test_only_an_agent_is_told_to_manage_an_application(is_agent):
     assert ("application_mode" in str(raised.value)) == is_agent
 
 
+@pytest.mark.parametrize("status", [200, 401, 500])
+def test_json_from_another_server_is_not_taken_for_an_agents_response(sockets, status):
+    ours, _ = sockets
+    other = FakeAgent()
+    other.status, other.body = status, {"hello": "world"}
+    try:
+        with pytest.raises(LocalAgentUnavailable, match=f"{other.address} as --server.*{status}"):
+            SidecarClient(ApplicationClient(other.address, ""), ours)._poll()
+    finally:
+        other.close()
+
+
 def test_request_names_the_release():
     agent = FakeAgent()
+    agent.body = {"wanted": "stopped", "state": "stopped"}
     try:
         ApplicationClient(agent.address, "").state("key")
     finally:
