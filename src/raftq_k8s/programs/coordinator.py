@@ -516,7 +516,7 @@ class ElectionCoordinator:
         """
         holder = table.holders.get(name)
         if holder is None:
-            raise Refused("this singleton is not running, so it cannot be moved")
+            raise Refused("cannot move the singleton, because its election has no holder")
         if holder.pod == to:  # a client may repeat its request
             return None
         pods = sorted({each.candidate.pod for each in self._of(name).waiting})
@@ -552,7 +552,7 @@ class ElectionCoordinator:
         """
         holder = table.holders.get(name)
         if holder is None:
-            raise Refused("this singleton is not running, so its election does not need to be released")
+            raise Refused("this election has no holder, so it does not need to be released")
         if holder.stops_within_ms <= LONGEST_LEASE:
             raise Refused(
                 "this election does not need to be released: the singleton does not use --on-outage keep, so its "

@@ -119,7 +119,7 @@ def _describe_problem(
     if lost_ms >= SILENT_MS:
         name = holder.election
         return (
-            f"{holder.pod} has not contacted the agents for {lost_ms / 1000:.0f} s, but its program may still be "
+            f"{holder.pod} has not renewed its lease for {lost_ms / 1000:.0f} s, but its program may still be "
             "running because it uses --on-outage keep. When you are sure that it has stopped, let a standby start "
             f"by running raftq elections release {name} (with a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
             f"elections release {name})"

@@ -235,7 +235,7 @@ class HttpHook(Hook):
         if self.claim is not None and self.claim.is_silent(boottime()):
             log.warning(
                 "the application has stopped polling /v1/application; this member will try to transfer leadership "
-                "once the application lease expires"
+                "once the application has stopped or its lease has expired"
             )
             self._on_exit(lease.term)
 

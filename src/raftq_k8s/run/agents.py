@@ -263,7 +263,7 @@ class AgentsClient:
         if response.status != 200:
             reason = answer.get("detail", f"it responded with status {response.status}")
             if answer.get("type") == f"{PROBLEM_PREFIX}not-leader":
-                reason = "no Raft leader handled it; the cluster may currently have no leader"
+                reason = "no Raft leader confirmed it; the cluster may currently have no leader"
             self._keep_connection()
             raise self._unavailable(str(reason), AgentFailure.DECLINED, leader)
         self._timeout.end_round(has_failed=False)

@@ -58,8 +58,8 @@ _WHY_IT_ENDED = {
     127: "This exit code usually means that a command is missing from the image: check the program's output",
 }
 _WHY_NOT_EXECUTED = {
-    "No such file or directory": "its interpreter (the #! line of a script) or dynamic loader is not in this image",
-    "Exec format error": "it was built for another CPU architecture, or is a script that does not start with #!/bin/sh",
+    "No such file or directory": "its interpreter (the #! line of a script) or dynamic loader is probably missing",
+    "Exec format error": "it was built for another CPU architecture, or is a script that does not start with a #! line",
 }
 
 
@@ -206,7 +206,7 @@ class RunCandidate:
                 self._log_problem(f"{error}; retrying")
             if self._is_urgent and (self._state.keeps or not self._state.may_run):
                 self._agents.search()  # the agents that have declined may no longer be those behind `--server`
-            if self._state.keeps and self._is_ending and not self._state.may_run:
+            if self._state.keeps and self._is_ending and not (self._state.may_run or self._state.is_released):
                 self._log_problem(_REPORTS_ON)
 
     def _refused(self, request: ElectionRequest, error: ElectionRequestRefused) -> None:

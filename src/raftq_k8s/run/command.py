@@ -119,7 +119,11 @@ class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         hint = ""
         if message.startswith("unrecognized arguments: "):
-            hint = f"{suggest(message.split()[2], OPTIONS)}; COMMAND and its arguments belong after --"
+            word = message.split()[2].partition("=")[0]
+            if word in OPTIONS:  # only the mode without `--election` rejects any of them
+                message = f"{word} requires --election"
+            else:
+                hint = f"{suggest(word, OPTIONS)}; COMMAND and its arguments belong after --"
         self.exit(2, f"raftq run: {message}{hint} (see raftq run --help)\n")
 
 
@@ -410,14 +414,17 @@ options that require --election:
   --health-check URL
       An http or https URL, or HOST:PORT, of COMMAND on localhost. It is probed
       every {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures,
-      COMMAND is stopped and a standby takes over. To allow for a slow start,
-      the limit is {FIRST_TRIES} failures until the first probe succeeds. As with the
-      probes of Kubernetes, the certificate of an https URL is not verified.
+      COMMAND is stopped and a standby takes over, unless the agents are
+      unavailable. To allow for a slow start, the limit is {FIRST_TRIES} failures until
+      the first probe succeeds. As with the probes of Kubernetes, the
+      certificate of an https URL is not verified.
   --probes JSON
       The startupProbe, livenessProbe and readinessProbe of COMMAND, as one
       JSON object in the format of Kubernetes, with httpGet, tcpSocket or exec.
       They run only while COMMAND does. If the startup or liveness probe fails,
-      COMMAND is stopped and a standby takes over.
+      COMMAND is stopped and a standby takes over, unless the agents are
+      unavailable. The readiness probe affects the pod only through
+      --readiness-port.
   --readiness-port PORT
       Serve the container's readiness probe on this port, so that a broken
       release stops its rollout. The pods of a new revision are unready until

@@ -245,7 +245,7 @@ def _health_check_action(target: str) -> HttpGet | TcpSocket:
     if not host or not (is_url or (parts.scheme == "tcp" and port and not parts.path)):
         raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
     if host != "localhost" and not is_local(host):
-        raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod")
+        raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod or machine")
     port = port or DEFAULT_PORTS[parts.scheme]
     if not is_url:
         return TcpSocket(host, port, target)

@@ -71,9 +71,9 @@ _WENT_TO_BACKGROUND = (
     "option such as --foreground, or remove --detach, --daemon or &"
 )
 _WAS_KILLED = (
-    "did not stop in time, and was killed together with all of its child processes. On its stop signal (SIGTERM, "
-    "unless --stop-signal sets another) it must stop its children and start no new ones. If it needs more time to "
-    "shut down, increase --stop-timeout (with --election) or application_stop_timeout_ms (without --election). If the "
+    "or its child processes did not stop in time, and were killed. On its stop signal (SIGTERM, unless --stop-signal "
+    "sets another), the program must stop its children and start no new ones. If it needs more time to shut down, "
+    "increase --stop-timeout (with --election) or the agent's application_stop_timeout_ms (without --election). If the "
     "agents were unreachable, --lease also limits the time that a singleton has to stop"
 )
 

@@ -233,6 +233,18 @@ def test_process_that_goes_on_only_to_report_an_end_says_so(scene, capsys):
     assert capsys.readouterr().err.count(candidate._REPORTS_ON) == 1
 
 
+def test_standby_that_exits_during_an_outage_does_not_advise_a_release(scene, capsys):
+    made = scene(KEEPS_MS)
+
+    def connect_until_terminated(request, *, urgent):
+        terminate(made)
+        raise AWAY
+
+    made.agents.send = connect_until_terminated
+    assert made.run(until=9000.0) == 0
+    assert candidate._REPORTS_ON not in capsys.readouterr().err
+
+
 def test_program_that_keeps_running_is_not_stopped_by_an_outage(scene):
     made = scene(KEEPS_MS)
     made.at(4500.0, lambda: lose_agents(made))

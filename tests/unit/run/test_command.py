@@ -270,6 +270,14 @@ def test_invalid_option_of_an_election_is_a_usage_error(first_process, capsys, a
     snapshot(line)
 
 
+@pytest.mark.parametrize("arguments", [["--lease", "5"], ["--lease=5"]], ids=" ".join)
+def test_option_of_an_election_asks_for_the_election(capsys, arguments, snapshot):
+    with pytest.raises(SystemExit) as ended:
+        run.main(["--server", "http://127.0.0.1:7480", *arguments, "--", sys.executable])
+    assert ended.value.code == 2
+    snapshot(capsys.readouterr().err)
+
+
 def test_program_in_a_pod_does_not_start_below_a_shell(monkeypatch, capsys):
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.0.0.1")
     assert election_command() == 2
