@@ -64,17 +64,23 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     because the node could otherwise create a second cluster.
     """
     max_voters: int = 5
-    """Maximum number of voters. Further members are learners (non-voting). Use the same value on every node."""
+    """Number of voters up to which the leader promotes new members. Further members remain learners (non-voting).
+
+    All initial members are voters, even if they exceed this number. Use the same value on every node.
+    """
     replace_dead_after: Milliseconds | None = None
     """Milliseconds for which a voter must be unresponsive before a learner replaces it. `None` disables this."""
     lease_reads: bool = False
     """Whether `lease_read` may use the leader lease. A leader that holds the lease answers without contacting a quorum.
 
-    The drawback is slower failover: a crashed leader is replaced only after an election timeout. The option has an
-    effect only while a quorum of the voters has it enabled.
+    The drawback is slower failover: a crashed leader is replaced only after an election timeout. The leader gets a
+    lease only if the option is enabled on the leader itself and on a quorum of the voters.
     """
     max_message_bytes: int = 65536
-    """Maximum encoded size of a message. A command that does not fit is rejected with `TooLarge`."""
+    """Size limit in bytes for the messages that a node without a `transport` emits as events.
+
+    With any transport, a command that would not fit into a message of this size is rejected with `TooLarge`.
+    """
 
     def __post_init__(self) -> None:
         if self.max_message_bytes < _MIN_MESSAGE_BYTES:

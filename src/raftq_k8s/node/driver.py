@@ -256,7 +256,10 @@ class Driver:
         self._proposals.add_change(token, consensus.state.term, index, deadline)
 
     def remove_member(self, member: MemberId, now: Instant) -> None:
-        """Request the permanent removal of a member, which may be this node."""
+        """Request the permanent removal of a member, which may be this node.
+
+        A request to remove another member is carried out only while this node is the leader.
+        """
         if (consensus := self.consensus) is not None:
             consensus.request_removal(member, now)
 

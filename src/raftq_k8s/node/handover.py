@@ -47,7 +47,7 @@ even longer to recover from a role change, leadership may move repeatedly.
 STARTUP_S: Final = 10.0
 """Grace period, in seconds, for a newly started leader's pod to become Ready.
 
-During this period, an unready pod causes no leadership handover.
+During this period, a pod that has not been Ready yet causes no leadership handover.
 
 The value is the default period of a Kubernetes readiness probe.
 """

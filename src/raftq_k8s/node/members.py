@@ -41,7 +41,8 @@ class Members:
     async def raise_version(self, version: int, timeout_s: float) -> bool:
         """Try to raise the cluster version to `version`. Return whether that succeeded within `timeout_s` seconds.
 
-        Call this on the leader. Afterwards, no member can run a raftq release that does not support the version.
+        Call this on the leader. Once the version is raised, no member can run a raftq release that does not support it.
+        A timeout does not withdraw the request, so this node may still raise the version later.
         """
         running = self._running() or errors.raise_not_started()
         running.enqueue(partial(running.driver.request_version, version))

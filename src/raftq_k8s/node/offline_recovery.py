@@ -95,10 +95,12 @@ class RecoveredCluster(msgspec.Struct, frozen=True):
 
 
 def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:
-    """Create the single-member cluster `new` on a volume that belongs to cluster `old`. The replicated data is kept.
+    """Create the single-member cluster `new` on a volume that belongs to cluster `old`.
 
-    Use this when `old` has permanently lost its quorum. The call blocks, and the conversion is atomic. Raises
-    `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
+    Use this when `old` has permanently lost its quorum. The new cluster has this volume's data, including uncommitted
+    writes. Committed writes that this volume never received are lost.
+
+    The call blocks, and the conversion is atomic. Raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
     """
     with closing(volume):
         restored = volume.open()

@@ -290,8 +290,8 @@ class Raftq:
     ) -> errors.SubmitResult:
         """Submit a command to the leader, wait until it is committed, and return its result.
 
-        JSON values in the command must have been validated by `state.json_text`. If `only_in` is set, the command is
-        accepted only if this node is the leader in that term.
+        JSON values in the command must be valid UTF-8 JSON without surrounding whitespace. If `only_in` is set, the
+        command is accepted only if this node is the leader in that term.
 
         Raises `NoLeader`, `Overloaded`, `TooLarge`, `VolumeFull`, `BadMessage` or `NotStarted` if this call had no
         effect. Raises `OutcomeUnknown` if it may have had one, for example after `timeout_s` seconds without a result.
@@ -366,7 +366,7 @@ class Raftq:
         """Transfer leadership to `target`, and return the name of the new leader.
 
         If `target` is `None`, the most up-to-date connected voter is chosen. `cause` is recorded in this node's history
-        of failovers.
+        of failovers. If another member wins the election instead of `target`, that member's name is returned.
 
         Raises `NotLeader` or `InvalidTransferTarget` if the transfer was not started. Raises `TransferFailed` if this
         node remains the leader, or if no new leader is known within `timeout_s` seconds. The leader abandons a transfer

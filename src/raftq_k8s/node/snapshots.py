@@ -56,8 +56,8 @@ class SnapshotBounds(msgspec.Struct, frozen=True):
     """Settings that determine when a snapshot is taken and how it is split.
 
     A snapshot is due after `after_bytes` bytes or `after_entries` entries of log have been applied, whichever comes
-    first. It is postponed while those entries are smaller than the last snapshot. It is written in chunks of
-    `chunk_bytes`.
+    first. It is postponed while those entries are smaller than the last snapshot. A node may take a snapshot earlier
+    to free disk space. A snapshot is written in chunks of `chunk_bytes`.
     """
 
     after_bytes: int = 16 << 20

@@ -56,8 +56,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: ClusterId | None = None
     """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Human-readable reason why this member does not take part in a cluster, or starts no election because of another
-    cluster. Otherwise `None`.
+    """Human-readable reason why this member does not take part in a cluster, or why a possible conflict with another
+    cluster keeps it from starting an election. `None` if neither applies.
     """
     role: RaftRole = RaftRole.FOLLOWER
     """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
@@ -210,13 +210,14 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     member was the leader and saw a higher term.
     """
     duration_ms: Milliseconds
-    """Milliseconds from the last contact with the previous leader until the new leader was known. If there was no
-    previous leader, the time counts from the start of this process.
+    """Milliseconds from the last contact with the previous leader until the new leader was known. On the previous
+    leader itself, the time counts from when it stepped down. If this process knew no previous leader, the time counts
+    from the start of the process.
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`
-    or `disk-full`. Only the previous leader knows the cause. `None` if this was not a transfer, or if the information
-    comes from other members only.
+    or `disk-full`. `None` if this was not a transfer. Only the previous leader knows the cause, so the value is also
+    `None` unless that member contributed to this history.
     """
 
 

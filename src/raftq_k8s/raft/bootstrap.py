@@ -1,9 +1,9 @@
 """Bootstrap and recovery: how nodes form a cluster exactly once, and how one member continues alone.
 
-**Bootstrap.** A node without a bootstrap record takes no part in Raft. One node, the *proposer* (the first of the
-initial members), writes the record when every expected member is present and has no cluster either. The record contains
-the cluster id and each member with its incarnation. Every node listed in the record adopts it. A node that finds a
-cluster whose record does not list it asks to join (`joining`).
+**Bootstrap.** A node without a bootstrap record takes no part in Raft. One node, the *proposer* (among agents, the
+first of the initial members), writes the record when every expected member is present and has no cluster either. The
+record contains the cluster id and each member with its incarnation. Every node listed in the record adopts it. A node
+that finds a cluster whose record does not list it asks to join (`joining`).
 
 One set of nodes cannot form two clusters: only the proposer writes a record, and it does not do so while an expected
 member is missing or already belongs to a cluster. A quorum of blank nodes (nodes with empty volumes) would not be
@@ -17,10 +17,11 @@ treatment. If the ConfigMap records a cluster and all volumes are blank, nothing
 administrator may accept the loss of data.
 
 **Recovery.** When a majority of the voters is permanently lost, nothing can be committed, and no algorithm can tell a
-lost majority from a partition. An administrator decides, by running one command on a stopped node. The command converts
-the volume into a new cluster that has only this member and everything in its log. Entries that only the lost majority
-had are gone. The new cluster starts well above all terms and indices that clients may have seen, so that no fencing
-token or revision is used twice. Restoring a backup on an empty volume works the same way.
+lost majority from a partition. An administrator decides, by running `raftq recover` for one member. Its agent stops
+the node, and converts the volume into a new cluster that has only this member and everything in its log. Entries that
+only the lost majority had are gone. The new cluster starts far above the volume's last term and index (`TERM_MARGIN`,
+`INDEX_MARGIN`). So no fencing token or revision is used twice, unless the lost members were even further ahead.
+Restoring a backup on an empty volume works the same way.
 """
 
 from typing import TypeAlias
@@ -253,7 +254,8 @@ fencing tokens.
 INDEX_MARGIN = 1 << 24
 """Number of log indices that a recovered or restored cluster skips.
 
-The gap keeps the new cluster from reusing document revisions that the lost members may have issued.
+The gap keeps the new cluster from reusing document revisions that the lost members may have issued, provided that their
+logs were ahead by fewer entries than this.
 """
 
 

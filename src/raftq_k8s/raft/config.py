@@ -41,7 +41,7 @@ This depends only on the two members and stores nothing, so the cluster version 
 class RaftConfig(msgspec.Struct, frozen=True):
     """Timing and limits of one member. Times are in milliseconds, and sizes are in bytes.
 
-    Raises `ValueError` if a value is out of range, or if the timing would not let a healthy leader keep its leadership.
+    Raises `ValueError` if a value is out of range, or if the heartbeat and the election timeouts do not fit together.
     """
 
     heartbeat: Milliseconds = 100.0
@@ -75,7 +75,8 @@ class RaftConfig(msgspec.Struct, frozen=True):
     They let a slow peer catch up without a snapshot. Entries that no longer fit into `cached_log_bytes` are not kept.
     """
     max_voters: int = 5
-    """Maximum number of voters. Additional members remain learners."""
+    """Number of voters up to which the leader promotes learners. All initial members are voters, even beyond it.
+    """
     replace_incarnation_after: Milliseconds = 10_000.0
     """Milliseconds for which a member must be silent before it may rejoin with a new, empty volume."""
     replace_dead_after: Milliseconds | None = None

@@ -369,7 +369,7 @@ class Consensus:
         joining.manage_members(self.state, now)
 
     def set_paused(self, paused: bool) -> None:
-        """Stop or resume automatic membership changes."""
+        """Stop or resume automatic membership changes. New members are still added as learners during a pause."""
         self.state.paused = paused
 
     def transfer(self, target: MemberId, now: Instant) -> None:

@@ -1,4 +1,4 @@
-"""Crash evidence: a leader whose process has provably exited is replaced immediately.
+"""Crash evidence: a leader is replaced immediately if there is evidence that its process has exited.
 
 A voter refuses votes for a while after it last heard from a leader (`lease`), because the network may be the cause of
 the silence. Most leaders fail because their process crashes, though, and then the kernel provides evidence: the

@@ -17,8 +17,9 @@ meanwhile.
 that it was made for: a member that restarts stays, unless it asks again. Members are removed one at a time, and never
 if the remaining members would lack a quorum (`reconfiguration`).
 
-Automatic changes stop while the cluster is paused. The pause is part of the replicated state, so a new leader changes
-nothing before it has applied all entries of earlier terms.
+Automatic changes stop while the cluster is paused, except that a member with a new name is still added as a learner.
+The pause is part of the replicated state, so a new leader promotes and removes nobody in `manage_members` before it has
+applied all entries of earlier terms.
 """
 
 from raftq_k8s.raft import membership, reconfiguration

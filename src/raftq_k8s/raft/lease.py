@@ -74,6 +74,7 @@ def restart_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
 
 
 def dequeue(state: RaftState, leader: Leader, now: Instant) -> None:
+    """Start a new heartbeat round: record its number and send time, schedule the next one, and forget old rounds."""
     leader.round += 1
     leader.rounds.append((leader.round, now))
     leader.next_round_at = now + state.config.round_interval

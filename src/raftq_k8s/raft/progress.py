@@ -308,7 +308,7 @@ class Leader:
         """Time at which to send an extra heartbeat that tells the followers the new commit index."""
         self.refusals: dict[MemberId, Instant] = {}
         """For each peer, the expiry time of its promise not to vote for another leader. A leadership transfer overrides
-        the promise.
+        the promise. Unless the peer's response was `firm`, so does evidence that this leader has crashed.
         """
         self.quorum_until_configuration: Configuration | None = None
         """Cluster configuration for which the cached `quorum_until` is valid, or `None` if it must be recomputed."""

@@ -205,8 +205,8 @@ def refused_by_quorum_until(refusals: Mapping[MemberId, Instant], configuration:
     """Return the time at which a quorum's promise not to elect a new leader expires. Return `NEVER` if no quorum has
     made that promise.
 
-    `refusals` gives that time for each voter. No other leader can be elected before the result, because any two quorums
-    share a voter.
+    `refusals` gives that time for each voter. If the voters keep their promises, no other leader can be elected before
+    the result, because any two quorums share a voter.
     """
     return min(
         sorted((refusals.get(voter, NEVER) for voter in half), reverse=True)[majority(len(half)) - 1]

@@ -153,7 +153,10 @@ class AdvanceTime(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="e
 
 
 class PauseCluster(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="pause"):
-    """Pause automatic promotions, member removals and leadership transfers. A failed leader is still replaced."""
+    """Pause automatic promotions, member removals and leadership transfers.
+
+    A failed leader is still replaced, and a leader that shuts down still hands over its leadership.
+    """
 
     reason: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
 
@@ -353,9 +356,9 @@ class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="recorded"):
-    """Result of a `FlagCommand` or an `ElectionCommand`. A committed membership change has this result too.
+    """Result of a committed membership change, a `FlagCommand` or an `ElectionCommand`.
 
-    These commands pause or resume the cluster, or record that a program starts or has exited.
+    The two kinds of command pause or resume the cluster, or record that a program starts or has exited.
 
     An outdated command is ignored but gets the same result, so read the state to see whether it had an effect.
     """

@@ -8,7 +8,8 @@ again. The reserve is less effective on file systems that deduplicate or compres
 SQLite recognizes only one of the errors with which file systems report a lack of space. With a quota, and on network
 file systems, it reports a failed write or sync, just as it does for a broken disk. Writing a small probe file next to
 the database tells the two cases apart. After a failed write, the transaction is retried. After a failed sync, the
-content of the disk is unknown, so the process exits, and the next process can use the space that the reserve occupied.
+content of the disk is unknown, so the volume fails with `DiskFull`. When it is opened again, it can use the space that
+the reserve occupied.
 
 Compaction leaves obsolete rows (garbage) behind. They are deleted in small steps between commits, because deleting a
 long log in one transaction would delay every write. Members compact at about the same time, and a disk that is busy

@@ -88,8 +88,9 @@ class VolumeReport(msgspec.Struct, kw_only=True):
 def inspect_volume(directory: Path) -> VolumeReport:
     """Verify all data on a volume, and return a report that lists any damage. The volume is not modified.
 
-    Raises `VolumeUnusable` if the directory does not exist, the files cannot be copied and read, a process has the
-    volume open, or the database belongs to another program or has a newer format.
+    Raises `VolumeUnusable` if the directory does not exist, access is denied, a process has the volume open, or the
+    database belongs to another program or has a newer format. The check runs on a temporary copy. If that copy cannot
+    be made or read, for example for lack of space, the error is `OSError` or `VolumeUnusable`.
     """
     if not directory.is_dir():
         raise VolumeUnusable(f"volume {directory} does not exist, or is not a directory")
@@ -117,7 +118,8 @@ def owner_of_volume(directory: Path) -> VolumeOwner | None:
 def copied_volume(directory: Path) -> Iterator[Path]:
     """Yield a temporary directory that holds a copy of a volume.
 
-    Raises `VolumeUnusable` if permission to read the volume is denied or a process has it open.
+    Raises `VolumeUnusable` if permission to read the volume is denied or a process has it open. Raises `OSError` if the
+    copy fails for another reason.
     """
     with TemporaryDirectory(prefix="raftq-copy-") as folder:
         try:

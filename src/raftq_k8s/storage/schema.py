@@ -132,7 +132,9 @@ _decode_log_base = msgspec.msgpack.Decoder(LogBase).decode
 
 
 def check_owner_without_opening(path: Path, member: MemberId) -> None:
-    """Raise `VolumeUnusable` if the database belongs to another member. The check does not modify any file.
+    """Raise `VolumeUnusable` if the database belongs to another member or program, or has a newer format.
+
+    The check does not modify any file.
 
     Opening the database normally could modify it, because SQLite would merge a write-ahead log left by a crash. This
     function reads only the main file, which always contains the owner. Read errors are ignored here, because they are

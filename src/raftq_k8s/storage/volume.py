@@ -70,7 +70,7 @@ class DiskSpace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Once the disk is full, half of the reserved space is counted, so that a small snapshot can still be written.
     """
     limit_bytes: int = PLENTY_BYTES
-    """Total capacity of the volume in bytes: `free_bytes` plus the space that the database currently uses."""
+    """Bytes that the database can occupy in total: `free_bytes` plus the space that the database currently uses."""
 
 
 class Volume(Protocol):
