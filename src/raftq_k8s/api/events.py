@@ -238,8 +238,8 @@ class EventApi:
             self._revisions_after(position)
         except HistoryCompacted as error:
             detail = (
-                f"cannot resume from the requested revision, because only the changes after revision {error.oldest} "
-                "are still stored: read the document again, and then resume from the document's revision"
+                f"cannot resume from the requested revision, because this agent has only the changes after revision "
+                f"{error.oldest}: read the document again, and then resume from the document's revision"
             )
             raise Problem(
                 410, "compacted", "Change history compacted", detail, members={"oldest": error.oldest}

@@ -49,7 +49,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_elections_total",
             "counter",
-            "Raft elections started by this agent, by outcome: won, lost or pre-vote-lost",
+            "This agent's Raft elections, by outcome: won, lost or pre-vote-lost; timeouts are not counted",
             ("outcome",),
         ),
         MetricInfo("raftq_election_duration_seconds", "histogram", "Time without a leader during each leader change"),
@@ -159,7 +159,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_slow_sync_seconds",
             "gauge",
-            "Duration of the last slow disk write; 0 unless the disk counts as slow enough to delay Raft elections",
+            "Duration of the last slow disk write; 0 unless the disk is slow enough to delay Raft elections",
         ),
         # Clients
         MetricInfo(
@@ -266,7 +266,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_leader_service_changes_total",
             "counter",
-            "Switches of a leader Service to another pod that this agent made, by reason",
+            "Times that this agent moved a leader Service to another pod, by reason",
             ("leader_service", "reason"),
         ),
         MetricInfo(
@@ -285,7 +285,7 @@ METRICS: Mapping[str, MetricInfo] = {
             "raftq_election_held",
             "gauge",
             "1 if the singleton (NAMESPACE/NAME) may be running; 0 if not, or if it uses --on-outage keep and has "
-            "not contacted the agents for 10 seconds; absent if it has no holder and no standby. "
+            "not renewed its lease for 10 seconds; absent if it has no holder and no standby. "
             "Reported only by the Raft leader",
             ("election",),
         ),
