@@ -182,9 +182,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     lease_reads: Annotated[
         Literal["off", "on"],
         _doc(
-            "whether the leader holds a leader lease. The lease lets it serve reads with consistency=lease without "
-            "contacting other members. With a leader lease, failover after a crash takes an election timeout instead "
-            "of milliseconds"
+            "whether the leader serves reads with consistency=lease without contacting other members. If on, failover "
+            "after a crash takes an election timeout instead of milliseconds"
         ),
     ] = "off"
 
@@ -310,7 +309,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Literal["off", "on"],
         _doc(
             "whether read requests also require the API token. A service account token can then list only the "
-            "singletons of its own namespace. Probes never require a token, and metrics_token_file protects the metrics"
+            "singletons of its own namespace. Probes never require a token, and /metrics requires one only if "
+            "metrics_token_file is set"
         ),
     ] = "off"
     pod_token_review: Annotated[
@@ -490,12 +490,13 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_exec: Annotated[
         str,
         _doc(
-            "command that the agent runs whenever the application's role changes. The command receives the "
-            "environment variables RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER"
+            "command that the agent runs whenever the application's role or the leader changes. The command "
+            "receives the environment variables RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER"
         ),
     ] = ""
     application_webhook: Annotated[
-        str, _doc("URL to which the agent sends a JSON POST request whenever the application's role changes")
+        str,
+        _doc("URL to which the agent sends a JSON POST request whenever the application's role or the leader changes"),
     ] = ""
     application_file: Annotated[
         str,

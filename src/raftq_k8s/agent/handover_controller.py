@@ -42,11 +42,9 @@ from raftq_k8s.raft.types import MemberId
 _POLL_S: Final = 1.0
 _REQUIRED_ANSWER_S: Final = 2.0
 _OPTIONAL_ANSWER_S: Final = 0.5
-"""Seconds to wait for another agent to answer a health query.
+"""Seconds to wait for another agent to answer a health query, if the controller has no `health_check`.
 
-This timeout applies only if the agent does not monitor an always-running application with a health check.
-
-The timeout is short because a member can then become the leader even if it does not answer.
+The timeout is short because, in that case, a member that does not answer can still be chosen as the next leader.
 """
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 1.0
@@ -227,13 +225,15 @@ class HandoverController:
         self._handovers.append(self._clock())  # the successor may ask for it before the transfer returns
         try:
             async with contextlib.nullcontext() if self._application is None else self._application.suspended():
-                await self._node.transfer_leadership(handover.successor, _TRANSFER_TIMEOUT_S, cause=handover.cause)
+                leader = await self._node.transfer_leadership(
+                    handover.successor, _TRANSFER_TIMEOUT_S, cause=handover.cause
+                )
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             self._handovers.pop()
             self._retry_later(StayReason.TRANSFER_FAILED, error)  # writes wait during each attempt
         else:
             self._stay(None)
-            log.warning("transferred leadership to %s: %s", handover.successor, handover.cause.description)
+            log.warning("transferred leadership to %s: %s", leader, handover.cause.description)
 
     def _retry_later(self, reason: StayReason, error: Exception, at_least_s: float = 0.0) -> None:
         self._stay(reason, error)
@@ -245,7 +245,7 @@ class HandoverController:
             self._loop.resolved()
         elif reason is not StayReason.STARTING:
             self._loop.report(
-                "this member's application or pod is unhealthy, but the member remains the leader for now, because "
-                f"{reason.description}",
+                "this member's application or pod is unhealthy, but the member cannot transfer leadership for now, "
+                f"because {reason.description}",
                 error,
             )

@@ -182,7 +182,9 @@ class PreferenceController:
         )
         try:
             async with suspended:
-                await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S, cause=TransferCause.PREFERENCE)
+                leader = await self._node.transfer_leadership(
+                    target, _TRANSFER_TIMEOUT_S, cause=TransferCause.PREFERENCE
+                )
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             self._failed_transfers += 1
             log.warning(
@@ -192,4 +194,4 @@ class PreferenceController:
                 error,
             )
         else:
-            log.info("transferred leadership to %s, which is the preferred leader", target)
+            log.info("transferred leadership to %s (the preferred leader is %s)", leader, target)
