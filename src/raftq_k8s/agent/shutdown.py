@@ -2,7 +2,7 @@
 
 Each step has a time limit:
 
-1. The member tells HTTP clients to open their next connection elsewhere.
+1. The member reports itself as unready, and closes each HTTP connection after its next response.
 2. If the cluster would lose its quorum without this member, it waits for a missing voter to return.
 3. It stops the application in its pod and records that in the Raft log. The next leader then need not wait before
    starting its own application.
@@ -12,8 +12,8 @@ Each step has a time limit:
 5. It waits until the Services `NAME-leader` and `NAME-leader-direct` route to the successor.
 6. It keeps forwarding requests for `endpoint_settle_ms`, so that all Kubernetes nodes can learn the new endpoints.
 
-The caller then closes the agent. The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts the
-shutdown, and later triggers wait for the same shutdown. Cancelling a caller does not cancel the shutdown.
+The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts these steps, and they run only once.
+They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT.
 """
 
 import asyncio
