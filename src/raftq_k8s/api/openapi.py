@@ -215,10 +215,7 @@ _PROBLEM: Json = {
             "const": "unknown",
             "description": "the request may or may not have taken effect: check before you retry",
         },
-        "token_kind": {
-            "const": "pod",
-            "description": "the error concerns the pod's service account token, not the API token",
-        },
+        "token_kind": {"const": "pod", "description": "the request's service account token is missing or was rejected"},
     },
     "required": ["type", "title", "status", "detail"],
 }
@@ -332,7 +329,12 @@ _IF_MATCH = _parameter(
 _IF_CHANGED = _parameter(
     "header", "If-None-Match", _text(_ENTITY_TAG), "return the data only if its revision differs from this entity tag"
 )
-_IF_ABSENT = _parameter("header", "If-None-Match", _text(r"^\*$"), "write only if the key does not exist")
+_IF_ABSENT = _parameter(
+    "header",
+    "If-None-Match",
+    _text(r"^\*$"),
+    "write only if the key does not exist; always fails for `/v1/data` itself",
+)
 _IDEMPOTENCY_KEY = _parameter(
     "header",
     "Idempotency-Key",
@@ -352,7 +354,7 @@ _READ_RESPONSES = {
     200: _response(
         _ANY,
         "the stored JSON value, or with `prefix`, the matching keys with their values and revisions",
-        ETag="revision of the value",
+        ETag="revision of the key, or of the whole document if the path has no key",
         X_Raftq_Applied_Index="the response reflects all writes up to this revision",
     ),
     304: {"description": "the revision still matches If-None-Match"},
@@ -511,13 +513,13 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ("DELETE", "/v1/members/{name}"): Operation(
         "Remove a member from the cluster permanently",
         {200: _response(_object(name=_TEXT, incarnation=_TEXT)), **_REDIRECTED},
-        {404: "the member does not exist", **_REFUSED},
+        {404: "the member does not exist, or `incarnation` does not match", **_REFUSED},
         (_MEMBER, _INCARNATION),
     ),
     ("POST", "/v1/members/{name}/promote"): Operation(
         "Promote a learner to a voter",
         {200: _response(_object(name=_TEXT, incarnation=_TEXT)), **_REDIRECTED},
-        {404: "the member does not exist", **_REFUSED},
+        {404: "the member does not exist, or `incarnation` does not match", **_REFUSED},
         (_MEMBER, _INCARNATION),
     ),
     ("POST", "/v1/transfer"): Operation(
@@ -553,8 +555,8 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         {200: _response(_struct(JoinAnswer))},
         {
             **_CANDIDATE_PROBLEMS,
-            409: "the agent refused the candidate for the reason given in `detail`. If singletons cannot be enabled "
-            "yet, the leader may still raise the cluster version later",
+            409: "the agent refused the candidate for the reason given in `detail`. If the cluster version is too "
+            "low for singletons, the leader may still raise it later",
         },
         (_ELECTION, _CLUSTER, _TRIALS),
         _body(_struct(JoinRequest)),
@@ -613,7 +615,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         {200: _response(_object(failovers={"type": "array", "items": _struct(Failover)}))},
     ),
     ("GET", "/v1/snapshot"): Operation(
-        "Download a point-in-time backup of the replicated state",
+        "Download a backup of this member's copy of the data, which may lack the latest writes",
         {
             200: _response(
                 {"type": "string", "format": "binary"},

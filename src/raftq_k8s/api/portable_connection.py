@@ -1,4 +1,4 @@
-"""A client connection that uses only aiohttp's public API. It serves the versions of aiohttp that are not tested.
+"""The server side of an HTTP connection, for untested versions of aiohttp. It uses only aiohttp's public API.
 
 aiohttp does not tell whether it has parsed a request that it has not yet passed to the handler. This module infers
 that from the calls of the handler: a connection is *idle* if its handler is not running, and is not called within the

@@ -17,10 +17,6 @@ from raftq_k8s.state import commands
 PROBLEM_JSON = "application/problem+json"
 RETRY_AFTER = {"Retry-After": "1"}
 
-_EARLIER_ATTEMPT_UNKNOWN = (
-    "this attempt to write had no effect; whether an earlier attempt took effect is no longer known"
-)
-
 _encode = msgspec.json.Encoder().encode
 
 
@@ -152,9 +148,10 @@ def from_error(error: Exception) -> Problem:
         case errors.TooManySessions():
             return Problem(429, "too-many-sessions", "Too many sessions", str(error), headers=RETRY_AFTER)
         case errors.SessionExpired():
-            return Problem(409, "no-such-session", "No such session", f"{error}; {_EARLIER_ATTEMPT_UNKNOWN}")
+            detail = f"{error}; this attempt to write had no effect, but an earlier attempt may have taken effect"
+            return Problem(409, "no-such-session", "No such session", detail)
         case errors.ReplyForgotten():
-            return Problem(409, "reply-expired", "Reply expired", f"{error}; {_EARLIER_ATTEMPT_UNKNOWN}")
+            return Problem(409, "reply-expired", "Reply expired", str(error))
         case errors.SequenceReused():
             return Problem(422, "sequence-reused", "Sequence reused", f"{error}; nothing was done")
         case _:

@@ -110,8 +110,8 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "separate clusters exist, and their data may differ: choose the cluster to keep, and restart the members that do "
-    "not belong to it with empty volumes, which discards their data (see docs/recovery.md)"
+    "separate clusters exist, and their data may differ: choose the cluster to keep, and restart all other members "
+    "with empty volumes, which discards their data (see docs/recovery.md)"
 )
 
 

@@ -5,7 +5,7 @@ this process verifies its own certificate as another agent would. If that fails,
 files stay in use.
 
 A certificate outside its validity period does not replace another one, but it does not prevent the agent from starting
-either. The agent then still votes and serves plain HTTP, and it loads the renewed certificate when that arrives.
+either. The agent then still votes and answers health probes, and it loads the renewed certificate when that arrives.
 """
 
 import logging
@@ -76,7 +76,9 @@ class HttpTls:
         only: bool = False,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """Load and test the files. Raise `UnusableFile` if other agents could not verify the certificate.
+        """Load and test the files. Raise `UnusableFile` if they cannot be loaded or the certificate fails the test.
+
+        A certificate outside its validity period only causes an error in the log.
 
         Without `ca`, the system's CA certificates are used. `own_host` is the host of this agent's advertised address.
         `clock` returns seconds since the epoch.
@@ -84,7 +86,7 @@ class HttpTls:
         self.server_name = server_name
         """The name that every agent's certificate must have. If `None`, it must have the host that was dialed."""
         self.only = only
-        """Whether plain HTTP is neither served nor used for requests to other members."""
+        """Whether TLS is required for requests to and from this agent, except its health probes and `GET /v1/tls`."""
         self._own_name = server_name or own_host
         self._certificate = certificate
         self._key = key
@@ -172,7 +174,7 @@ class HttpTls:
             "it, or correct this machine's clock"
         )
         if not self._has_loaded:
-            log.error("clients cannot connect with TLS, because %s", problem)
+            log.error("clients may be unable to connect with TLS, because %s", problem)
             return
         if now < valid_from:
             self._reload_at = valid_from

@@ -77,7 +77,7 @@ class DocumentWriter:
     async def submit(
         self, request: web.BaseRequest, command: commands.DocumentCommand | commands.UploadCommand
     ) -> commands.Applied | commands.TransactionApplied:
-        """Submit a write to the document. Wait until the write is committed, and this node has applied it.
+        """Submit a write to the document, and wait until it is committed. A follower may not have applied it yet.
 
         Raise `Problem` if the change is rejected or `Idempotency-Key` is invalid. Errors of `Raftq.submit` propagate.
         """
