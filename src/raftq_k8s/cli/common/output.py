@@ -81,7 +81,7 @@ def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool, untou
     """Ask the user for confirmation. Return `None` to proceed, or the exit code if the command must stop.
 
     `is_confirmed` is the value of `--yes`, which skips the prompt. If the user declines, the message is
-    "cancelled; `untouched` was changed".
+    "cancelled; nothing was changed", in which `untouched` replaces the word "nothing".
     """
     if is_confirmed:
         return None

@@ -4,7 +4,7 @@ With `keep`, a standby starts only after proof that the program has exited. Norm
 cannot if the kubelet kills it first, or if a service mesh's proxy has already stopped. The agents then take the proof
 from the pod's status (`programs/program_end.py`), so hooks and proxies matter only where that status is no proof.
 
-All findings are warnings, because they do not mean that a singleton is down.
+Problems are reported as warnings, because they do not always mean that a singleton is down.
 """
 
 import asyncio
@@ -82,7 +82,9 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
             "read the cause in the log of the singleton's container (without --previous if it has not restarted):": [
                 f"logs {shlex.quote(pod)} --previous --container CONTAINER" for pod in pods or ["POD"]
             ],
-            "Then return to the previous revision:": [f"rollout undo {deployment}"],
+            "Then deploy a fix, or roll back (add --to-revision if the previous revision has also failed):": [
+                f"rollout undo {deployment}"
+            ],
             "Alternatively, if the cause was temporary, start a new trial:": [f"rollout restart {deployment}"],
         }
         yield Finding.warning(
@@ -128,7 +130,7 @@ def check_keep(
     account: str | None,
     place: KubeContext,
 ) -> Iterator[Finding]:
-    """Check that the singletons with `--on-outage keep` survive the deletion of their pods.
+    """Check that singletons with `--on-outage keep` can fail over if a deleted pod's wrapper cannot report the exit.
 
     `pods` has the holders' pods that could be read, by namespace and name. `account` is the agents' service account as
     `NAMESPACE:NAME`, if it is known.
