@@ -252,8 +252,10 @@ def _describe_silence(election: ElectionStatus) -> str:
 
 _COLUMNS: dict[str, Callable[[ElectionStatus], str | Text]] = {
     "election": lambda each: each.full_name,
-    "runs in": lambda each: (each.holder or "not running") + _describe_trial(each) + _describe_silence(each),
-    "running for": lambda each: format_age(each.since),
+    "runs in": lambda each: (
+        f"{each.holder}{_describe_trial(each)}{_describe_silence(each)}" if each.runs else "not running"
+    ),
+    "running for": lambda each: format_age(each.since if each.runs else None),
     "standbys": _describe_standbys,
     "fencing token": lambda each: str(each.token or "-"),
 }

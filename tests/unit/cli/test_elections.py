@@ -57,6 +57,10 @@ def test_watch_prints_again_when_the_last_standby_in_another_pod_leaves():
     assert compared("web-b", "web-b", "web-a") == compared("web-b", "web-a") != compared("web-a")
 
 
+def test_holder_whose_lease_has_expired_is_not_shown_as_running():
+    assert re.search("shop/jobs +not running +- ", picture(replace(JOBS, runs=False)))
+
+
 def test_pod_that_is_silent_is_shown_as_such():
     assert re.search(f"{JOBS.holder}.* 6 s", picture(replace(JOBS, silent_ms=6000.0)))
     assert picture(replace(JOBS, silent_ms=900.0)) == picture(JOBS)
