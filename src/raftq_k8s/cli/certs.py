@@ -117,6 +117,7 @@ def _create_for_http_api(
         f" HTTP API   {created}/{{tls.crt,tls.key,ca.crt}}, valid for {_format_days(days)}",
         "",
         f" kubectl --namespace {namespace} create secret generic {name}-http-tls --from-file={quote(str(created))}",
+        " If that Secret already exists, append: --dry-run=client --output=yaml | kubectl apply --filename -",
         f" Then set the Helm values tls.enabled=true and tls.secretName={name}-http-tls.",
     ]
     result = {"authority": str(folder / "ca.crt"), "http_api": str(created), "names": names, "days": days}

@@ -66,12 +66,12 @@ async def remove(
         ),
     ] = None,
 ) -> None:
-    """Permanently remove a member, for example after its pod and volume have been deleted.
+    """Remove a member, for example after its pod and volume have been deleted.
 
-    A removed member cannot rejoin with its old volume. If it starts with an empty
-    volume, it joins as a new member under the same name. Do not remove a member
-    whose pod is only restarting. The command is rejected if the remaining members
-    would not have a quorum.
+    If the removed agent starts again, it archives its old data and rejoins as a
+    new member under the same name. Do not remove a member whose pod is only
+    restarting. The command is rejected if the remaining members would not have a
+    quorum.
     """
     await client.remove_member(member, incarnation=incarnation)
     print_result(as_json, {"removed": member}, f"removed {member}")
