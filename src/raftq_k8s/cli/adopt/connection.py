@@ -57,8 +57,7 @@ async def connect(
             await check_config_map(api, config_map)
         async with client_options.make_client(remote.servers, None) as client:
             elections = partial(client_options.read_elections, client, api.namespace)
-            yield AgentsConnection(
-                agents, elections, KubeContext(release.namespace, options.context, release_name or "")
-            )
+            commands = KubeContext(release.namespace, options.context, release_name or "", options.kubeconfig)
+            yield AgentsConnection(agents, elections, commands)
     finally:
         await asyncio.to_thread(client_options.leave_cluster)

@@ -84,12 +84,15 @@ class Choices(NamedTuple):
 class AdoptWorkflow:
     """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
-    def __init__(self, api: RemoteClient, name: str, *, context: str, is_confirmed: bool, as_json: bool) -> None:
+    def __init__(
+        self, api: RemoteClient, name: str, *, cluster: ClusterOptions, is_confirmed: bool, as_json: bool
+    ) -> None:
         self._api = api
         self._namespace = api.namespace
         self._name = name
         self._title = f"{api.namespace}/{name}"
-        self._undo_command = KubeContext(api.namespace, context).kubectl(f"rollout undo deployment {name}")
+        commands = KubeContext(api.namespace, cluster.context, kubeconfig=cluster.kubeconfig)
+        self._undo_command = commands.kubectl(f"rollout undo deployment {name}")
         self._is_confirmed = is_confirmed
         self._as_json = as_json
 
@@ -161,8 +164,8 @@ class AdoptWorkflow:
             print(f"raftq: {note}", file=sys.stderr)
         asks_for_change = choices.command or choices.stop_signal or choices.ca_config_map or choices.trial_s
         manifest = adopted_source(plan, plan.adopted if asks_for_change else found.deployment)
-        # The file may be shared, so it does not name the user's own kubeconfig context.
-        command = msgspec.structs.replace(connection.commands, context="").raftq(f"adopt {self._title}")
+        # The file may be shared, so it does not name the user's own kubeconfig or context.
+        command = msgspec.structs.replace(connection.commands, context="", kubeconfig="").raftq(f"adopt {self._title}")
         warning = f"# Never apply this manifest over a Deployment without raftq run. Use `{command}` first."
         print_result(self._as_json, manifest, f"{warning}\n{as_yaml(manifest)}")
         present = election_of(found.deployment["spec"]["template"])
@@ -356,7 +359,8 @@ class AdoptWorkflow:
             return [f"{need}. Their permission could not be checked: {error}"]
         if not any(each.namespace == self._namespace and each.may_watch_pods is False for each in listed):
             return []
-        remedy = describe_permission(self._namespace, connection.agents.account, choices.cluster.context or "")
+        cluster = choices.cluster
+        remedy = describe_permission(self._namespace, connection.agents.account, cluster.context, cluster.kubeconfig)
         return [
             f"{need}, but they lack that permission. After a pod is deleted, the program may stay down until you run "
             f"raftq elections release. To fix this, {remedy}"
@@ -433,7 +437,7 @@ async def run_workflow(
         async with RemoteClient(msgspec.structs.replace(options, namespace=namespace)) as api:
             namespace = namespace or await resolve_namespace(api, DEPLOYMENTS, name, options.namespace)
             workflow = AdoptWorkflow(
-                api.in_namespace(namespace), name, context=options.context, is_confirmed=is_confirmed, as_json=as_json
+                api.in_namespace(namespace), name, cluster=options, is_confirmed=is_confirmed, as_json=as_json
             )
             return await work(workflow)
     except (CannotAdopt, InvalidRecord, KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:

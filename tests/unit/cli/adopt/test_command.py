@@ -534,6 +534,30 @@ def test_missing_permission_for_keep_is_told(shop, capsys, on_outage, may_watch_
     assert ("--serviceaccount=shop:agents" in shown) == (on_outage == "keep" and not may_watch_pods)
 
 
+def test_suggested_commands_repeat_the_kubeconfig(open_shop, capsys, monkeypatch, tmp_path):
+    shop = open_shop(deployment(metadata={"managedFields": [written_by("kubectl", operation="Apply")]}))
+    option = ["--kubeconfig", str(tmp_path / "config")]
+    adopt, options = [*option, "adopt", "shop/jobs"], f"{shlex.join(option)} --namespace shop"
+    assert run([*adopt, "--yes"]) == 0
+    assert f"raftq {options} adopt shop/jobs --print" in capsys.readouterr().out
+    command_of(shop)[2:2] = ["--on-outage", "keep"]
+    shop.world.may_watch_pods = False
+    assert run(adopt) == 0
+    assert f"kubectl {options} create role" in capsys.readouterr().out
+
+    async def after_a_failed_trial(rollout):
+        return recreate.Revision([], await rollout.pods(), None)
+
+    monkeypatch.setattr(recreate.RecreateRollout, "read_revision", after_a_failed_trial)
+    assert run([*adopt, "--remove", "--yes"]) == 1
+    assert f"kubectl {options} rollout undo" in capsys.readouterr().err
+
+
+def test_printed_manifest_does_not_name_the_kubeconfig(shop, capsys, tmp_path):
+    assert run(["--kubeconfig", str(tmp_path / "config"), "adopt", "shop/jobs", "--print"]) == 0
+    assert "--kubeconfig" not in capsys.readouterr().out
+
+
 def test_refused_update_names_the_replica_sets_that_were_deleted(shop, capsys, monkeypatch):
     (unwrapped,) = shop.world.replica_sets.values()
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
