@@ -7,6 +7,7 @@ raised. A Deployment that is already adopted may get an update instead (`update.
 """
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 import msgspec
 
@@ -40,6 +41,14 @@ from raftq_k8s.cli.adopt.update import Update, find_tls_loss, plan_update
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, is_wrapper, words_of
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.resources import AUTOSCALERS
+
+_REMOVAL_STEPS: Final = (
+    "(1) Remove the Deployment's autoscaler or KEDA ScaledObject, if it has one. Scale the Deployment to 0, and wait "
+    "until its pods have terminated. (2) Remove raftq run and its readiness probe, restore the program's own probes, "
+    "and set replicas: 1 and strategy: {type: Recreate}. If a leader Service follows the singleton's election, remove "
+    f"its annotation {FOLLOW_ANNOTATION}"
+)
+"""The steps with which the user removes the wrapper when `raftq adopt --remove` cannot."""
 
 
 def decide(
@@ -158,17 +167,13 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
     if record is None:
         raise CannotAdopt(
             "there is no adoption to undo, because raftq adopt has no record of adopting this Deployment. If you "
-            "added raftq run by hand, remove it in four steps: (1) Scale the Deployment to 0. (2) Wait until all of "
-            "its pods have terminated. (3) In the manifest, remove raftq run and its readiness probe, restore the "
-            "program's own probes, and set replicas: 1. (4) Apply the manifest"
+            f"added raftq run by hand or with patches, remove it in two separate changes: {_REMOVAL_STEPS}"
         )
     # A tool that has only added a label, for example, must not keep the user from undoing the adoption.
     if (writer := _find_writer(found, record.program.container, must_own_container=True)) is not None:
         raise CannotAdopt(
             f"cannot undo the adoption, because the Deployment is now managed by {writer}. Change the Deployment's "
-            "source files instead, and deploy each step separately: (1) Scale the Deployment to 0, and wait until "
-            "its pods have terminated. (2) Remove raftq run and its readiness probe, restore the program's own "
-            "probes, and scale up to one pod"
+            f"source files instead, and deploy each step separately: {_REMOVAL_STEPS}"
         )
     original, autoscalers = _without_wrapper(found.deployment, record), found.own_autoscalers
     _check_not_paused(original)
@@ -292,5 +297,6 @@ def _choose_container(found: WorkloadSnapshot, original: Manifest, container: st
     else:
         return container or str(names[0])
     if (writer := next(filter(None, (_find_writer(found, each) for each in names)), None)) is not None:
-        problem = f"is managed by {writer}, so raftq adopt will only print the steps for you to take. It also {problem}"
+        managed = f"is managed by {writer}, so raftq adopt will only print the steps for you to take"
+        problem = f"{managed}. However, the Deployment {problem}"
     raise CannotAdopt(f"the Deployment {problem}")
