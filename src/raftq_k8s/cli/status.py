@@ -107,7 +107,7 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
 
 
 def _may_be_cut_off(view: ClusterView) -> bool:
-    """Return whether the view comes from an agent that knows no leader and cannot reach a majority of the voters."""
+    """Return whether the responding agent knows no leader, and more than half of the voters are unreachable for it."""
     away = sum(each.kind == "voter" and each.role == "away" for each in view.members)
     return view.version is not None and view.leader is None and 2 * away > view.voters
 

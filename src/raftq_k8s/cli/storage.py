@@ -1,5 +1,6 @@
 """`raftq snapshot` backs up and restores a cluster. `raftq storage` checks the volume of a stopped agent."""
 
+import errno
 import json as json_module
 import secrets
 import sys
@@ -100,12 +101,15 @@ def show(
 ) -> None:
     """Verify a snapshot file or the volume of a stopped agent, and summarize its contents.
 
-    Nothing is changed. The exit code is 1 if the snapshot or volume is damaged.
+    Nothing is changed. The exit code is 1 if the snapshot or volume is damaged,
+    or if the volume is empty or in use by an agent.
     """
     try:
         contents = _read_volume(path) if path.is_dir() else _Contents(*offline_recovery.read_backup(path))
     except OSError as error:
-        raise typer.Exit(fail(f"{path}: {error.strerror or error}", Exit.USAGE)) from None
+        # A volume is read from a temporary copy. If copying fails for lack of space, the destination is at fault.
+        culprit = error.filename2 if error.errno == errno.ENOSPC and error.filename2 else path
+        raise typer.Exit(fail(f"{culprit}: {error.strerror or error}", Exit.USAGE)) from None
     except _DAMAGED as error:
         raise typer.Exit(fail(f"{path}: {error}", Exit.FAILURE)) from None
     if document:

@@ -1,7 +1,9 @@
 """`raftq snapshot show` and `restore`, and `raftq storage check`."""
 
+import errno
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -73,6 +75,21 @@ def test_restored_volume_can_be_shown(saved: Path, tmp_path: Path, capsys: pytes
     assert run(["snapshot", "show", str(data), "--json"]) == 0
     summary = json.loads(capsys.readouterr().out)
     assert (summary["cluster"], summary["keys"], summary["revision"]) == (result["cluster"], 2, 70)
+
+
+def test_full_temporary_directory_is_not_blamed_on_the_volume(
+    saved: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def copy_to_full_disk(source: Path, destination: Path) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device", source, None, destination)
+
+    data = tmp_path / "data"
+    assert run(["snapshot", "restore", str(saved), "--data", str(data), "--name", "raftq-0"]) == 0
+    monkeypatch.setattr(shutil, "copyfile", copy_to_full_disk)
+    assert run(["snapshot", "show", str(data)]) == 2
+    error = capsys.readouterr().err
+    assert "raftq-copy-" in error
+    assert str(data) not in error
 
 
 def test_restore_needs_a_valid_member_name(
