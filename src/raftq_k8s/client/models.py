@@ -86,8 +86,8 @@ class LeaderInfo(msgspec.Struct, frozen=True):
     lease_left_ms: float = 0.0
     """Remaining time of the leader lease when the server responded, in milliseconds.
 
-    No other member can be elected during this time. The value is 0 if a follower responded or the setting `lease_reads`
-    is off.
+    No other member can be elected during this time, unless the leader transfers its leadership, as it does when it
+    shuts down. The value is 0 if a follower responded or the setting `lease_reads` is off.
     """
 
 

@@ -92,9 +92,10 @@ class Operator:
         return readiness.unready()
 
     async def release_routes(self) -> None:
-        """Remove the leader label from this pod, and remove the pod's address from the direct route.
+        """Try to remove this pod's leader label, and stop publishing its address in the direct route.
 
-        Both steps have a timeout.
+        The address usually stays there until the next leader replaces it (see `DirectRouteController.release`). Both
+        steps have a timeout.
         """
         await all_completed(route.release() for route in (self.label, self.direct_route) if route is not None)
 
