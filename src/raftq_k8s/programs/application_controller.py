@@ -106,7 +106,7 @@ class ApplicationController:
         self._told_to_stop = False
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
-        """Latest term in which this leader warned that it is delaying the application's start after a recovery."""
+        """Latest term in which this leader warned that it is waiting for an earlier cluster's application."""
         self._tried: dict[MemberId, Term] = {}
         """For each member, the latest term in which it led or was asked to lead. Used to choose the next leader."""
         self._start_task: asyncio.Task[None] | None = None
@@ -322,9 +322,8 @@ class ApplicationController:
         if raft.may_lack_start and raft.first_term > FIRST_TERM and raft.term != self._waits_in and not is_fenced:
             self._waits_in = raft.term
             log.warning(
-                "this cluster was recovered or restored, and the application of the earlier cluster may still be "
-                "running. Delaying the application's start by %g s, or by application_stop_timeout_ms if that is "
-                "longer",
+                "this cluster replaces an earlier one, whose application may still be running. Delaying the "
+                "application's start by %g s, or by application_stop_timeout_ms if that is longer",
                 LONGEST_LEASE / 1000,
             )
 
@@ -346,7 +345,7 @@ class ApplicationController:
         paused = self._node.state.paused
         try:
             if paused is not None:
-                raise TransferFailed(f"the cluster is paused: {paused}")
+                raise TransferFailed("the cluster is paused")
             successor = await self._node.transfer_leadership(
                 self._choose_successor(term), _TRANSFER_TIMEOUT_S, cause=TransferCause.APPLICATION_UNHEALTHY
             )
@@ -392,7 +391,7 @@ class ApplicationController:
             self._lease.start_failed(notice.term)
         else:
             self._lease.promoted(notice.term)
-            log.info("the application has started, and is serving as the leader in Raft term %d", notice.term)
+            log.info("the application now counts as started, as the leader in Raft term %d", notice.term)
         self._loop.enqueue()
 
     async def _stop(self, by: Instant) -> None:
@@ -409,7 +408,7 @@ class ApplicationController:
             self._lease.stop_failed(self._clock())
         else:
             self._lease.stopped()
-            log.info("the application is stopped")
+            log.info("the application now counts as stopped")
 
     async def _tell_to_stop(self, notice: RoleNotice) -> None:
         await self._hooks.call(lambda hook: hook.stop(notice))

@@ -21,8 +21,9 @@ it grants time to itself, until `LeaseDeadlines.kill_at`. These additional rules
     random key for each start. The program has exited when it reports its exit with that key, or when the next instance
     of its container polls. Any agent that receives such a proof releases the lease, provided that the agent which
     allowed the program to run has lost that leadership (`program_record.py`).
- 5. *A new cluster does not wait for an application that is missing from its log.* Such an application would have run in
-    the same pod as a volume that no longer exists.
+ 5. *A cluster that begins in term 1 does not wait for an application that is missing from its log.* Such an application
+    would have run in the same pod as a volume that no longer exists. A cluster that is known to replace an earlier one
+    begins in a higher term, and does wait (rule 6 in `lease.py`).
 
 The application counts as stopped when the hooks report that it has stopped. The `fenced` mode needs none of these
 rules. In that mode no leader waits (`stops_within_ms` is 0), and the application has its term checked on each access to

@@ -383,7 +383,7 @@ class ElectionCoordinator:
         A lease renewal postpones this time, and a recorded exit may bring it forward. `next_lease` is the lease
         duration of the new holder. A new cluster first waits in case a program of an unknown earlier cluster is still
         running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter than the default or never
-        expires. In a recovered or restored cluster, the wait lasts 60 seconds.
+        expires. If the cluster is known to replace an earlier one, as after a recovery, the wait lasts 60 seconds.
         """
         elected_at, forgotten = self.leadership.elected_at, NEVER
         if self.leadership.may_lack_start:
@@ -531,7 +531,7 @@ class ElectionCoordinator:
         if holder.pod not in failed and failed.issuperset([to] if to else pods):
             raise Refused(
                 f"cannot move the singleton to {to or 'another pod'}: the standby's revision has failed its trial. To "
-                "try that release again, run kubectl rollout restart"
+                "start a new trial, run kubectl rollout restart on the singleton's Deployment"
             )
         self._change(name, move=Move(holder.token, to))
         return holder.token
