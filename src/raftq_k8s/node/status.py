@@ -92,7 +92,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     connected: tuple[MemberId, ...] = ()
     """Voters to which this member has an open connection."""
     elections: dict[str, int] = msgspec.field(default_factory=dict)
-    """Number of this member's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`."""
+    """Number of this member's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`. A campaign that times
+    out is not counted.
+    """
     leader_changes: int = 0
     """Number of leader changes that this process has seen. The first leader that it learns of counts as a change."""
     ignored_messages: dict[str, int] = msgspec.field(default_factory=dict)

@@ -94,7 +94,7 @@ class TracedCall(msgspec.Struct, frozen=True, array_like=True, tag="call"):
 
 class TraceEnding(StrEnum):
     STOPPED = "stopped"
-    """The node was stopped cleanly."""
+    """The node stopped, either on request or after a fatal error."""
     FULL = "full"
     """Recording stopped because the trace file reached its maximum size. The node kept running."""
     TORN = "torn"
