@@ -100,7 +100,7 @@ class _NamespaceControllers:
         self.orphaned_slices = manager.add(
             "orphaned-slices", OrphanedSliceCollector(client, self._node, self._release, limiter), instance=namespace
         )
-        self._events = manager.add("service-events", EventRecorder("a change of a leader Service"))
+        self._events = manager.add("service-events", EventRecorder("a leader Service"))
         self._watch(SERVICES, ENDPOINT_SLICES)
 
     def close(self) -> None:

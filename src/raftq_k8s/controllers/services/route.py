@@ -141,9 +141,9 @@ def check_release(found: EndpointSlice, own: str) -> None:
     if release != own:
         name = found.metadata.name
         raise InvalidService(
-            f"another raftq installation, {release}, manages this leader Service: remove this namespace from "
-            f"leaderServices.namespaces in one of the two Helm releases. If {release} no longer exists or no longer "
-            f"manages this namespace, delete the EndpointSlice {name}"
+            f"another raftq installation, {release}, manages this leader Service: let only one Helm release manage "
+            "this namespace (chart values leaderServices.enabled and leaderServices.namespaces). If "
+            f"{release} no longer exists or no longer manages this namespace, delete the EndpointSlice {name}"
         )
 
 

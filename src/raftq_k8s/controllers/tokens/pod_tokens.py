@@ -128,7 +128,7 @@ class PodTokens:
         except jwt.ExpiredSignatureError:
             raise InvalidPodToken(
                 "the token has expired, possibly because the Kubernetes API is unavailable and the kubelet cannot "
-                "renew it; set serviceAccountToken.expirationSeconds to 86400 to tolerate longer outages"
+                "renew it; to tolerate longer outages, increase serviceAccountToken.expirationSeconds to 86400 or more"
             ) from None
         except (jwt.PyJWTError, ValueError, TypeError) as error:  # PyJWT raises the last two for an unsuitable key
             raise InvalidPodToken(str(error)) from None

@@ -200,8 +200,8 @@ class TokenReviews:
         self._paused_until = max(self._paused_until, loop_time() + max(delay_s, error.retry_after_s))
         if isinstance(error, KubeForbidden):
             problem = (
-                "pod_token_review is on, but this agent may not create TokenReviews, so the tokens of deleted pods may "
-                "be accepted. Give the agents' ServiceAccount the RBAC permission to create "
+                "pod_token_review is on, but this agent is not allowed to create TokenReviews, so the tokens of "
+                "deleted pods may be accepted. Give the agents' ServiceAccount the RBAC permission to create "
                 "tokenreviews.authentication.k8s.io with a ClusterRoleBinding. The chart creates that binding if "
                 "auth.tokenReview and rbac.create are true"
             )
