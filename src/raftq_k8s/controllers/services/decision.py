@@ -39,9 +39,9 @@ Rules, in order of precedence:
     start the calm period either, because a node may be lost just after another node was drained. Each agent measures
     the period from the moment when it saw the last change, minus the age of the change at that moment, because an agent
     that was partitioned sees the change late. Clock skew can only shorten the period.
- 9. *As a last resort, trust Kubernetes.* If no pod has been healthy for `PATIENCE_S`, a pod that Kubernetes reports as
-    ready becomes active, whatever the probes of its port show. The program may have closed that port on purpose, and
-    clients that are being refused anyway lose nothing.
+ 9. *As a last resort, trust Kubernetes.* After `PATIENCE_S` without a healthy or draining active pod, a pod that
+    Kubernetes reports as ready becomes active, whatever the probes of its port show, unless the active pod is ready
+    too. The program may have closed that port on purpose, and clients that are being refused anyway lose nothing.
 
 Which pods are probed, unless the workload elects its own leader:
 

@@ -11,7 +11,7 @@ that the probe got no TCP response. The first matching row applies:
 | accepts | any | `ANSWERS` |
 | refuses twice in a row, and accepted earlier | any | `PROCESS_GONE` |
 | refuses once, and accepted earlier | any | `ANSWERS`: the program may be reloading |
-| refuses, and no pod of the workload ever accepted | any | `UNKNOWABLE`: the workload does not listen on this port |
+| refuses, and no current pod has ever accepted | any | `UNKNOWABLE`: the workload might not listen on this port |
 | refuses | any | `REFUSES`: the program is starting |
 | silent | refuses | `OVERLOADED`: the kernel still responds |
 | silent on all pods of the workload, always or for `HIDDEN_AFTER_S` | silent | `UNKNOWABLE`: a firewall drops probes |
