@@ -43,7 +43,8 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
         yield Finding.error(
             SERVICES,
             f"in the namespace {namespace}: {problem}",
-            f"to list the affected leader Services, run raftq --namespace AGENTS_NAMESPACE services {_IN_A_POD}",
+            "to list the leader Services that the agents have found so far, run raftq --namespace AGENTS_NAMESPACE "
+            f"services {_IN_A_POD}",
         )
     working = 0
     for each in found.services:
@@ -76,6 +77,4 @@ def check_leases(found: LeaseList) -> Iterator[Finding]:
         else:
             working += 1
     if working:
-        yield Finding.ok(
-            LEASES, f"Kubernetes Leases that raftq can release after a crash: {working} of {len(found.leases)}"
-        )
+        yield Finding.ok(LEASES, f"Kubernetes Leases without errors or warnings: {working} of {len(found.leases)}")

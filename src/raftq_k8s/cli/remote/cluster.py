@@ -140,7 +140,7 @@ class RemoteCluster(AbstractResolver):
         pods = await self._list_pods(self._release)
         releases = {pod.metadata.labels[_RELEASE] for pod in pods}
         if not releases:
-            what = f"the Helm release {self._release}" if self._release else "raftq"
+            selection = f" for --release {self._release}" if self._release else ""
             advice = (
                 "put the namespace of the agents before the subcommand (raftq --namespace AGENTS_NAMESPACE …), or run "
                 "raftq doctor with the same connection options"
@@ -148,7 +148,7 @@ class RemoteCluster(AbstractResolver):
             if self._release and (others := await self._list_pods(None)):
                 found = ", ".join(sorted({pod.metadata.labels[_RELEASE] for pod in others}))
                 advice = f"use --release to select one of: {found}"
-            raise NoPods(f"found no pods of {what} in the namespace {self._namespace}; {advice}")
+            raise NoPods(f"found no raftq pods{selection} in the namespace {self._namespace}; {advice}")
         if len(releases) > 1:
             found = ", ".join(sorted(releases))
             raise KubeError(
