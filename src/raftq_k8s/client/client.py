@@ -329,11 +329,11 @@ class Client(WriteMethods):
         it, and logs the cause to a child of the logger `raftq_k8s.client`.
 
         Each call is a separate candidate with its own connection, for which the client need not be open and `resolver`
-        is not used. If /var/run/secrets/raftq/token is mounted, it takes the place of `token`. The file `ca.crt` beside
-        it is the default for `ca_file`.
+        is not used. If /var/run/secrets/raftq/token is mounted, it replaces the client's API token. The file `ca.crt`
+        beside it is the default for `ca_file`.
 
-        Raises `ValueError` or `TypeError` for invalid arguments, and `TokenUnreadable` if the token cannot be read at
-        the start.
+        Raises `ValueError` or `TypeError` for invalid arguments, and `TokenUnreadable` if the API token cannot be read
+        at the start.
         """
         return await leading.lead(election, work, lease_s, [*self._endpoints], self._token, self._trust)
 
@@ -356,8 +356,8 @@ class Client(WriteMethods):
         """Tell the cluster that a singleton has exited, so that the next candidate may start.
 
         Returns the former holder. Use this for a singleton that keeps running without the agents (`--on-outage keep`).
-        Make sure first that the singleton has exited. The cluster cannot check this, and otherwise two instances may
-        run at the same time.
+        First make sure that the singleton has exited, because the cluster cannot check this. If it is still running,
+        two instances may run at the same time.
         """
         path = f"/v1/elections/{http.path_segment(name)}/release"
         request = HttpRequest("POST", path, body=msgspec.json.encode({"namespace": namespace}))

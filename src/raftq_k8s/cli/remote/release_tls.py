@@ -1,7 +1,7 @@
 """Finds out through the Kubernetes API whether the agents of a Helm release serve TLS, and how to verify them.
 
 The route `GET /v1/tls` returns the CA. Its response can be trusted, because the API server has authenticated the path
-to the pod. Pods whose specification cannot enable TLS are not asked, which saves a round trip for every command.
+to the pod. Pods whose environment cannot enable TLS are not asked, which saves a round trip for every command.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class ReleaseTls(msgspec.Struct, frozen=True):
 
 
 def may_serve_tls(pod: Pod) -> bool:
-    """Return whether the pod's specification can enable TLS on the HTTP API of its agent."""
+    """Return whether the pod's environment variables can enable TLS on the HTTP API of its agent."""
     return any(
         container.env_from or any(each.name in _VARIABLES for each in container.env)
         for container in pod.spec.containers
