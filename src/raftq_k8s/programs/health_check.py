@@ -18,9 +18,9 @@ class ApplicationHealthCheck:
     """
 
     def __init__(self, target: str, timeout_s: float, own_addresses: Collection[str] = ()) -> None:
-        """Create the check. `own_addresses` are the IP addresses of this pod.
+        """Create the check. `own_addresses` are the IP addresses of this pod (the setting `pod_ips`).
 
-        Raise `ValueError` if the target is malformed or is not in this pod.
+        Raise `ValueError` if the target is malformed, or if its host is neither loopback nor one of `own_addresses`.
         """
         self._target = target
         self._timeout_s = timeout_s
@@ -33,7 +33,9 @@ class ApplicationHealthCheck:
         if not self._host or not (self._is_url or (parts.scheme == "tcp" and self._port and not parts.path)):
             raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
         if not _is_local(self._host, own_addresses):
-            raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod")
+            raise ValueError(
+                f"cannot check {target!r}: the host must be localhost or an address in the setting pod_ips"
+            )
 
     async def find_problem(self) -> str | None:
         """Run the check, and return why it failed, or `None` if the application is healthy."""
