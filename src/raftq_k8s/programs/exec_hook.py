@@ -84,7 +84,8 @@ def parse_command(text: str) -> list[str]:
     """Split a command line into arguments. If the line needs a shell, return arguments that run it with `sh -c`.
 
     It needs a shell if it uses `$VARIABLES`, `&&`, `|`, `;`, `&`, redirection or command substitution outside quotes,
-    or a variable in a double-quoted word. Raise `ValueError` for an unclosed quote.
+    or a variable in a double-quoted word. An operator inside a word, as in `a|b` or `a>b`, may not be recognized.
+    Raise `ValueError` for an unclosed quote.
     """
     words = shlex.split(text)
     unquoted = _QUOTED.sub(lambda quoted: "$x" if _QUOTED_VARIABLE.fullmatch(quoted[0]) else "x", text)

@@ -21,9 +21,9 @@ wrapper. A *start* is one run of the program. The following rules apply to both 
     program to start, one lease duration must also have passed since this leader's election.
  5. *An exit is recorded when it is proved.* The proof is one of the following: a report from the holder that identifies
     the start; the next instance of the same container, which exists only after the exit (`run/container.py`); the
-    kubelet's record of the container's termination, which identifies the start (`program_end.py`); or an operator's
-    confirmation. No observation of the network proves an exit, because proxies and firewalls also refuse connections to
-    programs that are running.
+    kubelet's record of the container's termination, which identifies the start (`program_end.py`); an operator's
+    confirmation; or the expiry of a singleton's lease (rule 4). No observation of the network proves an exit, because
+    proxies and firewalls also refuse connections to programs that are running.
  6. *The log may lack the start of a program that is still running* (`forgotten_until`). This can happen if the cluster
     was recovered from a lost quorum, restored from a backup, or reinstalled after the loss of all volumes. Until such a
     cluster has recorded a start of its own, its leader waits for any such program to stop, counting from its election.

@@ -69,7 +69,7 @@ class Log:
         term_starts: Sequence[TermStart] = (),
     ) -> None:
         self.base = base
-        """Index of the last entry that was replaced by a snapshot, or 0. The log starts at the next index."""
+        """Index of the last entry that compaction deleted, or 0. The snapshot may also cover later entries."""
         self._starts = [base]
         """Log index at which each term begins, in the same order as `_terms`.
 
