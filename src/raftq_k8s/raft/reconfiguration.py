@@ -38,9 +38,9 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
         if not (state.configuration.includes(member) or _supports_cluster_version(state, member)):
             version = after.membership.cluster_version
             raise ChangeRejected(
-                f"cannot add {member.name}: it is not connected to the leader with the volume ID "
-                f"{member.incarnation}, or its raftq version is too old for this cluster, which uses protocol version "
-                f"{version}; check that it is running, and upgrade it if necessary"
+                f"cannot add {member.name} (volume ID {member.incarnation}): it is not connected to the leader, or its "
+                f"raftq version is too old for this cluster, which uses protocol version {version}; check that it is "
+                "running with that volume ID, and upgrade it if necessary"
             )
     if isinstance(change, membership.PromoteLearner) and not has_caught_up(state, leader, change.member.name, now):
         raise ChangeRejected(f"cannot promote {change.member.name}: it has not caught up with the leader's log yet")

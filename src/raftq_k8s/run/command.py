@@ -364,7 +364,8 @@ standby takes over, and raftq run exits with the exit code of COMMAND.
 
 With --server but without --election, COMMAND runs while the agent at that URL
 is the leader. Set that agent's application_mode to exclusive and its
-application_status_source to put. raftq run exits with the code of COMMAND.
+application_status_source to put. If COMMAND exits on its own, raftq run exits
+with the exit code of COMMAND.
 
 With neither option, raftq run starts its own agent as a member of the cluster,
 and accepts the settings of raftq agent (see raftq agent --help). COMMAND runs
