@@ -196,13 +196,13 @@ class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, t
     """Fencing token of this run of the singleton. It must be higher than all earlier tokens of all singletons."""
     term: Count
     container: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """The container that runs the singleton, as `POD-UID/NAME`.
+    """The container that runs the singleton, as `POD-UID/NAME/NETWORK-NAMESPACE` (see `run/container.py`).
 
     A restart of this container proves that the program has exited. The field is empty if a restart would not prove
-    that.
+    that. `Client.lead` sends `POD-UID/lead.RANDOM` instead, which identifies only its pod.
     """
     pod: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """Name of the singleton's pod, for display."""
+    """Name of the singleton's pod. The agents use it to look up the pod, and to derive its revision for trials."""
     stops_within_ms: Count
     """Milliseconds within which the singleton stops if its lease is not renewed.
 
