@@ -157,7 +157,7 @@ def _locked(database: Path) -> Iterator[None]:
 
 
 def _inspect_copy(copy: Path, directory: Path, report: VolumeReport) -> None:
-    watermark = _inspect_watermark(copy, directory, report)
+    watermark = _inspect_watermark(copy, report)
     if not (copy / DATABASE_FILE).exists():
         _inspect_without_tables(report, watermark, "is missing")
         return
@@ -170,6 +170,11 @@ def _inspect_copy(copy: Path, directory: Path, report: VolumeReport) -> None:
                 _inspect_tables(connection, report, watermark)
     except schema.READ_ERRORS as error:
         report.problems.append(_describe_damage(error))
+    # A crash during the first start can leave a blank database without a watermark. A member starts on it normally.
+    if watermark is None and not report.blank:
+        report.problems.insert(
+            0, f"{WATERMARK_FILE} is missing, so raftq cannot check whether the volume has lost data"
+        )
 
 
 def _inspect_without_tables(report: VolumeReport, watermark: DurablePosition | None, found: str) -> None:
@@ -181,15 +186,12 @@ def _inspect_without_tables(report: VolumeReport, watermark: DurablePosition | N
         )
 
 
-def _inspect_watermark(copy: Path, directory: Path, report: VolumeReport) -> DurablePosition | None:
+def _inspect_watermark(copy: Path, report: VolumeReport) -> DurablePosition | None:
     try:
-        watermark = integrity.read_watermark(copy)
+        return integrity.read_watermark(copy)
     except VolumeUnusable:
         report.problems.append(f"{WATERMARK_FILE} is damaged, so raftq cannot check whether the volume has lost data")
         return integrity.EMPTY_POSITION
-    if watermark is None and (directory / DATABASE_FILE).exists():
-        report.problems.append(f"{WATERMARK_FILE} is missing, so raftq cannot check whether the volume has lost data")
-    return watermark
 
 
 def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, watermark: DurablePosition | None) -> None:

@@ -113,6 +113,13 @@ def test_inspection_of_blank_volume(tmp_path: Path) -> None:
     assert (report.blank, report.sound, report.member) == (True, True, None)
 
 
+def test_crash_before_the_first_watermark_leaves_a_sound_blank_volume(tmp_path: Path) -> None:
+    schema.connect(tmp_path / schema.DATABASE_FILE).close()
+    report = inspect_volume(tmp_path)
+    assert (report.blank, report.problems) == (True, [])
+    assert restored(tmp_path).generation == 1
+
+
 def test_inspection_of_open_volume_is_refused(tmp_path: Path) -> None:
     with closing(SqliteVolume(tmp_path, MEMBER)) as killed_volume:
         killed_volume.open()
