@@ -45,7 +45,7 @@ and stall writes (see `checkpoint_bytes`).
 _PAGE_BYTES = 4096
 _ADVICE = (
     "move all files out of the volume and restart this member, so that it rejoins the cluster with an empty volume "
-    "(the other members must have a quorum)"
+    "(the other members must have a quorum, and a library node must have bootstrap=False)"
 )
 
 

@@ -23,7 +23,7 @@ The watermark may lag behind the database but is never ahead of it, no matter wh
 
 Batch numbers only increase, so truncating the log, which lowers the last index, needs no special case. The file has two
 slots that are written alternately, so a torn write destroys only the older watermark. The file is created and synced
-before the database has any content, so if a database has no watermark file, the file was removed.
+before the database has any content, so if a database has tables but no watermark file, the file was removed.
 """
 
 import os
@@ -135,7 +135,7 @@ def read_watermark(directory: Path) -> DurablePosition | None:
         raise VolumeUnusable(
             f"{path} is damaged, so raftq cannot check whether {directory} has lost data; move all files out of the "
             "volume and restart this member, so that it rejoins the cluster with an empty volume (the other members "
-            "must have a quorum)"
+            "must have a quorum, and a library node must have bootstrap=False)"
         )
     return max(positions, key=lambda position: position.batch)
 

@@ -54,7 +54,7 @@ class VolumeReport(msgspec.Struct, kw_only=True):
     """The result of inspecting a volume. If the volume is damaged, the fields describe the part that could be read."""
 
     problems: list[str] = msgspec.field(default_factory=list)
-    """A short description of each problem that was found. A member does not start on a volume that has problems."""
+    """A short description of each problem that was found. Most problems keep a member from starting."""
     blank: bool = False
     """Whether the volume has no data: its database is missing or has no tables, and no loss was detected."""
     format: int | None = None
@@ -73,6 +73,7 @@ class VolumeReport(msgspec.Struct, kw_only=True):
     last_index: Index = NO_INDEX
     """Index of the last log entry. If the log is damaged, this is the last entry before the damage."""
     last_term: Term = NO_TERM
+    """Term of the last log entry. If the log is damaged, this is the term of the entry at `base_index`."""
     snapshot_index: Index | None = None
     snapshot_bytes: int | None = None
     membership: Membership | None = None

@@ -224,7 +224,7 @@ def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
             f"cannot open {path}: it has format {found}, but this raftq version, {release()}, supports only formats up "
             f"to {FORMAT_VERSION}. Run the version that wrote it ({writer}). Alternatively, move all files out of the "
             "volume and restart this member, so that it rejoins the cluster with an empty volume (the other members "
-            "must have a quorum)"
+            "must have a quorum, and a library node must have bootstrap=False)"
         )
     return False
 

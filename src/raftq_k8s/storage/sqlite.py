@@ -256,7 +256,7 @@ class SqliteVolume:
 def _failure(directory: Path, error: Exception) -> WriteFailed:
     if is_disk_full(error, directory):
         return DiskFull(
-            f"volume {directory} is full ({error}), so a write failed; free some space, then restart. No acknowledged "
+            f"volume {directory} is full ({error}), so this process stops using it; free some space. No acknowledged "
             "write is lost"
         )
     return WriteFailed(

@@ -33,7 +33,7 @@ class VolumeUnusable(Exception):
 
 
 class VolumeLocked(VolumeUnusable):
-    """Another process has the volume open. The volume can be opened after that process exits."""
+    """The volume is already open, in another process or in another node of this process. Retry once it is closed."""
 
 
 class WriteFailed(Exception):
@@ -46,7 +46,7 @@ class WriteFailed(Exception):
 class DiskFull(WriteFailed):
     """A write failed because the disk is full, and the emergency reserve could not prevent the failure.
 
-    Nothing is damaged: free some space, then restart.
+    Nothing is damaged. Free some space, then restart the node. An agent restarts automatically.
     """
 
 
