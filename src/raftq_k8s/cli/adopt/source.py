@@ -70,9 +70,9 @@ def is_file_wrapped(deployment: Manifest) -> bool:
 
 
 def adopted_source(plan: Adoption, live: Manifest) -> Manifest:
-    """Return the manifest that `raftq adopt --print` shows. `live` is the Deployment as it is in the cluster.
+    """Return the manifest that `raftq adopt --print` shows.
 
-    If its adoption is complete, this is the Deployment as it runs. Otherwise, it is the result of `plan`.
+    It is built from the Deployment `live` if its adoption is complete, and otherwise from the result of `plan`.
     """
     record = read_record(live)
     is_adopted = election_of(live["spec"]["template"]) is not None and not (record and record.change)

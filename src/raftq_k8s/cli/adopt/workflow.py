@@ -148,7 +148,10 @@ class AdoptWorkflow:
         notes += later
         if has_unwrapped_file(plan.original):
             command = connection.commands.raftq(f"adopt {self._title} --print")
-            later.append(f"Before the next kubectl apply, update your manifest file: {command}")
+            later.append(
+                "Before the next kubectl apply, replace the Deployment in your manifest file with the output of: "
+                f"{command}"
+            )
         result = {"deployment": self._title, "pod": started.holder, "waiting": started.waiting, "notes": notes}
         print_result(self._as_json, result, "\n".join([text, *later]))
         return 0
@@ -431,7 +434,8 @@ async def run_workflow(
 ) -> int:
     """Connect to the Kubernetes API, run `work` for the Deployment `name`, and return the exit code.
 
-    Errors are printed. An empty `namespace` means that the user has given a bare name.
+    An empty `namespace` means that the user has given a bare name. Errors are printed, except that a `ClientError` from
+    the agents is raised if nothing has been changed yet.
     """
     try:
         async with RemoteClient(msgspec.structs.replace(options, namespace=namespace)) as api:

@@ -53,8 +53,8 @@ def check_dns_policy(proposal: ProposedAdoption) -> Iterator[Concern]:
     else:
         yield refusal(
             f"the pod has dnsPolicy: {policy}, so raftq run would fail to resolve the agents' name {host}: set "
-            f"dnsPolicy to {'ClusterFirstWithHostNet' if pod.get('hostNetwork') else 'ClusterFirst'}, or add the "
-            "cluster's name server and search domains to dnsConfig"
+            f"dnsPolicy to {'ClusterFirstWithHostNet' if pod.get('hostNetwork') else 'ClusterFirst'}, or to None "
+            "with the cluster's name server and search domains in dnsConfig"
         )
 
 

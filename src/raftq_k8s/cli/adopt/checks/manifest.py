@@ -146,6 +146,5 @@ def check_manifest_file(proposal: ProposedAdoption) -> Iterator[Concern]:
         yield warning(
             "Your manifest file does not use raftq run yet, so the next kubectl apply could run two instances of the "
             "program. After the adoption, replace the Deployment in that file with the output of the following command "
-            "(add any --namespace, --release or --context that you just used): raftq adopt "
-            f"{proposal.namespace}/{proposal.name} --print"
+            f"(with the same connection options): raftq adopt {proposal.namespace}/{proposal.name} --print"
         )

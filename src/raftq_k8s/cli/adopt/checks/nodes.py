@@ -44,7 +44,8 @@ def find_node_limits(proposal: ProposedAdoption) -> Iterator[RoomLimit]:
         yield RoomLimit(count_nodes(proposal), cause, "let the pods run on more nodes")
     elif ports := _host_ports(pod):
         cause = f"the hostPort {ports[0]} allows only one pod on each node"
-        yield RoomLimit(count_nodes(proposal), cause, "remove the hostPort, or let the pods run on more nodes")
+        remedy = "remove the hostPort (with hostNetwork, the containerPort), or let the pods run on more nodes"
+        yield RoomLimit(count_nodes(proposal), cause, remedy)
     for term in _required(pod, "podAntiAffinity"):
         if not _repels_own_pods(term, proposal):
             continue
