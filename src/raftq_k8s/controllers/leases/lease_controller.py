@@ -63,7 +63,7 @@ class LeaseController(Reconciler):
         self._leases = context.client.in_namespace(wanted.namespace)
         self._pods = context.client.in_namespace(wanted.pods)
         self._lease: Lease | None = None
-        """The Lease as it was last read."""
+        """The Lease as it was last read or renewed. It is used only for reports, never to decide on a release."""
         self._holder: Holder | None = None
         self._history = HolderHistory(LeaseSpec())
         self._release: Proof | None = None
@@ -116,6 +116,8 @@ class LeaseController(Reconciler):
         self._history.note_spec(lease.spec)
         if deleted or self._holder is None or lease.spec.holder_identity != self._holder.identity:
             self.enqueue()
+        else:  # without this renewal, `status` would show the Lease as expired before the next read
+            self._lease = lease
 
     def _on_pod_event(self, pod: Pod, deleted: bool) -> None:
         self._watched_pod = pod

@@ -286,6 +286,15 @@ async def test_status_shows_the_holder_until_the_lease_has_run_out(api, holder, 
     await api.until(lambda: shown(leases).holder is None)
 
 
+async def test_status_follows_renewals_between_two_reads(api, holder, leases):
+    holder.spec["renewTime"] = (datetime.now(UTC) - timedelta(seconds=16)).isoformat()
+    leases.controller.enqueue()
+    await api.until(lambda: shown(leases).holder is None)
+    api.refuse = lambda request: 503  # only the open watch can show the renewal
+    holder.renew(after_s=0)
+    await api.until(lambda: shown(leases).holder == FIRST)
+
+
 async def test_new_leader_releases_a_lease_whose_holder_exited_earlier(api, holder, leases):
     holder.crash()
     await api.until(lambda: "in time" in str(leases.controller._history.refusal))
