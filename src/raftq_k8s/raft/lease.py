@@ -73,7 +73,7 @@ def restart_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
     return max(0.0, state.refuse_forced_votes_until - now)
 
 
-def dequeue(state: RaftState, leader: Leader, now: Instant) -> None:
+def start_round(state: RaftState, leader: Leader, now: Instant) -> None:
     """Start a new heartbeat round: record its number and send time, schedule the next one, and forget old rounds."""
     leader.round += 1
     leader.rounds.append((leader.round, now))

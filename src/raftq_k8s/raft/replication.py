@@ -31,7 +31,7 @@ If a new proposal arrives first, its append carries the commit index instead.
 
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
     """Send a heartbeat to every peer. Also send each peer the entries that it lacks, within its in-flight limits."""
-    lease.dequeue(state, leader, now)
+    lease.start_round(state, leader, now)
     for peer in state.peers:
         sent = replicate(state, leader, peer)
         if not (sent and leader.progress[peer].mode is ReplicationMode.PROBE):
