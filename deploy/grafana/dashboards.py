@@ -383,7 +383,7 @@ def internals() -> list[Section]:
         "Elections": [
             graph(
                 "Elections",
-                "Raft elections that the members started, by outcome.",
+                "Raft elections that the members won or lost. Elections that time out are not counted.",
                 {"{{outcome}}": "sum by (outcome) (increase(raftq_elections_total[$__rate_interval]))"},
             ),
             graph(

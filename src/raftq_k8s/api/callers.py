@@ -44,9 +44,9 @@ class Callers:
         The arguments are what the request claims. If the request has no such token, trust those names, provided that
         the client is authorized. Raise `Problem` if the token is invalid or the client is not authorized.
 
-        A later restart of the container (`POD-UID/NAME`) is taken as proof that the program has exited. In Kubernetes,
+        A later restart of the container is taken as proof that the program has exited. In Kubernetes,
         the returned container is therefore empty unless the request has a service account token. Without the token,
-        `POD-UID/NAME` would be ambiguous, because static pods have the same UID on every node.
+        the container's identity would be ambiguous, because static pods have the same UID on every node.
         """
         token = _service_account_token(request)
         if self._tokens is None or token is None:

@@ -73,7 +73,7 @@ class LeaderStatus(msgspec.Struct, frozen=True):
     """
     lease_left_ms: Milliseconds
     """Milliseconds left on the leader lease at the time of the response. No other member can be elected during this
-    time. Always 0 unless the setting `lease_reads` is on.
+    time, unless the leader transfers its leadership. Always 0 unless the setting `lease_reads` is on.
     """
 
 
@@ -175,7 +175,7 @@ class ClusterApi:
         return json_response(MemberList(leadership.term, leadership.leader, members))
 
     async def remove_member(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Remove a member from the cluster permanently. It can join again only with an empty volume."""
+        """Remove a member. If its agent starts again, it archives its old data and rejoins as a new member."""
         redirect_to_leader(self._raftq, request)
         return await self._change(RemoveMember(self._find_member(request)))
 

@@ -1,8 +1,8 @@
 """HTTP routes for the document: `/v1/data` is the whole document, and `/v1/data/{key}` is one of its keys.
 
-Values are JSON, and are stored as they were sent. A write gets its response once it is committed and applied: 201 for a
-new key, otherwise 200, with its revision in the body and in `ETag`. `If-Match` or `If-None-Match` makes the write a
-compare-and-set. `X-Raftq-Applied-Index` is the revision up to which a response includes all writes.
+Values are JSON, and are stored as they were sent. A write gets its response once the leader has committed and applied
+it: 201 for a new key, otherwise 200, with its revision in the body and in `ETag`. `If-Match` or `If-None-Match` makes
+the write a compare-and-set. `X-Raftq-Applied-Index` is the revision up to which a response includes all writes.
 
 A read takes one of these values for `?consistency=`:
 - `linearizable` (default): the response includes every write that any node acknowledged before the read began. Any node

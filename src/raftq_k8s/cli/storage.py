@@ -263,7 +263,7 @@ def _print_report(directory: Path, report: VolumeReport) -> None:
     if report.sound:
         verdict = "empty: it contains no Raft state" if report.blank else "[green]valid[/]"
     else:
-        verdict = "[red]damaged[/]: an agent cannot start with this volume"
+        verdict = "[red]damaged[/]: do not start an agent with this volume"
     _print_facts(f"{escape(str(directory))} is {verdict}", _volume_facts(report))
     for problem in report.problems:
         Console(highlight=False, soft_wrap=True).print(f"   [red]✗[/] {escape(problem)}")

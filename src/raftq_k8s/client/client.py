@@ -270,7 +270,7 @@ class Client(WriteMethods):
         return (await self._call(HttpRequest("GET", path), RetrySafety.READ_ONLY, only_leader=True)).body
 
     async def remove_member(self, member: str, *, incarnation: str | None = None) -> None:
-        """Remove a member permanently, and return once the removal is committed.
+        """Remove a member, and return once the removal is committed.
 
         If `incarnation` is given, the member is removed only if it has that incarnation.
         """

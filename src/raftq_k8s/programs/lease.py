@@ -66,7 +66,7 @@ from raftq_k8s.raft.types import NEVER, NO_TERM, Instant, Milliseconds, Term
 
 CLOCK_RATE_MARGIN: Final = 0.9
 FIRST_TERM: Final = Term(1)
-"""First term of a new cluster. A recovered or restored cluster begins with a higher term."""
+"""First term of a new cluster. A cluster that is known to replace an earlier one begins with a higher term."""
 LONGEST_LEASE: Final = 60_000
 """Maximum value of `raftq run --lease`, in milliseconds.
 
@@ -85,7 +85,7 @@ class RaftView(msgspec.Struct, frozen=True):
     quorum_until: Instant
     """Time at which the leadership expires if no more messages arrive. Undefined if this member is not the leader."""
     first_term: Term = FIRST_TERM
-    """Term with which this cluster began. It is above 1 if the cluster was recovered or restored."""
+    """Term with which this cluster began. It is above 1 if the cluster is known to replace an earlier one."""
     latest_start: Term = NO_TERM
     """Latest term in which a program was started, according to the log."""
 
@@ -157,7 +157,7 @@ def forgotten_until(
 
     Before that time, the programs of an earlier cluster may still be running.
 
-    The wait begins at `elected_at`, when this leader was elected. It lasts `longest` in a recovered or restored
-    cluster, and `in_new_cluster` otherwise (rule 6).
+    The wait begins at `elected_at`, when this leader was elected. It lasts `longest` in a cluster that is known to
+    replace an earlier one, and `in_new_cluster` otherwise (rule 6).
     """
     return elected_at + (longest if raft.first_term > FIRST_TERM else in_new_cluster)

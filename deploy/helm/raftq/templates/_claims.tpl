@@ -42,7 +42,7 @@ Arguments: context, running StatefulSet.
 {{- define "raftq.validateExtraClaims" -}}
 {{- $root := index . 0 -}}
 {{- $name := (index . 1).metadata.name -}}
-{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade" $name $root.Release.Namespace -}}
+{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods" $name $root.Release.Namespace -}}
 {{- $wanted := include "raftq.extraClaims" $root | fromYamlArray -}}
 {{- $wantedNames := list -}}
 {{- range $wanted }}{{ $wantedNames = append $wantedNames .metadata.name }}{{ end -}}

@@ -36,7 +36,7 @@ context, running StatefulSet.
 {{- $running := int (index . 1).spec.replicas -}}
 {{- range (index . 1).metadata.managedFields -}}
 {{- if and (ne $wanted $running) (eq "scale" (dig "subresource" "" .)) (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") -}}
-{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade" $wanted $running $name $namespace) -}}
+{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade with replicaCount set to the current number of pods" $wanted $running $name $namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -63,7 +63,7 @@ objects. Arguments: context, running StatefulSet.
 {{- $claim := first (index . 1).spec.volumeClaimTemplates -}}
 {{- $size := $claim.spec.resources.requests.storage -}}
 {{- $class := hasKey $claim.spec "storageClassName" | ternary ($claim.spec.storageClassName | default "-") "" -}}
-{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade" $name (index . 0).Release.Namespace -}}
+{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods" $name (index . 0).Release.Namespace -}}
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
@@ -73,7 +73,7 @@ objects. Arguments: context, running StatefulSet.
 {{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. Change the existing PVCs with kubectl, then %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}
 {{- end -}}
 {{- if ne $class ($values.storageClass | default "") -}}
-{{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
+{{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
 {{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. To change it for new volumes only, %s. Existing PVCs keep their access mode, and you can change their annotations with kubectl" $steps) -}}
