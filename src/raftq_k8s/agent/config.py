@@ -235,9 +235,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     client_connection_limit: Annotated[
         int,
         _doc(
-            "maximum number of concurrent connections to this agent's HTTP API from one client IP address, and of its "
-            "TLS handshakes in 5 seconds. The other members and this agent's own pod are exempt. The value 0 means no "
-            "limit",
+            "maximum number of concurrent connections to this agent's HTTP API from one client IP address. The same "
+            "number limits the TLS handshakes from that address in 5 seconds. The other members and this agent's own "
+            "pod are exempt. The value 0 means no limit",
             ge=0,
             le=65536,
         ),

@@ -78,8 +78,8 @@ class UploadApi:
         redirect_to_leader(self._raftq, request)
         if not await self._raftq.members.raise_version(UPLOAD_VERSION, self._timeout_s):
             detail = (
-                "cannot enable uploads in this cluster yet: all members must be up, and their raftq versions must "
-                "support uploads. Also check that the cluster is not paused. No data was changed, but the leader may "
-                "still raise the cluster version as soon as that is possible"
+                "cannot enable uploads yet, because they need a higher cluster version. To raise it, all members must "
+                "be up and support uploads, and the cluster must not be paused. No data was changed. The leader may "
+                "still raise the cluster version later, which prevents a downgrade to a raftq version without uploads"
             )
             raise Problem(409, "version-not-supported", "Version not supported", detail)

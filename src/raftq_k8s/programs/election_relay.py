@@ -43,7 +43,10 @@ log = logging.getLogger(__name__)
 
 
 class CallFailure(msgspec.Struct, frozen=True, omit_defaults=True, tag="failure"):
-    """The leader has not served a call. If `reason` is `None`, the call may be sent again."""
+    """The outcome of a forwarded call that failed.
+
+    `reason` says why the leader refused the call. If it is `None`, the call may be sent again.
+    """
 
     reason: str | None = None
     limit: str | None = None

@@ -100,7 +100,7 @@ def adopt_orphans() -> None:
 
 
 def drop_controller_environment() -> None:
-    """Restore the environment that COMMAND inherits, in a process that has inherited the controller's environment."""
+    """Undo the controller's changes to `os.environ` in a subprocess, so that it has the environment of COMMAND."""
     for name, value in json.loads(os.environ.pop(_REPLACED_VARIABLE, "{}")).items():
         if value is None:
             os.environ.pop(name, None)

@@ -176,8 +176,9 @@ def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInf
         notes.append(f"The probes from before the adoption are not used, because raftq run has your own {chosen[0]}.")
     if template["spec"].get("hostNetwork"):
         notes.append(
-            f"The pods use the port {port} of their node for the readiness probe, so each pod needs its own node. If "
-            "a rollout has no third node, set the Deployment's maxSurge to 0 and its maxUnavailable to 1."
+            f"The pods use the port {port} of their node for the readiness probe, so each pod needs its own node. A "
+            "rollout starts an extra pod. If no node is free for that pod, set the Deployment's maxSurge to 0 and its "
+            "maxUnavailable to 1."
         )
     patch = _pod_patch(
         containers=[{"name": container["name"], **readiness.probe_patch(template["spec"], container, port)}]

@@ -54,7 +54,7 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
             return None, Finding.skipped("settings", found)
         planned = resolve(loaded)
     except ConfigError as error:
-        unset = "" if flags else ", or unset the RAFTQ_* environment variables if no agent should run here"
+        unset = "" if flags else ", or unset the agent's RAFTQ_* variables if no agent should run here"
         return None, Finding.error("settings", str(error), f"correct the setting{unset}")
     members = f"this agent is {planned.name}, and the initial cluster size is {len(planned.bootstrap_rule.expected)}"
     if planned.warnings:
