@@ -142,8 +142,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "leader priority of each member as comma-separated ORDINAL=PRIORITY pairs, such as 0=10,1=5. Unlisted "
-            "members have priority 0. The leader transfers leadership to a healthy member with a higher priority. Use "
-            "the same value on all members"
+            "members have priority 0. The leader transfers leadership to a member with a higher priority after that "
+            "member has been healthy for at least a minute. Use the same value on all members"
         ),
     ] = ""
     leader_zone: Annotated[
@@ -246,7 +246,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         int,
         _doc(
             "maximum number of requests about singletons that one client IP address may send to this agent per second. "
-            "Short bursts may exceed this rate. This agent's own pod is exempt. The value 0 means no limit",
+            "Lease renewals count too. Short bursts may exceed this rate. This agent's own pod is exempt. The value 0 "
+            "means no limit",
             ge=0,
             le=1_000_000,
         ),
@@ -285,16 +286,17 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "file that contains the API tokens, one per line. Clients must send one of them as a bearer token to write "
-            "data or administer the cluster. The file is reloaded when it changes. Without this file, clients cannot "
-            "write data unless http_host is a loopback address or auth_writes is off"
+            "data and, unless admin_token_file is set, to administer the cluster. The file is reloaded when it "
+            "changes. Without this file, clients cannot write data unless http_host is a loopback address or "
+            "auth_writes is off"
         ),
     ] = ""
     admin_token_file: Annotated[
         str,
         _doc(
             "file that contains the admin tokens, one per line. If it is set, only an admin token can administer the "
-            "cluster, or run a singleton without a service account token. The tokens in token_file then give access "
-            "only to reads and to the replicated data. The file is reloaded when it changes"
+            "cluster, or run a singleton without a service account token. The tokens in token_file then permit only "
+            "reads, and writes to the replicated data. The file is reloaded when it changes"
         ),
     ] = ""
     metrics_token_file: Annotated[
@@ -324,8 +326,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     auth_writes: Annotated[
         Literal["on", "off"],
         _doc(
-            "whether writes to the replicated data require the API token. If off, any client can write. It can also "
-            "run singletons, unless admin_token_file is set. Administrative requests are not affected"
+            "whether writes to the replicated data require the API token. If off, any client can write data and, "
+            "unless admin_token_file is set, run singletons. Administrative requests are not affected"
         ),
     ] = "on"
     ui: Annotated[
@@ -426,9 +428,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     direct_route: Annotated[
         str,
         _doc(
-            "name of a Service whose EndpointSlices the leader writes directly. Such a Service reaches a new leader "
-            "sooner than a Service that selects the leader label. Requires pod_uid, pod_ips and RBAC permission to "
-            "write the EndpointSlices"
+            "name of a Service whose EndpointSlices the leader writes directly. Its selector must match no pod. Such a "
+            "Service usually reaches a new leader sooner than a Service that selects the leader label. Requires "
+            "pod_uid, pod_ips and RBAC permission to write the EndpointSlices"
         ),
     ] = ""
     direct_route_ports: Annotated[
@@ -484,7 +486,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "fenced, it does not wait, so every resource that the application uses must check the fencing token (the "
             "Raft term). With off, the agent does not manage an application. The value auto means exclusive under "
             "raftq run, or if application_exec, application_webhook, application_file or application_status_source=put "
-            "is set. Otherwise, it means off"
+            "is set. Otherwise, it means off. Use the same mode on all members"
         ),
     ] = "auto"
     application_exec: Annotated[
@@ -516,8 +518,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_stop_timeout_ms: Annotated[
         float,
         _doc(
-            "maximum time in milliseconds that the application may take to stop. In exclusive mode, a new leader "
-            "waits this long after its election unless the previous application is known to have stopped. The value "
+            "maximum time in milliseconds that the application may take to stop. In exclusive mode, the next leader "
+            "waits this long after its election, unless this member's application is known to have stopped. The value "
             "must be at least four times minimum_election_timeout_ms",
             ge=100,
             le=3600000,
