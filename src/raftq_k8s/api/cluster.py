@@ -64,7 +64,7 @@ class LeaderStatus(msgspec.Struct, frozen=True):
     address: str | None
     """`host:port` of the leader's HTTP API, or `None` if this member does not know it."""
     term: Term
-    """Term in which the leader was elected. It serves as the fencing token."""
+    """Term in which the leader was elected. It is the fencing token of the application in the leader's pod."""
     is_me: bool
     """Whether this agent is the leader."""
     established: bool

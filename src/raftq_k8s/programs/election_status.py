@@ -57,7 +57,9 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     `None` if the election has no holder.
     """
     earlier_wrappers: tuple[str, ...] = ()
-    """Pods whose `raftq run` or Python client is older than the Raft leader, listed once for each such candidate."""
+    """Pods whose `raftq run` or Python client has an older raftq version than the Raft leader, listed once for each
+    such candidate.
+    """
     may_watch_pods: bool | None = None
     """Whether the agents have the RBAC permission to watch the pods in this namespace. `None` if they have not checked.
 
