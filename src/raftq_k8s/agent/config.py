@@ -143,7 +143,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _doc(
             "leader priority of each member as comma-separated ORDINAL=PRIORITY pairs, such as 0=10,1=5. Unlisted "
             "members have priority 0. The leader transfers leadership to a member with a higher priority after that "
-            "member has been healthy for at least a minute. Use the same value on all members"
+            "member has been healthy for at least a minute. It does not do so while the cluster is paused. Use the "
+            "same value on all members"
         ),
     ] = ""
     leader_zone: Annotated[
@@ -158,24 +159,24 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Switch,
         _doc(
             "whether pod readiness influences which member leads. If on, a leader whose pod is not Ready transfers "
-            "leadership to a Ready pod, and planned transfers prefer Ready pods. The value auto means on, unless the "
-            "agent starts and stops the application"
+            "leadership to a Ready pod, unless the cluster is paused. Planned transfers also prefer Ready pods. The "
+            "value auto means on, unless the agent starts and stops the application"
         ),
     ] = "auto"
     max_voters: Annotated[
         int,
         _doc(
-            "number of voters up to which the leader promotes new members. Further members remain learners, which "
-            "replicate data but do not vote. All initial members are voters, even beyond this number, and lowering it "
-            "demotes no voter",
+            "number of voters at which the leader stops promoting new members. Further members remain learners, which "
+            "replicate data but do not vote. All initial members are voters, even if they exceed this number. Lowering "
+            "the number does not demote any voter",
             ge=1,
         ),
     ] = 5
     replace_dead_after_s: Annotated[
         Annotated[float, Meta(ge=1, le=1 << 31)] | None,
         _doc(
-            "number of seconds after which an unresponsive voter is replaced by a learner, if one has caught up with "
-            "the leader (default: never)"
+            "number of seconds after which an unresponsive voter is replaced by a learner (default: never). The "
+            "learner must have caught up with the leader, and the cluster must not be paused"
         ),
     ] = None
 
@@ -275,8 +276,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         int,
         _doc(
             "maximum number of requests per second with which the pods of one namespace may join elections. Short "
-            "bursts may exceed this rate. A standby normally sends such a request twice per lease duration. The value "
-            "0 means no limit. Use the same value on all members",
+            "bursts may exceed this rate. A standby normally sends such a request twice per lease duration, or every 5 "
+            "seconds with --on-outage keep. The value 0 means no limit. Use the same value on all members",
             ge=0,
             le=1_000_000,
         ),
@@ -295,8 +296,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "file that contains the admin tokens, one per line. If it is set, only an admin token can administer the "
-            "cluster, or run a singleton without a service account token. The tokens in token_file then permit only "
-            "reads, and writes to the replicated data. The file is reloaded when it changes"
+            "cluster. Running a singleton then requires an admin token or a service account token. The tokens in "
+            "token_file can still read, and can write the replicated data. The file is reloaded when it changes"
         ),
     ] = ""
     metrics_token_file: Annotated[
@@ -342,9 +343,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _doc(
             "directory in which the Secret NAME-auth is mounted. If that Secret is empty, the agents fill it with a "
             "generated shared secret and API token. Each agent copies these two values to the files raftq.secret and "
-            "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them. If "
-            "admin_token_file or metrics_token_file is raftq.admin-token or raftq.metrics-token in the data "
-            "directory, the agents generate that token too"
+            "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them. To "
+            "have an admin token generated too, set admin_token_file to the file raftq.admin-token in the data "
+            "directory. For a metrics token, set metrics_token_file to the file raftq.metrics-token in that directory"
         ),
     ] = ""
     http_tls_cert: Annotated[
@@ -529,7 +530,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         float,
         _doc(
             "maximum time in milliseconds that the application may take to start. If it takes longer, the agent tries "
-            "to transfer leadership to another member",
+            "to transfer leadership to another member, unless the cluster is paused",
             ge=100,
             le=3600000,
         ),
@@ -538,7 +539,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         float,
         _doc(
             "time in milliseconds for which the leader's application may be unhealthy. After this time, the agent "
-            "tries to transfer leadership to another member",
+            "tries to transfer leadership to another member, unless the cluster is paused",
             ge=100,
             le=3600000,
         ),
@@ -740,8 +741,9 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
     warnings = list(config.warnings)
     if len(members) % 2 == 0:
         warnings.append(
-            f"a cluster of {len(members)} members tolerates no more failures than a cluster of {len(members) - 1}: "
-            "use an odd number of members"
+            f"the initial cluster size is {len(members)}, which tolerates no more failures than a size of "
+            f"{len(members) - 1}: use an odd number of members. Ignore this warning if you have already scaled the "
+            "cluster to an odd number"
         )
     if peers and peers[name].port != config.raft_port:
         warnings.append(

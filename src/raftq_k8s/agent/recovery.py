@@ -93,8 +93,8 @@ class LocalAgentOperations:
         self._check_leaderless(status)
         if status.fenced is None and status.waiting_for is not None:
             raise OperationRefused(
-                "cannot recover, because this member cannot take part in elections yet; nothing was changed. Its "
-                f"status is: {status.waiting_for}"
+                "cannot recover, because this member cannot take part in elections yet; nothing was changed. The "
+                f"member's status is: {status.waiting_for}"
             )
         if status.member not in (*status.voters, *status.learners):
             raise OperationRefused(

@@ -186,7 +186,7 @@ class Shutdown:
             )
         except KubeError as error:
             log.warning(
-                "cannot check whether the Kubernetes Services route to the new leader %s; continuing to shut down: %s",
+                "cannot check whether the Kubernetes Services route to the new leader %s: %s; continuing to shut down",
                 successor,
                 error,
             )

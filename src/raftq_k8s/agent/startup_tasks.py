@@ -102,8 +102,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         return
     if not await may_be_archived(fenced, has_leader):
         log.warning(
-            "this member cannot rejoin yet, because its volume is an outdated copy; the agent archives the volume "
-            "and rejoins automatically once it can confirm that cluster %s has a leader with a quorum",
+            "this member cannot rejoin yet, because its volume is an outdated copy. The agent is waiting to confirm "
+            "that cluster %s has a leader with a quorum. It will then archive the volume and ask to rejoin",
             fenced.cluster,
         )
         return

@@ -126,8 +126,8 @@ class Authorizer:
             _check_not_forwarded(request)
         else:
             raise _forbidden(
-                "this request requires an API token, but the agent has none configured: set token_file, or set "
-                "http_host to 127.0.0.1 to accept local clients without a token"
+                "this request requires an API token, but the agent has none configured: set token_file. If the cluster "
+                "runs on one machine without Kubernetes, you can instead set http_host to 127.0.0.1"
             )
 
 

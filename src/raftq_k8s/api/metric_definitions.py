@@ -284,9 +284,9 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_election_held",
             "gauge",
-            "1 if the singleton (NAMESPACE/NAME) may be running; 0 if not, or if it uses --on-outage keep and has "
-            "not renewed its lease for 10 seconds; absent if it has no holder and no standby. "
-            "Reported only by the Raft leader",
+            "1 if the singleton (NAMESPACE/NAME) may be running, otherwise 0. With --on-outage keep, it is 0 after 10 "
+            "seconds without a lease renewal. Absent if there is no holder or standby. Reported only by the Raft "
+            "leader",
             ("election",),
         ),
         MetricInfo(
