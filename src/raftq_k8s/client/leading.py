@@ -196,8 +196,9 @@ class InProcessCandidate(Generic[_T]):
             else:
                 self._log(
                     logging.WARNING,
-                    f"the work still runs {SLOW_STOP_MS / 1000:g} s after it was cancelled, and no standby can take "
-                    "over while its lease is renewed. Check that the work does not suppress asyncio.CancelledError",
+                    f"the work still runs {SLOW_STOP_MS / 1000:g} s after it was cancelled. No standby can take over "
+                    "while this candidate renews the lease. Check that the work does not suppress "
+                    "asyncio.CancelledError",
                 )
 
     def _cancel(self, run: WorkRun[_T], now: float) -> None:
@@ -241,7 +242,8 @@ class InProcessCandidate(Generic[_T]):
             "This happens if the event loop is blocked, the process is paused, or the work does not end in time after "
             "it is cancelled"
             if self._state.valid_until
-            else "The agents no longer record it as the holder, for example after a restore or reinstallation"
+            else "The agents no longer record this candidate as the holder, for example after a restore or "
+            "reinstallation"
         )
         self._log(
             logging.ERROR,

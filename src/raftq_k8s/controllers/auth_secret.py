@@ -253,7 +253,7 @@ class AuthSecret(Reconciler):
     def _report(self, error: Exception) -> None:
         match error:
             case KubeNotFound():
-                problem = "does not exist: create it, for example by running helm upgrade"
+                problem = "does not exist: create it without data, for example by applying the chart again"
             case KubeForbidden():
                 problem = (
                     "cannot be read or filled in, because the Kubernetes API refused a request (403). If an RBAC "

@@ -332,7 +332,7 @@ class DirectRouteController:
             if terms := [each.term for each in decisions if isinstance(each, HigherTerm)]:
                 self._loop.report(
                     f"stepping down as leader and advancing to Raft term {max(terms)}: an EndpointSlice of the Service "
-                    f"{self._own.service} shows a later term, or this leader's term with another cluster ID"
+                    f"{self._own.service} shows either a later term, or the same term with another cluster ID"
                 )
                 self._node.observe_term(max(terms))
                 return False

@@ -115,9 +115,7 @@ class MemberController(Reconciler):
         try:
             async with asyncio.timeout(self._timings.complete):
                 statefulset = await self._read_statefulset_of_busy_api()
-                waiting_for = (
-                    "a member was not removed in time, possibly because there is no quorum or the cluster is paused"
-                )
+                waiting_for = "a member was not removed in time"
                 if is_scaled_away(self._member, statefulset):
                     log.info("leaving the cluster because a scale-down of the StatefulSet removes this pod")
                     self._node.members.leave()
@@ -127,14 +125,16 @@ class MemberController(Reconciler):
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
             log.warning(
-                "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
-                "down, the leader will keep trying to remove the surplus members",
+                "shutting down without confirming that any scale-down is complete: %s. If the StatefulSet was scaled "
+                "down, the leader will keep trying to remove the surplus members. It can remove them only while the "
+                "cluster has a quorum and is not paused",
                 waiting_for,
             )
         except KubeError as error:
             log.warning(
-                "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
-                "down, the leader will keep trying to remove the surplus members",
+                "shutting down without confirming that any scale-down is complete: %s. If the StatefulSet was scaled "
+                "down, the leader will keep trying to remove the surplus members. It can remove them only while the "
+                "cluster has a quorum and is not paused",
                 error,
             )
 

@@ -93,7 +93,8 @@ def recorded_end(
     if found.exit_code == _LOST_EXIT_CODE:
         raise Unproven(
             UnprovenReason.UNSEEN_END,
-            f"{unconfirmed}. The program may have exited with this code, as it does after klog.Fatal, but container "
-            "runtimes report the same code for a container that they have lost track of and that may still be running",
+            f"{unconfirmed}. The program may have exited with this code, as it does after klog.Fatal. However, a "
+            "container runtime reports the same code when it loses track of a container. Such a container may still be "
+            "running",
         )
     return found

@@ -465,8 +465,8 @@ class LabelController:
                 )
         if decision.higher_term is not None:
             self._loop.report(
-                f"stepping down as leader and advancing to Raft term {decision.higher_term}: a pod is annotated with a "
-                "later term, or with this leader's term and another cluster ID"
+                f"stepping down as leader and advancing to Raft term {decision.higher_term}: a pod is annotated with "
+                "either a later term, or the same term with another cluster ID"
             )
         if decision.blocked_by is not None:
             self._loop.report("cannot label this pod as leader", decision.blocked_by)

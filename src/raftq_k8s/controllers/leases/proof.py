@@ -150,7 +150,8 @@ def _pod_of_holder(lease: Lease, pod: Pod | None, container: str | None) -> Pod:
     if lease.spec.strategy:
         raise Unproven(
             Refusal.UNSUPPORTED,
-            "raftq does not release this Lease, because it sets spec.strategy, which lets Kubernetes choose the holder",
+            "raftq does not release this Lease, because the Lease sets spec.strategy, which lets Kubernetes choose the "
+            "holder",
         )
     if any(each.manager == _JAVA_CLIENT and _wrote_holder(each) for each in lease.metadata.managed_fields):
         raise Unproven(
@@ -221,6 +222,6 @@ def _check_instance(proof: Proof, acquired: datetime, seen_running: Collection[s
     if proof.end.container_id not in seen_running:
         raise Unproven(
             Refusal.HELD_BRIEFLY,
-            f"{proof}, but the Lease may belong to a restarted container. The agent can rule that out only if it saw "
-            f"the old container still running {SETTLED_S:g} s or more after it first noticed this holder",
+            f"{proof}, but the Lease may belong to a restarted container. To rule that out, the agent must see the "
+            f"old container running at least {SETTLED_S:g} s after first noticing this holder",
         )

@@ -248,9 +248,9 @@ def route_ports(leader_service: LeaderService, candidate: CandidatePod) -> tuple
     missing = [_described(port) for port in wanted if (port.name, port.protocol) not in by_name]
     if missing:
         raise InvalidService(
-            f"the endpoints of the Service {leader_service.source} lack the leader Service's port {', '.join(missing)} "
-            f"(they have: {', '.join(map(_described, there)) or 'none'}): use the same port names in both Services, "
-            "and check that the pods define each named targetPort"
+            f"the endpoints of the Service {leader_service.source} lack these ports of the leader Service: "
+            f"{', '.join(missing)}. The endpoints have these ports: {', '.join(map(_described, there)) or 'none'}. "
+            "Use the same port names in both Services, and check that the pods define each named targetPort"
         )
     return tuple(by_name[port.name, port.protocol] for port in wanted)
 

@@ -275,9 +275,9 @@ def describe(error: KubeError, namespace: str) -> str:
     """Return a message for the user that explains why a namespace cannot be read, with the remedy if there is one."""
     if isinstance(error, KubeForbidden):
         return (
-            f"the agents lack the RBAC permission to list Services, EndpointSlices or Leases in namespace {namespace}: "
-            "make sure that the namespace exists, that the chart value leaderServices.namespaces lists it and that "
-            "rbac.create is true, and apply the chart again"
+            f"the agents lack the RBAC permission to list Services, EndpointSlices or Leases in namespace {namespace}. "
+            "Make sure that the namespace exists, that the chart value leaderServices.namespaces lists it, and that "
+            "rbac.create is true. Then apply the chart again"
         )
     if isinstance(error, KubeRejected):
         return f"a request to the Kubernetes API failed: {error}"

@@ -116,8 +116,8 @@ class SingletonCrashController(Reconciler):
         except KubeForbidden:
             if namespace not in self._forbidden:
                 log.info(
-                    "the agents lack the RBAC permission to get pods in namespace %s, so a singleton there that "
-                    "crashes repeatedly may not be replaced until its lease expires",
+                    "the agents lack the RBAC permission to get pods in namespace %s, so failover may be slower if a "
+                    "singleton there crashes repeatedly",
                     namespace,
                 )
             self._forbidden[namespace] = loop_time() + _FORBIDDEN_S

@@ -206,8 +206,5 @@ class TokenReviews:
                 "auth.tokenReview and rbac.create are true"
             )
         else:
-            problem = (
-                "cannot review service account tokens (will retry). Until then, a valid signature is sufficient for "
-                "a token that has not been rejected before"
-            )
+            problem = "cannot review service account tokens, so the tokens of deleted pods may be accepted (will retry)"
         self._loop.report(problem, error)
