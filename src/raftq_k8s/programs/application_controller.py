@@ -240,9 +240,8 @@ class ApplicationController:
     def application_exited(self, term: Term) -> None:
         """Record that the application of `term` has unexpectedly exited, stopped polling or lost its lease."""
         log.warning(
-            "the application that was started in Raft term %d has exited unexpectedly, has stopped polling this "
-            "agent, or has lost its application lease; if this member is still the leader, it will try to transfer "
-            "leadership",
+            "the application has exited unexpectedly, stopped polling this agent, or lost its application lease (it "
+            "was started in Raft term %d). If this member is still the leader, it will try to transfer leadership",
             term,
         )
         self._lease.start_failed(term)

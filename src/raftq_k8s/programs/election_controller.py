@@ -281,8 +281,8 @@ class Elections:
         if members.version >= ELECTION_VERSION or await members.raise_version(ELECTION_VERSION, _VERSION_TIMEOUT_S):
             return
         raise Refused(
-            "singletons cannot be enabled yet. The leader will raise the cluster version to enable them once all "
-            "agents are reachable and run version 0.2.0 or later, and the cluster is not paused"
+            "singletons cannot be enabled yet. All agents must be reachable and run version 0.2.0 or later, and the "
+            "cluster must not be paused. The leader then enables singletons automatically"
         )
 
     async def _serve(self, name: str, requests: _Requests) -> None:

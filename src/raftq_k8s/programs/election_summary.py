@@ -70,8 +70,8 @@ def _describe_failed_trial(trials: Trials, pods: Sequence[str]) -> str | None:
         if outcome_of(trials, pod) == "failed":
             return (
                 f"the revision {revision_of(pod)} has failed its trial, so its pods stay unready. Check the logs of "
-                f"its pods, such as {pod}. Then deploy a fix, run kubectl rollout undo, or run kubectl rollout restart "
-                "to try again"
+                f"its pods, such as {pod}. Then deploy a fix, or roll back to a revision that also uses raftq run. "
+                "If the cause was temporary, run kubectl rollout restart to try again"
             )
     return None
 
@@ -91,7 +91,7 @@ def _describe_wait(left_ms: Milliseconds) -> str:
         return "the singleton is not running, but is about to start"
     return (
         f"the singleton cannot start for another {math.ceil(left_ms / 1000)} s: a new, recovered or restored raftq "
-        "cluster first waits for any instance from an earlier cluster to stop"
+        "cluster waits for a fixed time, in case an instance from an earlier cluster is still running"
     )
 
 
@@ -120,9 +120,9 @@ def _describe_problem(
         name = holder.election
         return (
             f"{holder.pod} has not renewed its lease for {lost_ms / 1000:.0f} s, but its program may still be "
-            "running because it uses --on-outage keep. When you are sure that it has stopped, let a standby start "
-            f"by running raftq elections release {name} (with a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
-            f"elections release {name})"
+            "running because it uses --on-outage keep. When you are sure that the program has stopped, let a standby "
+            f"start by running raftq elections release {name} (with a kubeconfig, run raftq --namespace "
+            f"AGENTS_NAMESPACE elections release {name})"
         )
     return find_conflict(holder, waiting)
 

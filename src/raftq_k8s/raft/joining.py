@@ -159,8 +159,9 @@ def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Insta
         silence = state.config.replace_incarnation_after
         if previous is not None and now < leader.catch_up_rounds[member.name].last_heard_at + silence:
             return (
-                f"{member.name} cannot rejoin with a new volume yet: the leader first waits until it has not heard "
-                f"from the member with the previous volume (ID {previous}) for {silence:g} ms"
+                f"{member.name} cannot rejoin with a new volume yet: the leader waits for {silence:g} ms, in case "
+                f"{member.name} is still running with its previous volume (ID {previous}). Any message from that "
+                "process restarts the wait"
             )
         change = membership.AddLearner(member) if previous is None else membership.ReplaceIncarnation(member)
         if (rejection := _try_change(state, leader, change, now)) is not None:

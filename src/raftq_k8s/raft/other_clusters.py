@@ -88,9 +88,10 @@ def open_question(state: RaftState) -> str | None:
             )
         if meets_until is None and _continues_this_cluster(state, hello):
             return (
-                f"{name} has replaced this cluster ({mine}) with cluster {theirs}, by a recovery or from a backup. To "
-                "join the new cluster and give up this member's data, which may include later writes, restart this "
-                f"member with an empty volume, or run: raftq recover --join {theirs} --server URL_OF_THIS_MEMBER"
+                f"{name} has replaced this cluster ({mine}) with cluster {theirs}, by a recovery or from a backup. "
+                "This member may have writes that the new cluster lacks, and joining gives up those writes. To join "
+                "the new cluster, restart this member with an empty volume, or run: "
+                f"raftq recover --join {theirs} --server URL_OF_THIS_MEMBER"
             )
     return (
         f"the new cluster {mine} is looking for peers before it elects a leader"
