@@ -68,8 +68,8 @@ CaFile: TypeAlias = Annotated[
         metavar="FILE",
         envvar="RAFTQ_CA_FILE",
         parser=_parse_path,
-        help="File with the CA certificate that verifies https servers. The default is the agents' CA with a "
-        "kubeconfig or in an agent's pod, and otherwise the system's CAs.",
+        help="File with the CA certificate that verifies https servers. With a kubeconfig or in an agent's "
+        "pod, the default is the agents' CA. Otherwise the system's CAs are used.",
     ),
 ]
 AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
@@ -205,12 +205,12 @@ async def read_elections(
         token = await _remote.service_account_token(namespace)
     except KubeError as error:
         message = (
-            "the agents require a token to list singletons, and no service account token could be created in the "
-            f"namespace {namespace} ({error}); creating one requires permission to create "
-            "serviceaccounts/token there, which the ClusterRole edit includes"
+            "the agents require a token to list singletons, but no service account token could be created in the "
+            f"namespace {namespace} ({error}). Your Kubernetes account needs permission to create "
+            "serviceaccounts/token in that namespace. The ClusterRole edit includes this permission"
         )
         if not is_given:
-            message += "; to select another namespace, use --in NAMESPACE"
+            message += ". To select another namespace, use --in NAMESPACE"
         raise ServiceAccountRefused(message, refusal.problem) from error
     try:
         found = await client.elections(service_account_token=token)

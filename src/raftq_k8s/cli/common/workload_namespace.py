@@ -27,8 +27,8 @@ NamespaceOption: TypeAlias = Annotated[
         "--namespace",
         "-n",
         metavar="NAME",
-        help="Namespace of the agents if the argument is NAMESPACE/NAME. If the argument has no namespace, this option "
-        "supplies it.",
+        help="Namespace of the agents if the argument is NAMESPACE/NAME. If the argument is only NAME, namespace of "
+        "the workload.",
     ),
 ]
 """The `--namespace` after a subcommand. With `NAMESPACE/NAME`, `app.py` turns it into the global option."""

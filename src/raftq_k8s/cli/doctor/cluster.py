@@ -159,8 +159,8 @@ def check_members(
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
     if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
         found = (
-            "the agents' event loops have stalled for more than 25% of the minimum election timeout; number of stalls "
-            f"since each agent started: {', '.join(stalled)}"
+            f"event loop stalls since each agent started: {', '.join(stalled)}. Each stall lasted longer than 25% of "
+            "the minimum election timeout"
         )
         advice = (
             "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; if "
@@ -221,7 +221,7 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
             tolerance = "the cluster appears to have no quorum, which it needs for writes"
         else:  # removing a member requires a quorum
             remove = place.raftq("members remove NAME")
-            advice += f"; if a member and its volume are permanently lost, remove it with: {remove}"
+            advice += f"; if a member and its volume are permanently lost, remove the member with: {remove}"
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
         return Finding.error("voters", f"{found}; {tolerance}", advice)
     if voters > 1 and spare == 0:
@@ -259,8 +259,8 @@ def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
         return Finding.error("label", f"an update of the leader label is still pending on {', '.join(pending)}", advice)
     if label.labelled_leaders == 0 and cluster.leader is not None:
         advice = (
-            f"if the pod {cluster.leader} contains an application, it may not have started: read the application's "
-            "log, and request GET /v1/application from that pod's agent"
+            f"if the pod {cluster.leader} contains an application, the application may not have started. Read the "
+            "application's log, and request GET /v1/application from that pod's agent"
         )
     if label.labelled_leaders is None:
         return Finding.ok("label", "the agent has not yet counted the pods that have the leader label")

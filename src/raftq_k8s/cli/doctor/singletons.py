@@ -113,7 +113,7 @@ def check_wrappers(
         found = f"raftq run has version 0.2.0 in these pods: {', '.join(pods)}. That version {risk}"
     else:
         found = (
-            f"raftq run or the Python client is older than the agents in these pods: {', '.join(pods)}. Pods that use "
+            f"in these pods, raftq run or the Python client is older than the agents: {', '.join(pods)}. Pods that use "
             f"Client.lead need no update, but version 0.2.0 of raftq run {risk}"
         )
     command = replace(place, namespace="NAMESPACE").kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
@@ -140,16 +140,16 @@ def check_keep(
         names = ", ".join(each.full_name for each in keeping if each.namespace == namespace)
         yield Finding.warning(
             SINGLETONS,
-            f"the agents lack the permission to watch pods in the namespace {namespace}, which --on-outage keep needs "
-            f"({names}). If a pod is deleted and its raftq run cannot report the program's exit, {_STUCK}. The agents "
-            "check the permission once a minute, so this warning can remain for a minute after you have granted it",
+            f"the agents lack the permission to watch pods in the namespace {namespace}. They need it for these "
+            f"singletons with --on-outage keep: {names}. If a pod is deleted and its raftq run cannot report the "
+            f"program's exit, {_STUCK}. This warning can remain for a minute after you have granted the permission",
             describe_permission(namespace, account, place.context, place.kubeconfig),
         )
     if unknown := [each.full_name for each in keeping if each.may_watch_pods is None]:
         yield Finding.skipped(
             SINGLETONS,
-            f"the agents have not reported whether they may watch pods, which --on-outage keep needs "
-            f"({', '.join(unknown)})",
+            "the agents have not reported whether they may watch pods. They need that permission for these singletons "
+            f"with --on-outage keep: {', '.join(unknown)}",
             f"try again in a minute. Agents before version {_FIRST_PROTECTED} do not watch pods",
         )
     for each in keeping:
@@ -186,8 +186,8 @@ def _check_pod(election: ElectionStatus, pod: Manifest) -> Iterator[Finding]:
             yield Finding.warning(
                 SINGLETONS,
                 f"{election.full_name} uses --on-outage keep. If its pod is deleted, raftq run may be unable to report "
-                f"the program's exit, because {obstacle}. The pod's status is no proof either: {error}. In that case, "
-                f"{_STUCK}",
+                f"the program's exit, because {obstacle}. The pod's status cannot prove the exit either: {error}. "
+                f"If the exit is not reported, {_STUCK}",
                 remedy,
             )
 
@@ -195,7 +195,7 @@ def _check_pod(election: ElectionStatus, pod: Manifest) -> Iterator[Finding]:
 def _obstacles(pod: Manifest) -> Iterator[tuple[str, str]]:
     """Yield each reason why the wrapper may be unable to report an exit, with its remedy. `pod` is the pod's `spec`."""
     if (proxy := find_early_proxy(pod)) is not None:
-        yield f"the proxy {proxy} stops at the same time", "configure the service mesh to use native sidecars"
+        yield f"the proxy {proxy} may stop before the program", "configure the service mesh to use native sidecars"
     if (container := find_wrapped(pod)) is None:
         return
     try:

@@ -23,9 +23,9 @@ _COPIED_HEADERS = (
 )
 _RELAYED_HEADERS = ("Last-Event-ID", SERVICE_ACCOUNT_HEADER)
 FOR_ADMINISTRATORS = (
-    "this command is for administrators of the agents, so ask one to run it. In the agents' namespace, an "
-    "administrator needs permission to get and create pods/portforward, and to get the Helm release's Secret unless "
-    "the token is given with --token-file FILE"
+    "this command is for administrators of the agents, so ask one to run it. An administrator needs permission to "
+    "get and create pods/portforward in the agents' namespace. The administrator must also be allowed to get the "
+    "Helm release's Secret, or must pass the token with --token-file FILE"
 )
 _NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
 
@@ -73,7 +73,11 @@ async def tell(answers: Mapping[str, Callable[[], Awaitable[object]]], pod: str,
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
         if request.raw_path not in answers:
-            return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, _NOT_READABLE)
+            return _refuse(
+                HTTPStatus.METHOD_NOT_ALLOWED,
+                f"{_NOT_READABLE}. With the Helm value auth.reads, most commands need pods/portforward and a token "
+                "instead (see docs/rbac.md)",
+            )
         return web.json_response(await answers[request.raw_path]())
 
     return await _listen(answer)

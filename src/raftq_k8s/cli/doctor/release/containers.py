@@ -24,8 +24,9 @@ See `agent/main.py`.
 
 _STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
-    "if a Secret, ConfigMap or key is missing, create it, or correct its name in your Helm values; to restore an "
-    "object of the chart, upgrade the Helm release; for other errors, see: kubectl describe pod POD"
+    "if a Secret, ConfigMap or key is missing, create it, or correct its name in your Helm values. If the "
+    "missing object belongs to the chart, upgrade the Helm release or apply your manifests again. For other errors, "
+    "see: kubectl describe pod POD"
 )
 _OBSTACLES = {
     "FailedMount": _MISSING,

@@ -117,10 +117,13 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
                 commands = [*_replace_claims(release, place, names)]
                 if not _has_top_level_values(release):
                     size = len(release.wanted_pods) or "the current number of pods"
-                    remedy += f". To keep the number of pods, also set raftq's replicaCount to {size} in FILE"
+                    remedy += (
+                        f". To keep the number of pods, also set raftq's replicaCount to {size} in FILE. If you use "
+                        "Argo CD or plain manifests, sync or apply your change instead of running helm upgrade"
+                    )
             else:
                 commands = [*_cure(release, place, names, trouble.values)]
-            hint = f". {CHART_HINT}, and fill in any other uppercase placeholders:" if commands else ""
+            hint = f". {CHART_HINT}. Fill in any other uppercase placeholders:" if commands else ""
             finding = Finding(trouble.severity, trouble.check, found, with_commands(remedy + hint, commands))
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
@@ -148,7 +151,7 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
             name = release.statefulset.metadata.name
             advice = (
                 "scale the StatefulSet back to its previous size. If the Helm value replicaCount is 0, raise that "
-                f"value. Otherwise run, for example: kubectl scale statefulset {name} --replicas=3"
+                f"value. Otherwise run: kubectl scale statefulset {name} --replicas=PREVIOUS_SIZE"
             )
             yield name, Issue("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 

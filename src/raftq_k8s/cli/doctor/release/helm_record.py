@@ -29,7 +29,7 @@ _OPTIONAL_ROLES = {
 
 Each entry has the feature that needs the Role, and the Helm value that disables the feature.
 """
-_RETRY_HINT = f"{CHART_HINT}, and pass the values of the failed command again if you still need them"
+_RETRY_HINT = f"{CHART_HINT}. Pass the values of the failed command again if you still need them"
 """Note for a repeated `helm upgrade`, whose `--reuse-values` ignores the values of a failed upgrade."""
 
 

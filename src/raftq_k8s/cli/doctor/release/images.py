@@ -69,8 +69,8 @@ wrong image name and missing credentials.
 _OTHERWISE = _Cure("check image.repository and image.tag", _NAME, may_need_login=True)
 _LOCAL = _Cure(
     "load the image into every node (with kind, use its load docker-image command). Alternatively, push the image to "
-    "a registry, and set image.repository and image.tag. The value image.pullPolicy must not be Always for a "
-    "loaded image, or Never for an image in a registry",
+    "a registry, and set image.repository and image.tag. For a loaded image, image.pullPolicy must not be Always. "
+    "For an image in a registry, it must not be Never",
     _NAME,
 )
 """Advice for an image that must be loaded into the nodes: it is named `localhost/…`, or its pull policy is Never."""

@@ -19,7 +19,10 @@ WAITS = "ready"
 Such a problem is reported only if no more specific problem was found.
 """
 
-CHART_HINT = "Replace CHART with the location of the chart that you installed, such as deploy/helm/raftq"
+CHART_HINT = (
+    "Replace CHART with the location of the chart that you installed, such as deploy/helm/raftq. If raftq is a "
+    "subchart, use your parent chart instead"
+)
 """Explains the placeholder in the commands that `KubeContext.upgrade` returns."""
 
 _MAX_QUOTE = 400

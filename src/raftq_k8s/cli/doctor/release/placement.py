@@ -59,8 +59,8 @@ def check_creation(events: Sequence[Event]) -> Issue:
         return Issue(
             "pods",
             found,
-            "the chart's defaults meet this standard, so correct the security settings that your Helm values "
-            "override or add, or those of a container that an admission webhook injects",
+            "the chart's defaults meet this standard, so correct the security settings in your Helm values. Also "
+            "check any container that an admission webhook injects",
         )
     if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
         found = f"the ServiceAccount {account[1]} does not exist"
@@ -179,8 +179,8 @@ _CURES = (
     ),
     (
         r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
-        "no eligible node can get a volume for the pod. Add a node in the volume's zone, or provide a volume or free "
-        "storage in a zone that has nodes",
+        "no eligible node can get a volume for the pod. Add a node in the volume's zone. Alternatively, provide a "
+        "volume or more storage in a zone that has nodes",
     ),
     (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
 )

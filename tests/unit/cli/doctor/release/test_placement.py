@@ -73,7 +73,9 @@ def test_pods_that_are_missing_without_a_word_are_named(snapshot):
 
 
 def test_statefulset_without_pods_has_to_be_scaled():
-    assert only(findings(replicas=0)).endswith("kubectl --namespace shop scale statefulset raftq --replicas=3")
+    assert only(findings(replicas=0)).endswith(
+        "kubectl --namespace shop scale statefulset raftq --replicas=PREVIOUS_SIZE"
+    )
 
 
 UNBOUND = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found"
