@@ -545,8 +545,8 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         {200: _response(_struct(LeaseList))},
     ),
     ("GET", "/v1/elections"): Operation(
-        "List the singletons and where each one runs. If reads need a token, a service account token lists those of "
-        "its own namespace",
+        "List the singletons and where each one runs. If reads need a token, a request with a service account "
+        "token gets only the singletons of that account's namespace",
         {200: _response(_struct(ElectionList)), **_REDIRECTED},
     ),
     ("POST", "/v1/elections/{name}/join"): Operation(
@@ -660,8 +660,9 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "Readiness probe", {200: _PLAIN}, {503: "the member is not ready; `detail` gives the reason"}
     ),
     ("GET", "/is-application-healthy"): Operation(
-        "Check the health of an application that runs beside every agent: 503 unless it has passed its latest "
-        "`application_health_check`. Always 200 without that setting, or if the agent starts the application",
+        "Check the health of an application that runs beside every agent: 200 if it passed its latest health check, "
+        "otherwise 503. The status is always 200 if `application_health_check` is not set, or if the agent starts the "
+        "application",
         {200: _PLAIN},
         {503: "the application has failed its health check, or has not been checked yet"},
     ),

@@ -138,8 +138,9 @@ def from_error(error: Exception) -> Problem:
             return Problem(413, "value-too-large", "Value too large", detail)
         case errors.VolumeFull():
             detail = (
-                "the leader's disk is full, or too few voters have free disk space to form a quorum: enlarge the "
-                "volumes, or delete keys without using a condition, transaction or session; nothing was done"
+                "the leader's disk is full, or too few voters have free disk space to form a quorum; nothing was "
+                "done. Enlarge the volumes, or delete keys. A delete works only without a condition, transaction or "
+                "session"
             )
             return Problem(507, "volume-full", "Volume full", detail)
         case errors.OutcomeUnknown():
@@ -178,8 +179,8 @@ def from_document_rejection(
             return Problem(507, "document-full", "Document full", detail, members={"revision": revision})
         case commands.PatchTooExpensive(revision, limit_bytes):
             detail = (
-                "cannot apply the patch, because the objects to merge are too large or have too many keys (the limit "
-                f"is {limit_bytes >> 20} MiB, including an overhead for each key): replace those values instead of "
+                "cannot apply the patch, because the objects to merge are too large or have too many keys. The limit "
+                f"is {limit_bytes >> 20} MiB, including an overhead for each key. Replace those objects instead of "
                 "patching them; nothing changed"
             )
             return Problem(413, "patch-too-expensive", "Patch too expensive", detail, members={"revision": revision})

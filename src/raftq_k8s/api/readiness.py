@@ -95,7 +95,7 @@ class Readiness:
             self._lists.appendleft(await self._list_ready_leaders())
         except KubeError as error:
             self._loop.report(
-                "an attempt to ask the Kubernetes API whether another pod is the leader failed, and will be repeated",
+                "cannot check with the Kubernetes API whether another pod is the leader, and will try again",
                 error,
                 source="API",
             )
@@ -110,8 +110,8 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "separate clusters exist, and their data may differ: choose the cluster to keep, and restart all other members "
-    "with empty volumes, which discards their data (see docs/recovery.md)"
+    "separate clusters exist, and their data may differ: choose the cluster to keep. Restart the members of every "
+    "other cluster with empty volumes, which discards their data (see docs/recovery.md)"
 )
 
 
@@ -141,15 +141,15 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     problem = f"no leader for {status.leaderless_ms / 1000:.0f} s: {_describe_connections(status)}"
     if status.leaderless_ms < READY_WITHOUT_LEADER_MS:
         return (
-            f"{problem}; after {READY_WITHOUT_LEADER_MS / 1000:.0f} s without a leader, this member becomes ready "
-            "anyway (in Kubernetes, only if the Kubernetes API shows no other Ready pod with the leader label)"
+            f"{problem}. After {READY_WITHOUT_LEADER_MS / 1000:.0f} s without a leader, this member becomes ready "
+            "anyway. On Kubernetes, it must first confirm that no other Ready pod has the leader label"
         )
     if ready_leaders is None:
         return f"{problem}; waiting for the Kubernetes API to report whether another pod is the leader"
     if ready_leaders:
         return (
-            f"{problem}; {', '.join(ready_leaders)} recently had the leader label, so there may be a leader that this "
-            "member cannot join: check that this member can reach the others, has the right shared secret or "
+            f"{problem}. {', '.join(ready_leaders)} recently had the leader label, so there may be a leader that this "
+            "member cannot join. Check that this member can reach the others, has the right shared secret or "
             "certificate, and runs a compatible raftq version"
         )
     return None

@@ -155,11 +155,16 @@ class HttpTls:
         try:
             _, client = handshake_in_memory(server_context, client_context, self._own_name)
         except ssl.SSLError as error:
-            issuer = f"a CA in {self._ca}" if self._ca else "a CA that the system trusts (or set http_tls_ca)"
+            issuer = (
+                f"a CA in {self._ca}"
+                if self._ca
+                else "a CA that the system trusts (to use another CA, set http_tls_ca)"
+            )
             raise UnusableFile(
                 f"cannot use the certificate {self._certificate}: a test handshake failed "
-                f"({describe_tls_error(error).rstrip('.')}); the certificate must be signed by {issuer}, allow server "
-                f"authentication, and be valid for the name {self._own_name} (see the setting http_tls_server_name)"
+                f"({describe_tls_error(error).rstrip('.')}). The certificate must be signed by {issuer}. It must "
+                f"also allow server authentication, and be valid for the name {self._own_name} (see the setting "
+                "http_tls_server_name)"
             ) from None
         client_context.verify_flags = flags
         own = client.getpeercert() or {}

@@ -113,7 +113,10 @@ class PageApi:
         if stream.is_head:
             return web.Response(headers={hdrs.CONTENT_TYPE: "text/event-stream"})
         if len(self._pages) >= self._max_pages:
-            detail = f"this agent is already serving its maximum of {self._max_pages} web UI pages: use another agent"
+            detail = (
+                f"this agent is already serving its maximum of {self._max_pages} web UI pages: close one of them, or "
+                "use another agent"
+            )
             raise Problem(503, "too-many-streams", "Too many streams", detail, headers=RETRY_AFTER)
         if self._needs_token:
             self._credentials = Credentials.of_client(request)

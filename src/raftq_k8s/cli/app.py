@@ -201,7 +201,12 @@ def _global_options(
     ] = None,
     release: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Helm release, if the namespace has more than one.", rich_help_panel=_PANEL),
+        typer.Option(
+            metavar="NAME",
+            help="Installation to use, if the namespace has more than one. Give the value of its pods' label "
+            "app.kubernetes.io/instance, which is usually the name of the Helm release.",
+            rich_help_panel=_PANEL,
+        ),
     ] = None,
     kubernetes_context: Annotated[
         str | None, typer.Option("--context", metavar="NAME", help="Kubeconfig context to use.", rich_help_panel=_PANEL)

@@ -118,7 +118,7 @@ def _create_for_http_api(
         "",
         f" kubectl --namespace {namespace} create secret generic {name}-http-tls --from-file={quote(str(created))}",
         " If that Secret already exists, append: --dry-run=client --output=yaml | kubectl apply --filename -",
-        f" Then set the Helm values tls.enabled=true and tls.secretName={name}-http-tls.",
+        f" Then set tls.enabled=true and tls.secretName={name}-http-tls in the values of the raftq chart.",
     ]
     result = {"authority": str(folder / "ca.crt"), "http_api": str(created), "names": names, "days": days}
     print_result(as_json, result, "\n".join(lines))

@@ -82,8 +82,9 @@ async def remove(
 async def promote(client: Client, as_json: bool, member: MemberName) -> None:
     """Promote a learner to a voter.
 
-    You rarely need this command. The leader promotes learners automatically until
-    the number of voters reaches the setting max_voters.
+    You rarely need this command. Unless the cluster is paused, the leader promotes
+    learners automatically until the number of voters reaches the setting
+    max_voters.
     """
     await client.promote_member(member)
     print_result(as_json, {"promoted": member}, f"{member} is now a voter")
@@ -163,7 +164,8 @@ async def resume(client: Client, as_json: bool) -> None:
 
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
  Committed writes that it has not received will be lost. Make sure that the other members are
- stopped or have empty volumes. They can rejoin later with empty volumes."""
+ stopped or have empty volumes. They can rejoin later with empty volumes.
+ A singleton that uses --on-outage keep may run as two instances after the recovery."""
 _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.
  Data that exists only on this volume will not be copied to that cluster."""
 

@@ -60,7 +60,8 @@ async def history(
     cluster = await fetch_cluster(client)
     if cluster.version is None:  # the view was built from the pod objects only (see `remote/cluster.py`)
         return fail(
-            "cannot read the leader history from the agents: your account needs permission to get pods/proxy",
+            "cannot read the leader history from the agents: your account needs permission to get pods/proxy. If "
+            "reads require a token, it needs permission to get and create pods/portforward instead",
             Exit.FAILURE,
         )
     none = "no leader seen yet" if cluster.leader is None else "no leader changes recorded"

@@ -112,8 +112,8 @@ def report(
         print(f"{target}: {format_bytes(len(archive))}. It contains names and addresses, so review it before sharing")
     if not any(path.startswith(_MEMBERS) for path in collected):
         message = (
-            "no member responded, so the report is incomplete (see its README.txt and doctor.txt); check the address "
-            "(--server URL), or on Kubernetes the namespace (raftq --namespace AGENTS_NAMESPACE report)"
+            "no member responded, so the report is incomplete (see its README.txt and doctor.txt). Check the address "
+            "in --server. To connect through your kubeconfig, run raftq --namespace AGENTS_NAMESPACE report"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 

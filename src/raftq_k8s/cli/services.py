@@ -150,8 +150,8 @@ def create(
     if omitted := list(omitted_settings(existing)):
         fail(
             f"the leader Service has the type ClusterIP, and these settings of {service} are not copied: "
-            f"{'; '.join(omitted)}. Add those that your clients need, and remove from {service} any that only one "
-            "Service can have, such as an address or a DNS name",
+            f"{'; '.join(omitted)}. Add the settings that your clients need to the leader Service. An address or a DNS "
+            f"name can belong to only one Service, so if you add one, remove it from {service}",
             0,
         )
     if apply:
@@ -194,8 +194,8 @@ async def _define(
         defined = leader_service_for(existing)
         if not defined["spec"]["ports"]:
             raise InvalidService(
-                f"the Service {service} has no ports, but a leader Service needs at least one: add the port on which "
-                "the pods listen to that Service"
+                f"the Service {service} has no ports, but a leader Service needs at least one: add the pods' port to "
+                f"{service}"
             )
         return service, existing, await api.create(SERVICES.raw, defined) if apply else defined
 
