@@ -43,10 +43,6 @@ and stall writes (see `checkpoint_bytes`).
 """
 
 _PAGE_BYTES = 4096
-_ADVICE = (
-    "move all files out of the volume and restart this member, so that it rejoins the cluster with an empty volume "
-    "(the other members must have a quorum, and a library node must have bootstrap=False)"
-)
 
 
 class Database:
@@ -276,7 +272,7 @@ class Database:
         if watermark is None:
             raise VolumeUnusable(
                 f"the file {integrity.WATERMARK_FILE} is missing from {self._directory}, so raftq cannot check "
-                f"whether the volume has lost data; {_ADVICE}"
+                f"whether the volume has lost data. {integrity.REJOIN_ADVICE}"
             )
         return watermark
 
@@ -359,10 +355,12 @@ class Database:
         if code == sqlite3.SQLITE_NOTADB:
             raise VolumeUnusable(
                 f"{self._path} is damaged or is not an SQLite database. If this is the wrong directory, specify the "
-                f"right one. Otherwise check the disk, then {_ADVICE}"
+                f"right one. Otherwise check the disk. {integrity.REJOIN_ADVICE}"
             ) from error
         if schema.is_damage(error):
-            raise VolumeUnusable(f"{self._path} is damaged ({error}); check the disk, then {_ADVICE}") from error
+            raise VolumeUnusable(
+                f"{self._path} is damaged ({error}); check the disk. {integrity.REJOIN_ADVICE}"
+            ) from error
         raise VolumeUnusable(
             f"{self._path} cannot be read or written ({error}); check the disk and how it is mounted, then restart"
         ) from error
@@ -370,14 +368,14 @@ class Database:
     def _raise_damaged(self, what: str) -> NoReturn:
         raise VolumeUnusable(
             f"{self._path} is damaged: {what} does not match its checksum, so the database cannot be trusted; check "
-            f"the disk, then {_ADVICE}"
+            f"the disk. {integrity.REJOIN_ADVICE}"
         )
 
     def _raise_data_lost(self, watermark: DurablePosition, found: str) -> NoReturn:
         raise VolumeUnusable(
             f"{self._path} has lost data: raftq had saved {watermark.batch} database transactions (up to Raft log "
             f"index {watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its "
-            f"-wal file may have been deleted. Put the missing files back, or {_ADVICE}"
+            f"-wal file may have been deleted. Put the missing files back if you can. {integrity.REJOIN_ADVICE}"
         )
 
 

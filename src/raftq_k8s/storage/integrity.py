@@ -42,6 +42,12 @@ Checksum = NewType("Checksum", int)
 BatchNumber = NewType("BatchNumber", int)
 """Sequence number of a transaction that changes the Raft state on a volume. It starts at 1 and only increases."""
 
+REJOIN_ADVICE = (
+    "If the cluster has other members and they have a quorum, you can move all files out of the volume and restart "
+    "this member. It then rejoins with an empty volume, unless the cluster is paused. A library node must restart with "
+    "bootstrap=False"
+)
+"""The last sentences of an error about a volume that cannot be used as it is."""
 WATERMARK_FILE = "raftq.watermark"
 EARLIER_WATERMARK_FILE = "raftq.mark"
 """Legacy name (volume format 1) of the file that records how far the database has been written."""
@@ -133,9 +139,7 @@ def read_watermark(directory: Path) -> DurablePosition | None:
     positions = [position for position in _decode_slots(content) if position is not None]
     if not positions:
         raise VolumeUnusable(
-            f"{path} is damaged, so raftq cannot check whether {directory} has lost data; move all files out of the "
-            "volume and restart this member, so that it rejoins the cluster with an empty volume (the other members "
-            "must have a quorum, and a library node must have bootstrap=False)"
+            f"{path} is damaged, so raftq cannot check whether {directory} has lost data. {REJOIN_ADVICE}"
         )
     return max(positions, key=lambda position: position.batch)
 

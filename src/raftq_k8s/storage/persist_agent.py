@@ -304,9 +304,10 @@ def _decode(found: RaftPersistentData) -> _PersistedState:
         ) from error
     if not same or checksum != found["raft"]["checksum"]:
         raise VolumeUnusable(
-            f"the saved state of {state.member} does not match its checksum, so it is damaged or was modified; move "
-            "it out of the persist agent's storage and restart the member with bootstrap=False, so that it rejoins the "
-            "cluster with empty state (the other members must have a quorum)"
+            f"the saved state of {state.member} does not match its checksum, so it is damaged or was modified. If "
+            "the cluster has other members and they have a quorum, move the state out of the persist agent's storage, "
+            "and restart this member with bootstrap=False. It then rejoins with empty state, unless the cluster is "
+            "paused"
         )
     return state
 

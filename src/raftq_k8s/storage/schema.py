@@ -24,7 +24,7 @@ from raftq_k8s.raft.messages import SnapshotMetadata
 from raftq_k8s.raft.persistence import HardState, KnownProcess
 from raftq_k8s.raft.types import Generation, Incarnation, Index, MemberId, Term
 from raftq_k8s.release import release
-from raftq_k8s.storage.integrity import BatchNumber, Checksum, row_checksum
+from raftq_k8s.storage.integrity import REJOIN_ADVICE, BatchNumber, Checksum, row_checksum
 from raftq_k8s.storage.permissions import share_with_group
 from raftq_k8s.storage.volume import VolumeUnusable
 
@@ -222,9 +222,7 @@ def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
         writer = read_latest_release(connection) or "a later release"
         raise VolumeUnusable(
             f"cannot open {path}: it has format {found}, but this raftq version, {release()}, supports only formats up "
-            f"to {FORMAT_VERSION}. Run the version that wrote it ({writer}). Alternatively, move all files out of the "
-            "volume and restart this member, so that it rejoins the cluster with an empty volume (the other members "
-            "must have a quorum, and a library node must have bootstrap=False)"
+            f"to {FORMAT_VERSION}. Run the version that wrote it ({writer}), or replace the volume. {REJOIN_ADVICE}"
         )
     return False
 
