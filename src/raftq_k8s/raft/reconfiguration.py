@@ -39,8 +39,8 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
             version = after.membership.cluster_version
             raise ChangeRejected(
                 f"cannot add {member.name} (volume ID {member.incarnation}): it is not connected to the leader, or its "
-                f"raftq version is too old for this cluster, which uses protocol version {version}; check that it is "
-                "running with that volume ID, and upgrade it if necessary"
+                f"raftq version is too old. Check that {member.name} is running with that volume ID, and upgrade it "
+                f"if it does not support protocol version {version}"
             )
     if isinstance(change, membership.PromoteLearner) and not has_caught_up(state, leader, change.member.name, now):
         raise ChangeRejected(f"cannot promote {change.member.name}: it has not caught up with the leader's log yet")

@@ -263,7 +263,7 @@ class AgentsClient:
         if response.status != 200:
             reason = answer.get("detail", f"it responded with status {response.status}")
             if answer.get("type") == f"{PROBLEM_PREFIX}not-leader":
-                reason = "no Raft leader confirmed it; the cluster may currently have no leader"
+                reason = "no Raft leader confirmed the request; the cluster may currently have no leader"
             self._keep_connection()
             raise self._unavailable(str(reason), AgentFailure.DECLINED, leader)
         self._timeout.end_round(has_failed=False)
@@ -292,10 +292,10 @@ class AgentsClient:
 
     def _other_cluster(self, cluster: str | None) -> AgentUnavailable:
         self._choice.reject(cluster)
-        named = "names no cluster" if cluster is None else f"belongs to the cluster {cluster}"
+        named = "reported no cluster ID" if cluster is None else f"belongs to the cluster {cluster}"
         return self._unavailable(
-            f"its response was ignored, because that agent {named}, and {self._remedies.server} has not confirmed that "
-            "it is one of this singleton's agents. Another raftq installation may be using the address now"
+            f"its response was ignored, because that agent {named}. The address may now belong to a raftq "
+            f"installation other than the one in {self._remedies.server}"
         )
 
     def _refused(self, answer: Mapping[str, Any], response: Response) -> ElectionRequestRefused:

@@ -45,9 +45,9 @@ kubelet usually kills the process much earlier.
 """
 _KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
-    "no agent has confirmed the report that the program has exited; retrying. If no attempt succeeds, let a standby "
-    "start by running raftq elections release NAME (with a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
-    "elections release NAME)"
+    "the program has exited, but no agent has acknowledged the exit yet; retrying. If no attempt succeeds, run raftq "
+    "elections release NAME to let a standby start. With a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
+    "elections release NAME"
 )
 _SHORT_MS = 10_000.0
 """Run time in milliseconds below which a program's exit is logged with a troubleshooting hint."""

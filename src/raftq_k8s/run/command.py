@@ -406,12 +406,12 @@ options that require --election:
       you confirm that with raftq elections release.
   --stop-timeout SECONDS
       Time that COMMAND has to exit after its stop signal (default 30). When
-      its pod terminates, it gets 10% less, which leaves time to report the
-      exit to the agents. Set it to at most terminationGracePeriodSeconds minus
-      the duration of the preStop hook: for example, 25 for a grace period of
-      30 seconds and a hook that sleeps for 5. Otherwise the kubelet may kill
-      raftq run before it has reported the exit. If the lease is not renewed,
-      COMMAND may get less time.
+      the pod terminates, COMMAND gets 10% less, which leaves time to report
+      the exit to the agents. Set this option to at most
+      terminationGracePeriodSeconds minus the duration of the preStop hook: for
+      example, 25 for a grace period of 30 seconds and a hook that sleeps for
+      5. Otherwise the kubelet may kill raftq run before it has reported the
+      exit. If the lease is not renewed, COMMAND may get less time.
   --health-check URL
       An http or https URL, or HOST:PORT, of COMMAND on localhost. It is probed
       every {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures,
@@ -430,13 +430,13 @@ options that require --election:
       Serve the container's readiness probe on this port, so that a broken
       release stops its rollout. The pods of a new revision are unready until
       COMMAND has passed a trial in one of them. If the trial fails, COMMAND
-      returns to an old pod.
+      returns to an old pod, if there is one.
   --trial SECONDS
       Time for which COMMAND must be healthy to pass its trial (default {DEFAULT_TRIAL_S:g}).
-      The trial fails if COMMAND exits or does not become healthy in time. That
-      limit is twice the value of --trial, counted from the end of the startup
-      probe and initial delay. If the thresholds of the other probes allow more
-      time, COMMAND gets that time.
+      The trial fails if COMMAND exits or does not become healthy in time.
+      After the startup probe and the initial delay, COMMAND has twice the
+      value of --trial to become healthy. It gets longer if the thresholds of
+      its liveness or readiness probe allow more time.
 
 examples:
   raftq run --election jobs --server http://raftq.raftq:7480 -- ./worker
