@@ -51,8 +51,8 @@ async def save(
     """Save a backup of the running cluster's data to a snapshot file.
 
     The snapshot includes the replicated JSON document, and the client sessions
-    that prevent duplicate writes. It comes from the first agent that responds. If
-    that agent is behind the leader, the snapshot lacks the latest writes.
+    that prevent duplicate writes. The snapshot comes from the first agent that
+    responds. If that agent is behind the leader, the latest writes are missing.
     """
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():

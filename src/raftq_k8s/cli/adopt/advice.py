@@ -130,8 +130,9 @@ def _choose_delivery(deployment: Manifest, writer: str, targets: Sequence[_Targe
         return _inline("Flux Kustomization", {"patches": patches}, shared)
     if tool == "Argo CD":
         needs = (
-            "The Application's source must be a folder with a kustomization.yaml. If you use a Helm chart, list it "
-            "there under helmCharts, and set kustomize.buildOptions to --enable-helm in the ConfigMap argocd-cm."
+            "These patches work only if the Application's source is a folder with a kustomization.yaml. If you use a "
+            "Helm chart, list it in that file under helmCharts, and set kustomize.buildOptions to --enable-helm in the "
+            "ConfigMap argocd-cm."
         )
         return _inline("Application", {"source": {"kustomize": {"patches": patches}}}, needs, shared)
     return _Delivery()
@@ -140,8 +141,9 @@ def _choose_delivery(deployment: Manifest, writer: str, targets: Sequence[_Targe
 def _inline(kind: str, spec: Manifest, *remarks: str) -> _Delivery:
     """Explain how to add the patches to an object of this kind, in which `spec` shows their place."""
     introduction = (
-        f"Add each patch to the {kind} as follows. Alternatively, make the same changes in the manifests. A patch "
-        "replaces the previous one for the same object, and the last one must stay."
+        f"Make the changes of each step in the manifests, or add the step's patch to the {kind} as shown below. If "
+        "an earlier step has added a patch for the same object, replace that patch. Keep the patches after the last "
+        "step."
     )
     code = textwrap.indent(as_yaml({"spec": spec}), _CODE)
     return _Delivery("\n\n".join(filter(None, [introduction, code, " ".join(remarks)])))

@@ -60,8 +60,8 @@ def adopt(
         str,
         typer.Argument(
             metavar="[NAMESPACE/]DEPLOYMENT",
-            help="The Deployment to adopt. A bare name is looked up in the namespace of the kubeconfig context and in "
-            "that of --namespace, and is refused if both have it.",
+            help="The Deployment to adopt. Without NAMESPACE, raftq searches the namespace of the kubeconfig context "
+            "and the namespace in --namespace. The command fails if both have a Deployment with this name.",
         ),
     ],
     command: Annotated[
@@ -80,15 +80,16 @@ def adopt(
         typer.Option(
             metavar="NAME",
             help="The signal that stops the program, such as SIGQUIT. The default is the container's "
-            "lifecycle.stopSignal, the image's STOPSIGNAL if the command is read from the registry, or SIGTERM.",
+            "lifecycle.stopSignal, or else SIGTERM. If the command is read from the registry, the image's STOPSIGNAL "
+            "takes the place of SIGTERM.",
         ),
     ] = None,
     trial: Annotated[
         float | None,
         typer.Option(
             metavar="SECONDS",
-            help="How long the program must run healthily before the adoption, and each later rollout, succeeds. The "
-            f"default is {DEFAULT_TRIAL_S:g}.",
+            help="How long the program must stay healthy to pass its trial. The adoption and each later rollout wait "
+            f"for a trial. The default is {DEFAULT_TRIAL_S:g}.",
         ),
     ] = None,
     ca_configmap: Annotated[
@@ -117,9 +118,9 @@ def adopt(
     manages the Deployment, the command only prints the steps for you to take.
 
     The command succeeds once the program has passed its trial, the standby is
-    ready, and its leader Services route to the program. If one of these checks
-    fails, the original Deployment is restored. If the program does not become
-    ready then either, the exit code is 6.
+    ready, and any leader Services of the Deployment route to the program. If one
+    of these checks fails, the original Deployment is restored. If the restored
+    program does not become ready, the exit code is 6.
 
     If the agents serve TLS, the singleton uses it. To switch an adopted
     Deployment to TLS or to a new CA, run the command again. That is an

@@ -216,9 +216,9 @@ def _follow_steps(proposal: ProposedAdoption, leaders: Sequence[Manifest]) -> It
         if followed_by(each) != election:
             name = each["metadata"]["name"]
             yield Step(
-                f"Make the leader Service {name} route to the pod that runs the program. If that Service has a source "
-                f"file, add the annotation there too: kubectl --namespace {proposal.namespace} annotate service {name} "
-                f"{FOLLOW_ANNOTATION}={election}"
+                f"Annotate the leader Service {name}, so that it routes to the pod that runs the program. If that "
+                "Service has a source file, add the annotation there too. To annotate the live Service, run: kubectl "
+                f"--namespace {proposal.namespace} annotate service {name} {FOLLOW_ANNOTATION}={election}"
             )
 
 
@@ -248,7 +248,7 @@ def _check_options(agents: AgentsInfo, stop_signal: str, trial_s: float | None) 
     if agents.is_outdated and (stop_signal or trial_s is not None):
         raise CannotAdopt(
             f"{'--stop-signal' if stop_signal else '--trial'} needs raftq run of version 0.3.0 or later, which is "
-            "copied from the agents' image: upgrade the Helm release first"
+            "copied from the agents' image: upgrade the agents' Helm release first"
         )
 
 

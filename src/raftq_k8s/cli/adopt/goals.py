@@ -65,8 +65,8 @@ _LIMITS_S: Final = {
 _STARTING: Final = (Stage.PODS, Stage.TRIAL, Stage.READINESS, Stage.STANDBY)
 """The stages in which a change may be waiting for a container to pass its probes."""
 _MORE_TIME: Final = (
-    "If the program needs more time to start, pass a longer --trial, or give it a startupProbe (in the option --probes "
-    "of raftq run if the Deployment is already adopted)"
+    "If the program needs more time to start, pass a longer --trial, or add a startupProbe. If the Deployment is "
+    "already adopted, that probe belongs in the option --probes of raftq run"
 )
 
 

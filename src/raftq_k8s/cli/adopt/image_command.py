@@ -193,7 +193,7 @@ async def _look_up(
     found = choose_command(container, configs)
     if running:
         return found
-    note = f"No pod reports that it runs {container['image']}, so raftq read the image that has this name now."
+    note = f"No pod reports the digest of {container['image']}, so raftq looked the image up in the registry by name."
     return found._replace(notes=(*found.notes, note))
 
 

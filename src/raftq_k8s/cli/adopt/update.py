@@ -64,9 +64,9 @@ def plan_update(
     keeps = dict(present).get("--on-outage", "").strip().lower() == "keep"
     if not _uses_agents(container, agents):
         note = (
-            "The Deployment was not updated, because raftq run does not have exactly one --server that names the "
-            f"Service of the agents at {agents.server}. If the singleton uses another Helm release, select it with "
-            "--namespace and --release. Otherwise, check the options of raftq run and its CA by hand."
+            "The Deployment was not updated. For an update, raftq run must have exactly one --server, which must point "
+            f"to the agents at {agents.server}. If the singleton uses other agents, select them with --namespace and "
+            "--release. Otherwise, check the options and the CA certificate of raftq run by hand."
         )
         is_due = agents.has_tls or stop_signal or trial_s is not None
         return Update(container["name"], {}, (note,) if is_due else (), keeps)
@@ -236,8 +236,8 @@ def find_tls_loss(container: Manifest, agents: AgentsInfo) -> str | None:
     """Return a note if the wrapper in `container` reaches `agents` with https, although their URL is now plain HTTP."""
     if _uses_agents(container, agents) and uses_tls(_servers_of(container)) and not agents.has_tls:
         return (
-            "raftq run uses https, but not all of the agents serve TLS. Enable TLS in the Helm release, or change "
-            f"--server to {agents.server} by hand."
+            "raftq run uses https, but not all of the agents serve TLS. Enable TLS in the agents' Helm release, or "
+            f"change --server to {agents.server} by hand."
         )
     return None
 
@@ -246,23 +246,23 @@ def _find_ca_obstacle(template: Manifest, container: Manifest, agents: AgentsInf
     """Return a note if the agents serve TLS, but `raftq adopt` cannot decide which CA the wrapper trusts."""
     if agents.has_tls and agents_ca.has_own_file(container):
         return (
-            "The agents serve TLS, but raftq run reads its CA certificate from the file in --ca-file or RAFTQ_CA_FILE, "
-            "so the connection was left as it is. Either remove that setting and run raftq adopt again, or make sure "
-            f"that the file has the agents' CA and that --server is {agents.server}."
+            "The agents serve TLS, but the TLS settings of raftq run were not updated, because you have set --ca-file "
+            "or RAFTQ_CA_FILE. Either remove that setting and run raftq adopt again, or make sure that your CA file "
+            f"has the agents' CA and that --server is {agents.server}."
         )
     volume, folder = agents_ca.find_volume(template["spec"], container), agents_ca.find_folder(container)
     present = agents_ca.find_ca_sources(volume["projected"].get("sources") or []) if volume else []
     if isinstance(agents.ca, dict) and any(map(agents_ca.has_unlisted_files, present)):
         return (
-            f"The volume at {folder} has a ConfigMap or Secret without items, which may already provide "
-            f"{agents_ca.FILE}, so the connection was left as it is. To use --ca-configmap, first list the items of "
-            "that source, or remove it."
+            f"The TLS settings of raftq run were not updated, because the volume at {folder} may already provide "
+            f"{agents_ca.FILE}. That volume has a ConfigMap or Secret without the field items. To use --ca-configmap, "
+            "first list the items of that source, or remove the source."
         )
     if agents.ca is not None and volume is None:
         return (
-            f"The agents serve TLS, but the container has no projected volume at {folder} for their CA "
-            f"certificate, so the connection was left as it is. To use TLS, set --server to {agents.server}, mount "
-            "the CA certificate, and pass its path in --ca-file."
+            f"The agents serve TLS, but the container has no projected volume at {folder} for their CA certificate. "
+            f"The TLS settings of raftq run were therefore not updated. To use TLS, set --server to {agents.server}, "
+            "mount the CA certificate, and pass its path in --ca-file."
         )
     return None
 

@@ -51,7 +51,7 @@ _NO_WAY_BACK = (
 )
 _RESUMES = (
     "An earlier run of raftq adopt on this Deployment did not finish, or was reverted. The program keeps the command "
-    "line of that run, unless you have deployed another one since, or pass another one after `--`."
+    "that was chosen then, unless you have since deployed a different command. To override it, pass one after `--`."
 )
 _NO_UNDO = "Do not use kubectl rollout undo, which could start several instances of the program."
 _UPDATE_FILE = (

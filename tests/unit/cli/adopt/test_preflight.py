@@ -389,5 +389,5 @@ def test_outage_of_another_containers_service_lasts_for_a_trial_only_if_there_ar
     web = service() | {"spec": service()["spec"] | {"ports": ports}}
     found = deployment(container(), container(name="web", **WEB))
     result = checked(found, replace(AGENTS, is_outdated=is_outdated), services=[web])
-    (outage,) = [each for each in result.warnings if "no endpoint" in each]
+    (outage,) = [each for each in result.warnings if "neither pod" in each]
     assert ("--trial" in outage) != is_outdated

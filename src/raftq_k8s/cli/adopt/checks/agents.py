@@ -88,8 +88,8 @@ def check_egress(proposal: ProposedAdoption) -> Iterator[Concern]:
 def check_ca(proposal: ProposedAdoption) -> Iterator[Concern]:
     if proposal.agents.has_tls and proposal.agents.ca is None and "--ca-file" not in proposal.options:
         yield warning(
-            "The Helm release has no CA certificate of its own, so by default raftq run will verify the agents with "
-            "the system's CA certificates. If the program's image has none, use --ca-configmap."
+            "The agents' Helm release has no CA certificate of its own, so by default raftq run will verify the agents "
+            "with the system's CA certificates. If the program's image has none, use --ca-configmap."
         )
 
 

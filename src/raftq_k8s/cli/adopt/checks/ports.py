@@ -27,16 +27,16 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
             yield warning(f"The Service {name} has no ports, so its DNS name will also resolve to the standby pod.")
         elif not (ports := _program_targets(service, proposal)):
             outage = (
-                "the program has passed its first trial, which takes at least the time of --trial"
+                "the program has passed its first trial. The option --trial sets the minimum length of that trial"
                 if has_room_for_port(proposal) and not proposal.agents.is_outdated
                 else "a new pod is ready"
             )
             yield warning(
                 f"The Service {name} will route to both pods, because none of its ports belongs to the container "
-                f"{proposal.container['name']}. During the adoption, this Service will have no endpoint in this "
-                f"Deployment until {outage}."
+                f"{proposal.container['name']}. During the adoption, this Service will route to neither pod until "
+                f"{outage}."
                 + "".join(
-                    f" Its leader Service {each['metadata']['name']} will route only to the pod that runs the program."
+                    f" The leader Service {each['metadata']['name']} will route only to the pod that runs the program."
                     for each in leaders
                     if _may_follow(each, proposal)
                 )

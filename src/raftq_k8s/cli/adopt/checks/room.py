@@ -41,7 +41,7 @@ def check_room(proposal: ProposedAdoption) -> Iterator[Concern]:
             finding = (
                 "There is no room for a third pod"
                 if each.pods
-                else "raftq cannot tell which nodes the pods may use, and so whether a second or third pod fits"
+                else "raftq cannot tell which nodes the pods may use. There may be no room for a second or third pod"
             )
             yield Concern(
                 "no surge",
