@@ -27,7 +27,10 @@ FOR_ADMINISTRATORS = (
     "get and create pods/portforward in the agents' namespace. The administrator must also be allowed to get the "
     "Helm release's Secret, or must pass the token with --token-file FILE"
 )
-_NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
+_NOT_READABLE = (
+    "to read from the agents, your Kubernetes account needs permission to get pods/proxy. If reads require a token, it "
+    "needs permission to get and create pods/portforward instead"
+)
 
 
 async def read(api: RemoteClient, pod: str, port: int, *, uses_tls: bool = False) -> int:
