@@ -35,9 +35,10 @@ image:
 imagePullSecrets: []
 
 # Number of members, from 0 to 64. Three members tolerate one failure, and five tolerate two. An even number tolerates
-# no more failures than the odd number below it. You can change this value at any time: new pods join the raftq cluster,
-# and members whose pods are removed leave it. New pods become voters only until there are five (the agent setting
-# `max_voters`). With 0, the raftq cluster stops but keeps its membership and volumes.
+# no more failures than the odd number below it. When you change this value, new pods join the raftq cluster, and
+# members whose pods are removed leave it. Before you scale down, repair failed pods and resume a paused cluster
+# (docs/operations.md#scale). New pods become voters only until there are five (the agent setting `max_voters`). With 0,
+# the raftq cluster stops but keeps its membership and volumes.
 replicaCount: 3
 # Set this to true if an autoscaler or `kubectl scale` controls the number of members. Helm upgrades then keep the
 # current number of pods, and `replicaCount` applies only to the installation.
@@ -291,10 +292,9 @@ monitoring:
     annotations: {}
 
 # The PersistentVolumeClaim (PVC) in which each member stores its votes, Raft log and snapshots. The PVCs are kept when
-# you delete pods or uninstall the Helm release. To delete the agents' PVCs, but not those from
-# `extraVolumeClaimTemplates`, run `kubectl delete pvc -l
-# app.kubernetes.io/name=raftq,app.kubernetes.io/instance=NAME,raftq.io/volume!=application`. The chart rejects an
-# upgrade that changes the `persistence` values, and explains what to do instead.
+# you delete pods or uninstall the Helm release. Deleting the PVCs destroys the cluster's data, so follow
+# docs/upgrade.md#uninstall. The chart rejects an upgrade that changes the `persistence` values, and explains what to do
+# instead.
 persistence:
   # Size of each volume, at least 64Mi. Allow three times the size of the replicated data plus 64 MiB (docs/storage.md).
   # You can enlarge the volumes later if their StorageClass allows it, but you cannot shrink them.

@@ -494,7 +494,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "command that the agent runs whenever the application's role or the leader changes. The command "
-            "receives the environment variables RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER"
+            "receives the environment variables RAFTQ_ROLE, RAFTQ_TERM, RAFTQ_MEMBER, RAFTQ_LEADER and "
+            "RAFTQ_LEADER_ADDRESS"
         ),
     ] = ""
     application_webhook: Annotated[

@@ -47,7 +47,7 @@ IfRevision: TypeAlias = Annotated[
     typer.Option(
         min=0,
         metavar="REVISION",
-        help="Write only if the key's revision is REVISION. With 0, write only if the key does not exist.",
+        help="Change the key only if its revision is REVISION. A key that does not exist has the revision 0.",
     ),
 ]
 IfDocumentRevision: TypeAlias = Annotated[

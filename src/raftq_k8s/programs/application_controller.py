@@ -390,7 +390,7 @@ class ApplicationController:
             self._lease.start_failed(notice.term)
         else:
             self._lease.promoted(notice.term)
-            log.info("the application now counts as started, as the leader in Raft term %d", notice.term)
+            log.info("the application's start hooks have succeeded in Raft term %d", notice.term)
         self._loop.enqueue()
 
     async def _stop(self, by: Instant) -> None:

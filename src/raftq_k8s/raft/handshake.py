@@ -176,7 +176,7 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
         return None
     return Rejection(
         "stale-process",
-        "another process used the same volume; stop the rejected process, or empty its volume if it is an old copy "
+        "another process used the same volume; stop the rejected one. If it has an old copy, see docs/recovery.md "
         f"(the volume's start counter is {identity.generation} for {identity.member}, and was {latest.generation} "
         "for the other process)",
     )

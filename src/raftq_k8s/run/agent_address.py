@@ -98,5 +98,5 @@ def authorization(token_file: Path | None) -> dict[str, str]:
     """
     token = current_token(environ.get("RAFTQ_TOKEN", "")) if token_file is None else read_token(token_file)
     if "\r" in token or "\0" in token:
-        raise ValueError(f"the token contains a control character: {SET_TOKEN}")
+        raise ValueError("the token contains a control character: remove it from the token file or from RAFTQ_TOKEN")
     return {"Authorization": f"Bearer {token}"} if token or token_file is not None else {}

@@ -90,7 +90,7 @@ http-tls: {{ include "raftq.httpCertificateSecret" . | quote }}
 
 {{- define "raftq.validateAuth" -}}
 {{- if and .Values.auth.reads (not .Values.auth.enabled) -}}
-{{- fail "auth.reads is true but auth.enabled is false, so clients without the API token could change data that they cannot read: set auth.enabled=true or auth.reads=false" -}}
+{{- fail "auth.reads is true but auth.enabled is false, so clients without the API token could change data that they cannot read: set auth.enabled=true or auth.reads=false. With auth.reads=false, any client can read and change the data" -}}
 {{- end -}}
 {{- if and (eq .Values.peers.authentication "tls") (not .Values.peers.secretName) (not .Values.peers.issuerRef) -}}
 {{- fail (printf "peers.authentication is tls, but no certificate is configured: set peers.issuerRef to a cert-manager issuer, or set peers.secretName to a Secret with tls.crt, tls.key and ca.crt. The certificate must be valid for *.%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace) -}}
@@ -105,6 +105,6 @@ the rollout would split the cluster in two. Arguments: context, running Stateful
 {{- $name := (index . 1).metadata.name -}}
 {{- $old := printf "%s-peers" $name -}}
 {{- if and (include "raftq.mountsSecret" (list (index . 1) $old)) (ne (index . 0).Values.peers.secretName $old) -}}
-{{- fail (printf "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do not use it. Set peers.secretName=%[1]s. Alternatively, stop all members before the upgrade with `kubectl delete statefulset %[2]s --namespace %[3]s`, which keeps their data" $old $name (index . 0).Release.Namespace) -}}
+{{- fail (printf "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do not use it. Set peers.secretName=%[1]s. Alternatively, stop all members before the upgrade with `kubectl delete statefulset %[2]s --namespace %[3]s`, which keeps their data. By default, singletons also stop until the members are running again" $old $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- end -}}

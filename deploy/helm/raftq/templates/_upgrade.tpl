@@ -36,7 +36,7 @@ context, running StatefulSet.
 {{- $running := int (index . 1).spec.replicas -}}
 {{- range (index . 1).metadata.managedFields -}}
 {{- if and (ne $wanted $running) (eq "scale" (dig "subresource" "" .)) (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") -}}
-{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade with replicaCount set to the current number of pods" $wanted $running $name $namespace) -}}
+{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade with replicaCount set to the current number of pods. Before you scale down, read docs/operations.md#scale" $wanted $running $name $namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -32,7 +32,7 @@ _FIRST_PROTECTED: Final = "0.3.0"
 """First version whose wrappers and agents exchange the cluster's identity."""
 _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"
 _READ_TIMEOUT_S: Final = 5.0
-_STUCK: Final = "no standby starts until you confirm the exit with raftq elections release"
+_STUCK: Final = "no standby starts until you make sure that the program has stopped and run raftq elections release"
 _TRUNCATED: Final = 58
 """Length to which Kubernetes truncates the name of a ReplicaSet in the names of its pods."""
 
@@ -82,7 +82,8 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
             "read the cause in the log of the singleton's container (without --previous if it has not restarted):": [
                 f"logs {shlex.quote(pod)} --previous --container CONTAINER" for pod in pods or ["POD"]
             ],
-            "Then deploy a fix, or roll back (add --to-revision if the previous revision has also failed):": [
+            "Then deploy a fix, or roll back. Never roll back to a revision without raftq run, because every pod would "
+            "run the program. If the previous revision lacks raftq run or has also failed, add --to-revision:": [
                 f"rollout undo {deployment}"
             ],
             "Alternatively, if the cause was temporary, start a new trial:": [f"rollout restart {deployment}"],

@@ -118,8 +118,8 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
                 if not _has_top_level_values(release):
                     size = len(release.wanted_pods) or "the current number of pods"
                     remedy += (
-                        f". To keep the number of pods, also set raftq's replicaCount to {size} in FILE. If you use "
-                        "Argo CD or plain manifests, sync or apply your change instead of running helm upgrade"
+                        f". To keep the number of pods, also edit FILE and set raftq's replicaCount to {size}. If you "
+                        "use Argo CD or plain manifests, sync or apply your change instead of running helm upgrade"
                     )
             else:
                 commands = [*_cure(release, place, names, trouble.values)]

@@ -87,9 +87,14 @@ def check_record(record: HelmRecord, place: KubeContext, *, is_running: bool) ->
         found = f"the Helm release {name} is in the state {info.status}: a helm command is still running, or was killed"
         is_install = info.status == "pending-install"
         undo = f"uninstall {name}" if is_install else f"rollback {name}"
+        risk = (
+            "If singletons or leader Services already use these agents, first read docs/upgrade.md#uninstall"
+            if is_install
+            else "First check in docs/upgrade.md#roll-back that you can return to the previous raftq version"
+        )
         advice = (
             "stop the running helm command with Ctrl-C before you run another one; if none is running, undo the "
-            f"unfinished operation{', and then install the chart again' if is_install else ''}:"
+            f"unfinished operation{', and then install the chart again' if is_install else ''}. {risk}:"
         )
         return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {place.helm(undo)}")
     found = f"the Helm release {name} has failed: {quote(info.description)}"

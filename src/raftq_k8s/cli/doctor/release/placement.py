@@ -170,7 +170,7 @@ _CURES = (
     (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
     (
         r"pod (?:anti-)?affinity",
-        "add nodes, run fewer members (replicaCount), or relax the rules in the Helm value affinity",
+        "add nodes, relax the rules in the Helm value affinity, or lower replicaCount (see docs/operations.md#scale)",
     ),
     (r"topology spread", "set whenUnsatisfiable: ScheduleAnyway in topologySpreadConstraints, or add nodes"),
     (
