@@ -92,14 +92,14 @@ def plan_steps(deployment: Manifest, patch: Manifest, writer: str, scaler: str |
     yield from rest
     yield Step(
         "Run raftq adopt again, and leave out `--` and everything after it. This deletes the old ReplicaSets, so "
-        "that kubectl rollout undo cannot start the program without raftq run. Do not revert these steps with helm "
-        "rollback or git revert, because two instances of the program could run."
+        "that kubectl rollout undo cannot start the program without raftq run. Do not revert these steps with "
+        "kubectl rollout undo, helm rollback or git revert, because two instances of the program could run."
     )
 
 
 def plan_update_step(deployment: Manifest, patch: Manifest) -> Step:
     """Return the step that applies `patch` to a managed Deployment that already uses `raftq run`."""
-    text = "Update raftq run. An ordinary rollout is safe, because the election stays the same"
+    text = "Update raftq run. An ordinary rollout is safe, because the program still runs in only one pod at a time"
     return _Delivery().step(text, _Target("Deployment", deployment["metadata"]["name"]), patch)
 
 
@@ -177,6 +177,7 @@ def draw_advice(title: str, advice: Advice) -> str:
     else:
         lines = [
             f"{title} is managed by {advice.writer}, which could interfere with the adoption, so nothing was changed.",
+            "The steps below add raftq run, which runs the program in one pod and keeps a second pod on standby.",
             "Make these changes in the source of the Deployment, and deploy each step separately.",
             "If you combine the steps, two instances of the program may run at the same time.",
             "",

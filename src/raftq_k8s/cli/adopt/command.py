@@ -88,8 +88,8 @@ def adopt(
         float | None,
         typer.Option(
             metavar="SECONDS",
-            help="How long the program must stay healthy to pass its trial. The adoption and each later rollout wait "
-            f"for a trial. The default is {DEFAULT_TRIAL_S:g}.",
+            help="How long the program must stay healthy in a new pod before the adoption succeeds or a later rollout "
+            f"continues. This test is called a trial. The default is {DEFAULT_TRIAL_S:g}.",
         ),
     ] = None,
     ca_configmap: Annotated[

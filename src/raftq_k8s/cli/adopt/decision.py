@@ -45,7 +45,7 @@ from raftq_k8s.kube.resources import AUTOSCALERS
 _REMOVAL_STEPS: Final = (
     "(1) Remove the Deployment's autoscaler or KEDA ScaledObject, if it has one. Scale the Deployment to 0, and wait "
     "until its pods have terminated. (2) Remove raftq run and its readiness probe, restore the program's own probes, "
-    "and set replicas: 1 and strategy: {type: Recreate}. If a leader Service follows the singleton's election, remove "
+    "and set replicas: 1 and strategy: {type: Recreate}. If a leader Service routes to the program, remove "
     f"its annotation {FOLLOW_ANNOTATION}"
 )
 """The steps with which the user removes the wrapper when `raftq adopt --remove` cannot."""
@@ -203,9 +203,9 @@ def _describe_removal(found: WorkloadSnapshot) -> Iterator[str]:
         )
     if is_file_wrapped(found.deployment):
         yield (
-            "The manifest file that you last applied has raftq run, so the next kubectl apply could start a second "
-            "instance of the program. Before you continue, run this command with --print added, and replace the "
-            "Deployment in that file with the output."
+            "The manifest file that you last applied has raftq run, so the next kubectl apply would add it again and "
+            "could start a second instance of the program. Before you continue, run this command with --print added, "
+            "and save the output. After the adoption is undone, replace the Deployment in that file with that output."
         )
 
 
@@ -267,9 +267,9 @@ def _check_not_nested(container: Manifest) -> None:
     words = words_of(container)
     if any(is_wrapper(words[index:]) for index in range(len(words))):  # it may follow an entrypoint such as tini
         raise CannotAdopt(
-            f"the command of the container {container['name']} already uses raftq run, and the program would never "
-            "start under a second wrapper. Either keep the Deployment as it is, or pass only the program's own "
-            "command after `--`"
+            f"the command for the container {container['name']} includes raftq run. The adoption adds a second raftq "
+            "run, under which the program would never start. Either keep the Deployment as it is, or pass only the "
+            "program's own command after `--`"
         )
 
 

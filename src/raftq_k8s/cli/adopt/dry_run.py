@@ -43,8 +43,9 @@ async def check_recreate(
             raise CannotAdopt(f"Kubernetes would refuse to annotate the leader Service {service}: {denial}")
         if denial is not None:  # the user must always be able to undo an adoption
             notes.append(
-                f"Kubernetes would refuse to change the leader Service {service}: {denial}. That Service will have no "
-                f"endpoint until its annotation {FOLLOW_ANNOTATION} is removed by hand."
+                f"Kubernetes would refuse to change the leader Service {service}: {denial}. That Service will keep "
+                "waiting for raftq run to select a pod, so it will have no endpoint until you remove its annotation "
+                f"{FOLLOW_ANNOTATION}."
             )
     notes += await _check_pod(rollout, target, is_rolling=False)
     if verified and not await api.is_allowed("list", ENDPOINT_SLICES):

@@ -45,7 +45,7 @@ class Stage(StrEnum):
     READINESS = "waiting for the program's pod to be ready"
     STANDBY = "waiting for the standby"
     ROUTE = "waiting for the leader Services to route to the program"
-    CAUSE = "the trial has failed; looking for the cause"
+    CAUSE = "the program did not stay healthy; looking for the cause"
     FAILED = "the program cannot run"
 
 
@@ -137,7 +137,7 @@ class SingletonGoal(NamedTuple):
             return failure
         outcomes = _find_outcomes(seen)
         if "failed" in outcomes.values():
-            problem = "the program failed its trial, because it exited, did not become healthy, or was interrupted"
+            problem = "the program exited, did not become healthy, or was interrupted in a new pod"
             return Obstacle(Stage.CAUSE, f"{problem}. {_MORE_TIME}")
         if (holder := seen.holder) is None:
             return _explain_absence(seen, self.container)
@@ -145,7 +145,7 @@ class SingletonGoal(NamedTuple):
         # Agents of version 0.2.0 have no trials, so the program is watched for the same time.
         outcome = outcomes.get(revision_of(name), "passed" if steady_s >= self.trial_s else "running")
         if outcome != "passed":
-            problem = f"the program in the pod {name} did not pass its trial in time"
+            problem = f"timed out waiting for the program in the pod {name} to stay healthy for {self.trial_s:g} s"
             return Obstacle(Stage.TRIAL, f"{problem}. {_MORE_TIME}", holder)
         if not holder.is_ready:
             return _explain_unready(holder, Stage.READINESS)
@@ -274,7 +274,7 @@ def _explain_absence(seen: Observation, container: str) -> Obstacle:
             problem = f"cannot confirm that the program runs, because asking the agents failed: {seen.agents_error}"
             return Obstacle(Stage.AGENTS, problem, running)
         if seen.election is None:
-            return Obstacle(Stage.PROGRAM, "none of the Deployment's pods has joined the election", running)
+            return Obstacle(Stage.PROGRAM, "raftq run has not registered with the agents in any pod", running)
         names = ", ".join(pod.metadata.name for pod in seen.pods)
         problem = seen.election.problem or f"the program does not run in any of these pods: {names}"
         return Obstacle(Stage.PROGRAM, problem, running)
@@ -297,7 +297,7 @@ def _find_missing_standby(seen: Observation, holder: Pod) -> Obstacle | None:
         return Obstacle(Stage.STANDBY, "no new pod is on standby, because Kubernetes has created only one")
     pod = others[0]
     cause = _explain_unready(pod, Stage.STANDBY)
-    problem = f"the pod {pod.metadata.name} has not joined the election" if pod.is_ready else cause.problem
+    problem = f"the pod {pod.metadata.name} has not registered with the agents" if pod.is_ready else cause.problem
     return cause._replace(problem=f"no new pod is on standby, because {problem}")
 
 

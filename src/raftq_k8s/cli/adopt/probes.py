@@ -199,9 +199,9 @@ def health_check(container: Mapping[str, Any]) -> str | None:
 
 def _describe_health_check(container: Manifest) -> Iterator[str]:
     yield (
-        "The agents are older than version 0.3.0 and have no trials, so a broken release may replace the working pods. "
-        "To stop such rollouts and to keep the container's probes, upgrade the Helm release of raftq, and run raftq "
-        "adopt again."
+        "The agents are older than version 0.3.0, so they cannot test a new revision during a rollout. A broken "
+        "revision may therefore replace the working pods. To stop such rollouts and to keep the container's probes, "
+        "upgrade the Helm release of raftq, and run raftq adopt again."
     )
     if container.get("readinessProbe"):
         yield "The readiness probe will be removed without a replacement."

@@ -6,7 +6,7 @@ This module performs no I/O.
 """
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftq_k8s.cli.adopt import agents_ca, readiness
 from raftq_k8s.cli.adopt.injection import (
@@ -25,6 +25,11 @@ from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_opti
 from raftq_k8s.run.agent_address import uses_tls
 from raftq_k8s.run.election_client import ELECTION_NAME
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S
+
+_STOP_FIRST: Final = (
+    "Before you change --election or point --server at other agents, scale the Deployment to 0 and wait until its pods "
+    "have terminated. Otherwise the program could run in an old pod and a new pod at the same time."
+)
 
 
 class Update(NamedTuple):
@@ -66,7 +71,7 @@ def plan_update(
         note = (
             "The Deployment was not updated. For an update, raftq run must have exactly one --server, which must point "
             f"to the agents at {agents.server}. If the singleton uses other agents, select them with --namespace and "
-            "--release. Otherwise, check the options and the CA certificate of raftq run by hand."
+            f"--release. Otherwise, check the options and the CA certificate of raftq run by hand. {_STOP_FIRST}"
         )
         is_due = agents.has_tls or stop_signal or trial_s is not None
         return Update(container["name"], {}, (note,) if is_due else (), keeps)
@@ -75,8 +80,9 @@ def plan_update(
         trials = _plan_trials(deployment, container, agents, tls.options, trial_s)
     else:
         note = (
-            "The singleton has no trials, because pods with hostNetwork on a single node cannot each open a readiness "
-            "port. To get trials, let the pods run on more nodes, and run raftq adopt again."
+            "With hostNetwork on a single node, both pods would need the same port for the readiness probe of raftq "
+            "run, so that probe was not added. Without it, a rollout will not stop if the new revision is broken. To "
+            "add the probe, let the pods run on more nodes, and run raftq adopt again."
         )
         trials = _Change(tls.options, {}, (note,))
     options = _with_option(trials.options, "--stop-signal", stop_signal) if stop_signal else trials.options
@@ -96,7 +102,7 @@ def plan_update(
         notes = [
             "The Deployment was not updated, because raftq run has no --election with a fixed name, which raftq adopt "
             "needs to verify an update. Change the options of raftq run by hand. The agents' URL is "
-            f"{agents.server}."
+            f"{agents.server}. {_STOP_FIRST}"
         ]
     return Update(container["name"], {"spec": patch} if patch else {}, tuple(notes), keeps)
 
@@ -141,7 +147,7 @@ def _plan_trials(
 
 def _find_trial_obstacle(deployment: Manifest, container: Manifest, *, is_requested: bool) -> str | None:
     """Return a note if the wrapper's readiness probe cannot be added, or if adding it needs an explicit `--trial`."""
-    risk = "A broken release of this Deployment is not held back, because raftq run serves no readiness probe."
+    risk = "A rollout will not stop if the new revision is broken, because raftq run serves no readiness probe."
     if container.get("readinessProbe") and not readiness.has_wrapper_probe(container):
         return (
             f"{risk} That probe was not added, because the container has its own. Move the container's readiness probe "
@@ -149,7 +155,10 @@ def _find_trial_obstacle(deployment: Manifest, container: Manifest, *, is_reques
         )
     if is_requested or (read_record(deployment) is not None and _copies_wrapper(deployment["spec"]["template"])):
         return None
-    return f"{risk} To add that probe, run raftq adopt with --trial {DEFAULT_TRIAL_S:g}."
+    return (
+        f"{risk} To add that probe and test each new revision for {DEFAULT_TRIAL_S:g} seconds, run raftq adopt with "
+        f"--trial {DEFAULT_TRIAL_S:g}."
+    )
 
 
 def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInfo, options: list[Option]) -> _Change:
@@ -163,8 +172,8 @@ def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInf
     port = readiness.choose_port(template["spec"] | {"containers": [*others, plain, former]})
     added = [Option("--readiness-port", str(port))]
     notes = [
-        "With this update, the program must pass a trial in a new pod before a rollout continues. If the trial fails, "
-        "the program returns to an old pod, and the rollout stops."
+        "With this update, each rollout first moves the program to one new pod, where it must stay healthy for the "
+        "time set by --trial. If it does not, the program returns to an old pod, and the rollout stops."
     ]
     generated = [("--health-check", health_check(former)), ("--probes", probes_option(former))]
     options = [each for each in options if each not in generated]
@@ -197,8 +206,9 @@ def _describe_strategy(spec: Manifest) -> Iterator[str]:
     unavailable = int(limit.rstrip("%")) * replicas // 100 if isinstance(limit, str) else limit
     if strategy.get("type") == "Recreate" or unavailable >= replicas:
         yield (
-            "The Deployment's strategy stops all old pods before a trial has passed, so a broken release will still "
-            "replace them. Use the strategy RollingUpdate with a maxUnavailable below the number of replicas."
+            "The Deployment's strategy stops all old pods before a new revision has been tested. If that revision is "
+            "broken, the program has no old pod to return to. Use the strategy RollingUpdate with a maxUnavailable "
+            "below the number of replicas."
         )
 
 

@@ -74,7 +74,7 @@ async def adopt_program(
         await rollout.stop(adoption.adopted, record)
         for service in followers:
             await rollout.set_follow(service, goal.election)
-        rollout.report(f"starting the program under raftq run, for a trial of {goal.trial_s:g} s")
+        rollout.report(f"starting the program under raftq run; it must stay healthy for {goal.trial_s:g} s")
         await rollout.start(with_record(adoption.adopted, msgspec.structs.replace(record, change=_STARTS)))
         started = (await _until_reached(rollout, goal, elections)).election
         await rollout.finish()

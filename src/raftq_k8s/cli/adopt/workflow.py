@@ -46,8 +46,9 @@ from raftq_k8s.kube.resources import DEPLOYMENTS
 _Plan = TypeVar("_Plan")
 
 _NO_WAY_BACK = (
-    "A successful adoption deletes the Deployment's earlier revisions, so that kubectl rollout undo cannot start the "
-    "program without raftq run. Do not run kubectl rollout undo while the adoption is in progress."
+    "raftq run runs the program in only one pod at a time. Without it, both pods would run the program. A successful "
+    "adoption therefore deletes the Deployment's earlier revisions, so that kubectl rollout undo cannot return to "
+    "them. Do not run kubectl rollout undo while the adoption is in progress."
 )
 _RESUMES = (
     "An earlier run of raftq adopt on this Deployment did not finish, or was reverted. The program keeps the command "
@@ -123,8 +124,8 @@ class AdoptWorkflow:
         for each in (await connection.elections()).elections:
             if each.full_name == self._title and each.runs and each.holder not in pods:
                 raise CannotAdopt(
-                    f"the election {self._title} is already in use by {each.holder}, which is not a current pod of "
-                    "this Deployment: stop that singleton first. If it has already stopped, check the election with "
+                    f"a singleton named {self._title} already runs in {each.holder}, which is not a current pod of "
+                    "this Deployment: stop that singleton first. If it has already stopped, check its state with "
                     f"{connection.commands.raftq('elections')}"
                 )
         annotated = [each for each in find_followers(found.services, None) if each in plan.leader_services]
@@ -244,8 +245,10 @@ class AdoptWorkflow:
         if any(pod.is_ready for pod in revision.old_pods) and not any(pod.is_ready for pod in revision.pods):
             raise CannotAdopt(
                 "no pod of the Deployment's latest revision is ready, so undoing the adoption would replace the "
-                "working pods with a release that may be broken. Wait for the rollout to finish, or first run "
-                f"{self._undo_command}"
+                "working pods with a revision that may be broken. Wait for the rollout to finish, or first roll back "
+                "to a working revision that uses raftq run. Never roll back to a revision without raftq run, because "
+                "every pod would run the program. To roll back, run this command (add --to-revision to select the "
+                f"revision): {self._undo_command}"
             )
 
     async def _decide(
@@ -304,7 +307,10 @@ class AdoptWorkflow:
         stale = [each["metadata"]["name"] for each in await rollout.stale_replica_sets(rollout.current)]
         text = f"{self._title} is already adopted"
         if stale:
-            facts = [f"{text}, but these ReplicaSets do not use its election: {', '.join(stale)}"]
+            facts = [
+                f"{text}, but these old ReplicaSets lack raftq run, or use a different --election or --server: "
+                f"{', '.join(stale)}"
+            ]
             consequence = "They will be deleted, so that a rollback cannot start a second instance of the program."
             if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed)) is not None:
                 return refused
@@ -365,8 +371,8 @@ class AdoptWorkflow:
         cluster = choices.cluster
         remedy = describe_permission(self._namespace, connection.agents.account, cluster.context, cluster.kubeconfig)
         return [
-            f"{need}, but they lack that permission. After a pod is deleted, the program may stay down until you run "
-            f"raftq elections release. To fix this, {remedy}"
+            f"{need}, but they lack that permission. They cannot see that a pod was deleted, so the program may then "
+            f"stay down until you run raftq elections release. To fix this, {remedy}"
         ]
 
     @property

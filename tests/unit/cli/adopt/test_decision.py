@@ -297,8 +297,8 @@ def test_command_of_the_image_leaves_the_args_alone(entrypoint):
 @pytest.mark.parametrize("prefix", [[], ["tini", "--"]])
 def test_command_that_already_uses_the_wrapper_is_refused(prefix):
     command = [*prefix, "/usr/bin/raftq", "run", "--election", "jobs", "--"]
-    assert "second wrapper" in refusal(deployment(container(command=None)), command=[*command, "jobs"])
-    with pytest.raises(CannotAdopt, match="second wrapper"):
+    assert "second raftq run" in refusal(deployment(container(command=None)), command=[*command, "jobs"])
+    with pytest.raises(CannotAdopt, match="second raftq run"):
         decide(
             WorkloadSnapshot(deployment=deployment(container(command=None, args=["jobs"]))),
             AGENTS,

@@ -75,7 +75,9 @@ def check_name_length(proposal: ProposedAdoption) -> Iterator[Concern]:
     if len(proposal.name) > _LONGEST_NAME and not proposal.agents.is_outdated:
         yield warning(
             f"The Deployment's name has more than {_LONGEST_NAME} characters, so the agents may be unable to tell its "
-            "revisions apart, and a broken release may then replace the working pods. Use a shorter name if you can."
+            "revisions apart. A rollout may then not stop if the new revision is broken. Use a shorter name if you "
+            "can. To rename the Deployment, first delete it and wait until its pods have terminated, so that the "
+            "program does not run twice."
         )
 
 
@@ -144,7 +146,8 @@ def check_image_updates(proposal: ProposedAdoption) -> Iterator[Concern]:
 def check_manifest_file(proposal: ProposedAdoption) -> Iterator[Concern]:
     if proposal.writer is None and has_unwrapped_file(proposal.original):
         yield warning(
-            "Your manifest file does not use raftq run yet, so the next kubectl apply could run two instances of the "
-            "program. After the adoption, replace the Deployment in that file with the output of the following command "
-            f"(with the same connection options): raftq adopt {proposal.namespace}/{proposal.name} --print"
+            "Your manifest file does not use raftq run yet, so the next kubectl apply would remove it and could run "
+            "two instances of the program. After the adoption, replace the Deployment in that file with the output of "
+            "the following command (with the same connection options): "
+            f"raftq adopt {proposal.namespace}/{proposal.name} --print"
         )

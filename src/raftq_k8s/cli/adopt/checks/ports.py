@@ -27,7 +27,7 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
             yield warning(f"The Service {name} has no ports, so its DNS name will also resolve to the standby pod.")
         elif not (ports := _program_targets(service, proposal)):
             outage = (
-                "the program has passed its first trial. The option --trial sets the minimum length of that trial"
+                "the program has stayed healthy for the time set by --trial, because no pod is ready before that"
                 if has_room_for_port(proposal) and not proposal.agents.is_outdated
                 else "a new pod is ready"
             )
@@ -51,9 +51,9 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
             alternative = f". If the port {ports[0]} belongs to another container, declare it there instead"
             yield refusal(
                 f"the Service {name} selects the Deployment's pods, so it would also route to the standby pod, where "
-                "the program does not run. To fix this: (1) Create a leader Service (raftq services create "
-                f"{proposal.namespace}/{name} --apply). (2) Point your clients at the leader Service. (3) Run raftq "
-                f"adopt again{alternative if is_unclear else ''}"
+                "the program does not run. To fix this: (1) Create a leader Service, which routes to only one pod "
+                f"(raftq services create {proposal.namespace}/{name} --apply). (2) Point your clients at the leader "
+                f"Service. (3) Run raftq adopt again{alternative if is_unclear else ''}"
             )
 
 
@@ -66,13 +66,14 @@ def check_other_follows(proposal: ProposedAdoption) -> Iterator[Concern]:
             name, follow = leader["metadata"]["name"], followed_by(leader)
             if follow.startswith("election/") and _program_targets(service, proposal):
                 yield refusal(
-                    f"the leader Service {name} follows {follow}, but would have to follow the singleton's election: "
-                    f"remove its annotation {FOLLOW_ANNOTATION} first"
+                    f"the leader Service {name} follows {follow}, so it would not route to the pod that runs this "
+                    f"program: remove its annotation {FOLLOW_ANNOTATION} first"
                 )
             else:
                 yield warning(
                     f"The leader Service {name} will keep following {follow}, so raftq will not verify its route. To "
-                    f"make it follow the singleton, set its annotation {FOLLOW_ANNOTATION} to election/{proposal.name}."
+                    f"make it route to the pod that runs the program, set its annotation {FOLLOW_ANNOTATION} to "
+                    f"election/{proposal.name}."
                 )
 
 

@@ -54,9 +54,10 @@ def check_room(proposal: ProposedAdoption) -> Iterator[Concern]:
 def check_readiness_port(proposal: ProposedAdoption) -> Iterator[Concern]:
     if not has_room_for_port(proposal) and not proposal.agents.is_outdated:
         yield warning(
-            "With hostNetwork on a single node, the pods cannot each open a readiness port, so the singleton will have "
-            "no trials. A broken release will replace the working pods, and the program's readiness probe will not "
-            "affect the pod's readiness. To get trials, let the pods run on more nodes, and run raftq adopt again."
+            "With hostNetwork on a single node, both pods would need the same port for the readiness probe of raftq "
+            "run, so that probe will not be added. Without it, a rollout will not stop if the new revision is broken, "
+            "and a pod will stay ready if the program's own readiness probe fails. To add the probe, let the pods run "
+            "on more nodes, and run raftq adopt again."
         )
 
 
