@@ -51,6 +51,7 @@ PRELUDE = """
 set -euo pipefail -m
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 curl() {
+    if [ "$1" = --fail ]; then shift; fi  # curl rejects it beside --fail-with-body, which fails in the same cases
     case " $* " in
         *" -N "*) timeout 2 curl --silent --fail "$@" || [ $? = 124 ] ;;  # a stream that does not end
         *) command curl --silent --show-error --fail-with-body --location --retry 60 --retry-all-errors \
