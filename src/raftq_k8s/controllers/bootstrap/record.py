@@ -260,7 +260,8 @@ def _parse_term(data: Mapping[str, str]) -> Term:
 def _lost_volumes(found: BootstrapConfigMap, record: BootstrapRecord) -> str:
     return (
         f"ConfigMap {found.name} records the existing cluster {record.cluster}, but all volumes are empty, so the "
-        "agents refuse to create a new cluster. Restore the volumes or a backup. To start an empty cluster instead, "
+        "agents refuse to create a new cluster. Restore the volumes or a backup (see "
+        "docs/recovery.md#all-volumes-are-lost). To start an empty cluster instead, "
         f"run: {_remove_cluster(found)}"
     )
 

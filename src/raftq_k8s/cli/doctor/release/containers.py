@@ -126,7 +126,8 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
     if known := _explain(name, found, said.text):
         return known
     if not said.is_problem:
-        return Issue(WAITS, found, "wait a moment, and run raftq doctor again", severity=Severity.WARNING)
+        advice = "if the agent is not ready after a minute, see docs/troubleshooting.md#no-leader-appears"
+        return Issue(WAITS, found, advice, severity=Severity.WARNING)
     return Issue(WAITS, found, "see docs/troubleshooting.md#no-leader-appears")
 
 
