@@ -471,7 +471,7 @@ def _measure_container_kills(stage: Stage, workload: ElectedWorkload, *, tls: bo
         return stage.faults.killer(workload.namespace, [run.pod])
 
     seconds = elections.time_starts(workload, stage.rounds, killed)
-    yield figure(f"singleton's container killed → singleton runs in another pod, {how}", "s", "median 0.9", seconds)
+    yield figure(f"singleton's container killed → singleton starts again, {how}", "s", "median 0.9", seconds)
     pss, anonymous, folder = zip(*sizes, strict=True)
     yield figure(f"memory usage of a holder's wrapper {how} (PSS)", "MB", "40" if tls else "32", pss)
     yield figure(f"anonymous memory of a holder's wrapper {how}", "MB", "", anonymous)
@@ -544,7 +544,7 @@ def _measure_program_crashes(stage: Stage) -> Iterator[Figure]:
     with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
         yield from _measure_container_kills(stage, workload, tls=False)
         seconds = elections.time_starts(workload, stage.few_rounds, killed)
-        yield figure("singleton's program killed → singleton runs in another pod", "s", "0.2", seconds)
+        yield figure("singleton's program killed → singleton starts again", "s", "0.2", seconds)
 
         def moved(run: Run) -> Callable[[], object]:
             leader = release.place(release.pods[release.wait_settled().name])
@@ -567,10 +567,7 @@ def _measure_second_crashes(stage: Stage) -> Iterator[Figure]:
     with elected(stage.access, stage.image, *(f"jobs{number}" for number in range(4))) as (_, reports, workloads):
         seconds = _side_by_side(partial(elections.time_second_crash, stage.faults), workloads, stage.rounds)
         yield figure(
-            "singleton's container killed after earlier crashes in all pods → singleton runs in another pod",
-            "s",
-            "2",
-            seconds,
+            "singleton's container killed after earlier crashes in all pods → singleton starts again", "s", "2", seconds
         )
         yield figure(
             "two instances ran at the same time", "times", "0", [len(elections.check_runs(reports, workloads))]
