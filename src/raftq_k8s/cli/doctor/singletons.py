@@ -62,7 +62,7 @@ async def check_singletons(
     def check(found: ElectionList) -> Iterator[Finding]:
         version = next((each.version for each in view.members if each.name == view.leader), None)
         yield from check_trials(found.elections, place)
-        yield from check_wrappers(found.elections, version, place)
+        yield from check_wrappers(found.elections, version)
         account = pods.get((place.namespace, view.asked), {}).get("spec", {}).get("serviceAccountName")
         yield from check_keep(found.elections, pods, account and f"{place.namespace}:{account}", place)
 
@@ -95,9 +95,7 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
         )
 
 
-def check_wrappers(
-    elections: Sequence[ElectionStatus], leader_version: str | None, place: KubeContext
-) -> Iterator[Finding]:
+def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | None) -> Iterator[Finding]:
     """Warn about the pods whose candidates run an older version of raftq than the Raft leader.
 
     Only wrappers before `_FIRST_PROTECTED` risk joining another raftq cluster. The agents cannot tell a wrapper from
@@ -117,12 +115,8 @@ def check_wrappers(
             f"in these pods, raftq run or the Python client is older than the agents: {', '.join(pods)}. Pods that use "
             f"Client.lead need no update, but version 0.2.0 of raftq run {risk}"
         )
-    command = replace(place, namespace="NAMESPACE").kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
-    advice = (
-        f"update raftq run to version {_FIRST_PROTECTED} or later. If your own image contains it, rebuild that image. "
-        "If the init container raftq copies it, as after raftq adopt, give that container the agents' image:"
-    )
-    yield Finding.warning(SINGLETONS, found, with_commands(advice, [command]))
+    advice = f"update raftq run to version {_FIRST_PROTECTED} or later: follow docs/upgrade.md#update-the-singletons"
+    yield Finding.warning(SINGLETONS, found, advice)
 
 
 def check_keep(

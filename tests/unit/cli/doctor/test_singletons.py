@@ -29,9 +29,9 @@ def pod(*options, container=None, beside=(), **spec):
 
 @pytest.mark.parametrize(("leader_version", "is_certain"), [("0.3.0", True), ("0.4.0", False), (None, False)])
 def test_earlier_wrappers_are_called_unprotected_only_where_that_is_certain(leader_version, is_certain):
-    [finding] = check_wrappers([replace(JOBS, earlier_wrappers=("jobs-b",))], leader_version, PLACE)
+    [finding] = check_wrappers([replace(JOBS, earlier_wrappers=("jobs-b",))], leader_version)
     assert (finding.state, "shop/jobs-b" in finding.found, "jobs-a" in finding.found) == (Severity.WARNING, True, False)
-    assert ("has version 0.2.0" in finding.found, "set image" in finding.advice) == (is_certain, True)
+    assert ("has version 0.2.0" in finding.found, "#update-the-singletons" in finding.advice) == (is_certain, True)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_earlier_wrappers_are_called_unprotected_only_where_that_is_certain(lead
     ids=["permitted", "no keep", "no holder", "outside Kubernetes"],
 )
 def test_singleton_that_lacks_nothing_is_not_mentioned(election):
-    assert [*check_wrappers([election], "0.3.0", PLACE), *check_keep([election], {}, None, PLACE)] == []
+    assert [*check_wrappers([election], "0.3.0"), *check_keep([election], {}, None, PLACE)] == []
 
 
 def test_unchecked_permission_is_not_reported_as_missing():

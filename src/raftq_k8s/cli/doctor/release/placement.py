@@ -165,7 +165,8 @@ def _choose(classes: Sequence[StorageClass] | None) -> tuple[str, ...]:
 _CURES = (
     (
         r"Insufficient (?:cpu|memory)",
-        "free up CPU or memory on the nodes, add nodes, or lower the Helm value resources.requests",
+        "free up CPU or memory on the nodes, add nodes, or lower the pod's requests (the Helm value "
+        "resources.requests, and any requests in extraContainers)",
     ),
     (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
     (
