@@ -187,7 +187,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_http_problems_total",
             "counter",
-            "HTTP error responses, except those of /is-*, by problem type, such as no-leader",
+            "HTTP error responses by problem type, such as no-leader. The /is-* routes are not counted",
             ("kind",),
         ),
         MetricInfo(
