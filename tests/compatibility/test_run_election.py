@@ -100,7 +100,8 @@ async def test_wrapper_is_ready_once_it_has_joined_released_agents(tmp_path: Pat
             await cluster.until(is_ready, "a ready wrapper")
         finally:
             wrappers.end()
-    assert wrappers.journal.executions() == []  # a new cluster first waits for a whole lease
+    if main != "d7d610c":  # that release starts a program in a new cluster immediately
+        assert wrappers.journal.executions() == []  # a new cluster first waits for a whole lease
 
 
 @pytest.mark.parametrize(
