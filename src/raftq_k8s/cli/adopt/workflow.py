@@ -92,8 +92,8 @@ class AdoptWorkflow:
         self._namespace = api.namespace
         self._name = name
         self._title = f"{api.namespace}/{name}"
-        commands = KubeContext(api.namespace, cluster.context, kubeconfig=cluster.kubeconfig)
-        self._undo_command = commands.kubectl(f"rollout undo deployment {name}")
+        self._place = KubeContext(api.namespace, cluster.context, kubeconfig=cluster.kubeconfig)
+        self._undo_command = self._place.kubectl(f"rollout undo deployment {name}")
         self._is_confirmed = is_confirmed
         self._as_json = as_json
 
@@ -143,7 +143,7 @@ class AdoptWorkflow:
             return refused
         with self._continued(rollout, f"{_NO_UNDO} {self._how_to_resume}"):
             started = await adopt_program(rollout, plan, connection.elections, followers, choices.trial_s)
-        later = await self._check_keep(connection, choices) if started.stops_within_ms is None else []
+        later = await self._check_keep(connection) if started.stops_within_ms is None else []
         others = f", with {', '.join(started.waiting)} on standby" if started.waiting else ""
         text = f"{self._title} now runs as a singleton in {started.holder}{others}"
         notes += later
@@ -319,7 +319,7 @@ class AdoptWorkflow:
                 ". Deleted these ReplicaSets, so that a rollback cannot start a second instance of the program: "
                 f"{', '.join(stale)}"
             )
-        later = await self._check_keep(connection, choices) if update.keeps else []
+        later = await self._check_keep(connection) if update.keeps else []
         notes = [*update.notes, *later]
         result = {"deployment": self._title, "deleted": stale, "updated": bool(update.patch), "notes": notes}
         if not update.patch:
@@ -359,7 +359,7 @@ class AdoptWorkflow:
         print_result(self._as_json, {**result, "notes": notes}, "\n".join([text, _UPDATE_FILE]))
         return 0
 
-    async def _check_keep(self, connection: AgentsConnection, choices: Choices) -> list[str]:
+    async def _check_keep(self, connection: AgentsConnection) -> list[str]:
         """Return a note if the agents lack the permission that `--on-outage keep` needs, or if that is unknown."""
         need = f"--on-outage keep needs the agents to watch the pods in the namespace {self._namespace}"
         try:
@@ -368,8 +368,7 @@ class AdoptWorkflow:
             return [f"{need}. Their permission could not be checked: {error}"]
         if not any(each.namespace == self._namespace and each.may_watch_pods is False for each in listed):
             return []
-        cluster = choices.cluster
-        remedy = describe_permission(self._namespace, connection.agents.account, cluster.context, cluster.kubeconfig)
+        remedy = describe_permission(self._place, connection.agents.account)
         return [
             f"{need}, but they lack that permission. They cannot see that a pod was deleted, so the program may then "
             f"stay down until you run raftq elections release. To fix this, {remedy}"

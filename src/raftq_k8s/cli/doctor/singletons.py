@@ -138,7 +138,7 @@ def check_keep(
             f"the agents lack the permission to watch pods in the namespace {namespace}. They need it for these "
             f"singletons with --on-outage keep: {names}. If a pod is deleted and its raftq run cannot report the "
             f"program's exit, {_STUCK}. This warning can remain for a minute after you have granted the permission",
-            describe_permission(namespace, account, place.context, place.kubeconfig),
+            describe_permission(replace(place, namespace=namespace), account),
         )
     if unknown := [each.full_name for each in keeping if each.may_watch_pods is None]:
         yield Finding.skipped(
@@ -152,9 +152,12 @@ def check_keep(
             yield from _check_pod(each, pod)
 
 
-def describe_permission(namespace: str, account: str | None, context: str = "", kubeconfig: str = "") -> str:
-    """Return the advice and the commands that let the agents watch pods. `account` is `NAMESPACE:NAME`, if known."""
-    kubectl = KubeContext(namespace, context, kubeconfig=kubeconfig).kubectl
+def describe_permission(place: KubeContext, account: str | None) -> str:
+    """Return the advice and the commands that let the agents watch the pods in the namespace of `place`.
+
+    `account` is the agents' ServiceAccount as `NAMESPACE:NAME`, if it is known.
+    """
+    kubectl = place.kubectl
     objects = (
         "role raftq-programs --verb=get,list,watch --resource=pods",
         f"rolebinding raftq-programs --role=raftq-programs --serviceaccount={account or _UNKNOWN_ACCOUNT}",
