@@ -9,7 +9,7 @@
 
 import msgspec
 
-PROBLEM_TYPE_PREFIX = "urn:raftq:problem:"
+from raftq_k8s.run.agent_address import PROBLEM_PREFIX
 
 
 class ProblemDetails(msgspec.Struct, frozen=True):
@@ -28,7 +28,7 @@ class ProblemDetails(msgspec.Struct, frozen=True):
     @property
     def kind(self) -> str:
         """Machine-readable problem type, such as `no-leader`. It is empty if the response does not come from raftq."""
-        return self.type.removeprefix(PROBLEM_TYPE_PREFIX) if self.type.startswith(PROBLEM_TYPE_PREFIX) else ""
+        return self.type.removeprefix(PROBLEM_PREFIX) if self.type.startswith(PROBLEM_PREFIX) else ""
 
 
 class ClientError(Exception):

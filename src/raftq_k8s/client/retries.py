@@ -26,7 +26,7 @@ from raftq_k8s.client import errors, http
 from raftq_k8s.client.errors import ClientError, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.client.http import HttpRequest, HttpResponse, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.control_loop import backoff
-from raftq_k8s.run.agent_address import describe_other_server
+from raftq_k8s.run.agent_address import PROBLEM_PREFIX, describe_other_server
 
 STREAM_IDLE_TIMEOUT_S = 45.0
 """Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""
@@ -149,7 +149,7 @@ def parse_problem(response: HttpResponse) -> errors.ProblemDetails:
         problem = msgspec.json.decode(response.body, type=errors.ProblemDetails)
     except (msgspec.DecodeError, UnicodeDecodeError):
         problem = errors.ProblemDetails()
-    if problem.type.startswith(errors.PROBLEM_TYPE_PREFIX):
+    if problem.type.startswith(PROBLEM_PREFIX):
         return problem
     return errors.ProblemDetails(status=response.status, detail=describe_other_server(response.status, response.body))
 

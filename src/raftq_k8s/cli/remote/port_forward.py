@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import aiohttp
 
-from raftq_k8s.client.errors import PROBLEM_TYPE_PREFIX
 from raftq_k8s.kube.errors import KubeError, KubeUnreachable
 from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.run.agent_address import PROBLEM_PREFIX
 
 _CHUNK_BYTES = 1 << 16
 HTTP_PORT = 7480
@@ -95,4 +95,4 @@ async def _refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, re
 
 
 def describe_problem(detail: str) -> bytes:
-    return json.dumps({"type": f"{PROBLEM_TYPE_PREFIX}kubernetes", "detail": detail}).encode()
+    return json.dumps({"type": f"{PROBLEM_PREFIX}kubernetes", "detail": detail}).encode()
