@@ -5,10 +5,11 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption, parse_quantity, selects
+from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption, parse_quantity
 from raftq_k8s.cli.adopt.injection import AgentsInfo, find_container
 from raftq_k8s.cli.adopt.plan import WorkloadSnapshot
 from raftq_k8s.cli.adopt.preflight import run_checks
+from raftq_k8s.cli.label_selectors import selects
 from tests.support.cli.listed_deployments import (
     LAST_APPLIED,
     LIVENESS,

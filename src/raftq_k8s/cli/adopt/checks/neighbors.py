@@ -5,10 +5,11 @@ from collections.abc import Iterator
 from math import ceil
 from typing import Final
 
-from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, owner_of, refusal, selects, warning
+from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, owner_of, refusal, warning
 from raftq_k8s.cli.adopt.field_managers import find_scaler
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.common.wrapper_options import words_of
+from raftq_k8s.cli.label_selectors import selects
 from raftq_k8s.kube.resources import AUTOSCALERS, NETWORK_POLICIES, QUOTAS, SERVICES
 
 _IF_UNREADABLE: Final = {

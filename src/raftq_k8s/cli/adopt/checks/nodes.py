@@ -7,8 +7,9 @@ memory are not, because the scheduler can preempt other pods. The result is ther
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption, holds, lasting_containers, selects
+from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption, lasting_containers
 from raftq_k8s.cli.adopt.patches import Manifest
+from raftq_k8s.cli.label_selectors import holds, selects
 
 _HOSTNAME: Final = "kubernetes.io/hostname"
 _REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"

@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftq_k8s.cli.adopt.checks.nodes import has_room_for_port
-from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, refusal, selects, warning
+from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, refusal, warning
 from raftq_k8s.cli.adopt.follow import followed_by
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import PROBES
+from raftq_k8s.cli.label_selectors import selects
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, INGRESSES
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -115,35 +115,3 @@ def parse_quantity(text: str | int) -> Decimal:
     found = _QUANTITY.fullmatch(str(text))
     assert found is not None
     return Decimal(found[1]) * _FACTORS[found[2] or ""]
-
-
-def requirements_of(selector: Mapping[str, Any]) -> list[Manifest]:
-    """Return the conditions of a label selector, all in the form of `matchExpressions`."""
-    labels = selector.get("matchLabels") or {}
-    equal = [{"key": key, "operator": "In", "values": [value]} for key, value in labels.items()]
-    return [*equal, *(selector.get("matchExpressions") or ())]
-
-
-def selects(selector: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    """Return whether a Kubernetes label selector matches these labels. An empty selector matches everything."""
-    return all(holds(each, labels) for each in requirements_of(selector))
-
-
-def holds(requirement: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    """Return whether these labels satisfy one condition of a label selector or of a node selector."""
-    value, values = labels.get(requirement["key"]), requirement.get("values") or ()
-    match requirement["operator"]:
-        case "In":
-            return value in values
-        case "NotIn":
-            return value not in values
-        case "Exists":
-            return value is not None
-        case "DoesNotExist":
-            return value is None
-        case operator:
-            try:
-                difference = int(value or "") - int(next(iter(values), ""))
-            except ValueError:
-                return False
-            return difference > 0 if operator == "Gt" else difference < 0

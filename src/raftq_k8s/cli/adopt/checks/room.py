@@ -11,13 +11,13 @@ from raftq_k8s.cli.adopt.checks.nodes import RoomLimit, count_nodes, find_node_l
 from raftq_k8s.cli.adopt.checks.proposal import (
     Concern,
     ProposedAdoption,
-    holds,
     lasting_containers,
     parse_quantity,
     refusal,
     warning,
 )
 from raftq_k8s.cli.adopt.patches import Manifest
+from raftq_k8s.cli.label_selectors import holds
 from raftq_k8s.kube.resources import VOLUME_CLAIMS
 
 _READ_ONLY_MANY: Final = ("fc", "gcePersistentDisk", "iscsi", "rbd")
