@@ -113,6 +113,10 @@ class Authorizer:
         access = Access.READ if access is Access.NAMESPACE_READ else access
         return access not in self._open and (bool(self._accepted[access][1]) or not self._trusts_clients)
 
+    def is_own_token(self, token: str) -> bool:
+        """Return whether `token` is in one of this agent's token files, whatever access it grants."""
+        return _matches(token, tuple(file for _, files in self._accepted.values() for file in files))
+
     def check(self, request: web.BaseRequest, access: Access) -> None:
         """Check that the client may call a route of the category `access`. If not, raise `Problem` (401 or 403)."""
         if self._trusts_clients and access not in (Access.PROBE, Access.METRICS):
@@ -145,14 +149,18 @@ def _open_tokens(name: str, setting: str, path: Path | None, clock: Callable[[],
     return (tokens,)
 
 
+def _matches(token: str, files: tuple[_TokenFile, ...]) -> bool:
+    digest = sha256(token.strip().encode("utf-8", "surrogateescape")).digest()
+    digests = [valid for file in files for valid in file.get_last_valid()]
+    return sum(hmac.compare_digest(digest, valid) for valid in digests) > 0  # no short circuit, for constant time
+
+
 def _check_token(request: web.BaseRequest, name: str, files: tuple[_TokenFile, ...]) -> None:
-    digests = [digest for file in files for digest in file.get_last_valid()]
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() != "bearer":
         detail = f"this request requires the {name} in the header Authorization: Bearer TOKEN; nothing was done"
         raise Problem(401, "token-missing", "Token missing", detail, headers=_CHALLENGE)
-    digest = sha256(token.strip().encode("utf-8", "surrogateescape")).digest()
-    if sum(hmac.compare_digest(digest, valid) for valid in digests) == 0:  # no short circuit, for constant time
+    if not _matches(token, files):
         raise Problem(
             403,
             "invalid-token",

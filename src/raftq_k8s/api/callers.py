@@ -49,7 +49,7 @@ class Callers:
         the container's identity would be ambiguous, because static pods have the same UID on every node.
         """
         token = _service_account_token(request)
-        if self._tokens is None or token is None:
+        if self._tokens is None or token is None or self._auth.is_own_token(token):
             self._check_client(request)
             return PodIdentity(namespace, name, ""), container if self._tokens is None else ""
         try:
