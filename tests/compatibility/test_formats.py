@@ -26,6 +26,12 @@ def test_failovers_of_format_1_are_read_without_a_cause():
     )
 
 
+def test_failovers_of_format_2_are_read_with_their_causes():
+    remembered = failover_log.decode((FOLDER / "failovers-2.txt").read_bytes())
+    causes = ["requested", "shutdown", "pod-not-ready", "application-unhealthy", "preference", "disk-full"]
+    assert [each.cause for each in remembered.failovers] == [None, None, *causes]
+
+
 def test_each_message_of_8fbebe1_is_understood():
     lines = (FOLDER / "messages-8fbebe1.txt").read_text().splitlines()
     newer_fields = {"vote!": 1, "append!": 1, "snapshot!": 1}

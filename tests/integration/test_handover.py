@@ -13,6 +13,7 @@ from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.node.transfer_target import PodHealth
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 
@@ -39,7 +40,11 @@ class Cluster:
             is_current = all(
                 health["pod_ready"] is (pod not in unready) for pod, health in zip(PODS, seen, strict=True)
             )
-            is_current &= all(agent._operator.readiness.unready() == set(unready) for agent in self.agents.values())
+            is_current &= all(
+                agent._operator.readiness.health(pod) == PodHealth(pod not in unready)
+                for agent in self.agents.values()
+                for pod in PODS
+            )
             endpoints = {tuple(health["leader_endpoints"] or ()) for health in seen}
             return is_current and endpoints == {tuple(self.api.labelled())} and next(iter(self.api.labelled()), None)
 
@@ -50,6 +55,10 @@ class Cluster:
             return (await self.request(leader, "/v1/status"))["health"]["handover_blocked"] == reason
 
         await until(blocked, f"the leader to stay because of {reason}", every_s=0.05)
+
+    async def make_leader(self, pod):
+        await self.request(pod, "/v1/transfer", "POST", json={"to": pod})
+        await until(lambda: self.api.labelled() == {pod}, f"the label on {pod}")
 
     async def causes(self, pod):
         return [failover["cause"] for failover in (await self.request(pod, "/v1/cluster"))["failovers"]]
@@ -67,7 +76,12 @@ async def cluster(monkeypatch, tmp_path, settings):
     raft_ports, http_ports = dict(zip(PODS, ports[:3], strict=True)), dict(zip(PODS, ports[3:], strict=True))
     async with FakeKubeApi() as api, ClientSession() as http, contextlib.AsyncExitStack() as stack:
         api.create_config_map("raftq-bootstrap")
-        monkeypatch.setattr(operator_setup, "create_client", lambda _: KubeClient(KubeClientConfig(api.url, "test")))
+
+        def create_client(resolved):
+            (token := tmp_path / f"{resolved.name}.token").write_text(resolved.name)
+            return KubeClient(KubeClientConfig(api.url, "test", token))
+
+        monkeypatch.setattr(operator_setup, "create_client", create_client)
         agents = {}
         for pod in PODS:
             uid = api.create(pod)["uid"]
@@ -156,6 +170,42 @@ async def test_member_that_never_leads_is_no_successor(cluster):
     for pod in sorted(("raftq-0", "raftq-2"), key=lambda pod: pod == first):
         cluster.api.set_ready(pod, False)
     await cluster.wait_blocked(first, "no-successor")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("settings", [{"raftq-0": {"nofailover": "on"}}])
+async def test_transfer_and_drain_skip_a_member_that_never_leads(cluster):
+    first = await cluster.wait_routed()
+    (other,) = {"raftq-1", "raftq-2"} - {first}
+    assert (await cluster.request(first, "/v1/transfer", "POST", json={}))["leader"] == other
+    await until(lambda: cluster.api.labelled() == {other}, "the label")
+    await cluster.request(other, "/v1/drain", "POST")
+    await until(lambda: cluster.api.labelled() == {first}, "the label")
+
+
+@pytest.mark.slow
+async def test_unready_pod_hands_back_to_pods_that_have_just_led(cluster):
+    await cluster.wait_routed()
+    await cluster.make_leader("raftq-0")
+    cluster.api.set_ready("raftq-2", False)
+    await cluster.wait_routed({"raftq-2"})
+    await cluster.make_leader("raftq-1")
+    await cluster.request("raftq-1", "/v1/transfer", "POST", json={"to": "raftq-2"})
+    await until(lambda: cluster.api.labelled() == {"raftq-0"}, "the label on the pod that led longest ago")
+
+
+@pytest.mark.slow
+async def test_leader_that_loses_only_the_api_hands_over_and_reports_its_readiness_as_unknown(cluster):
+    first = await cluster.wait_routed()
+    unready, ready = (pod for pod in PODS if pod != first)
+    await until(lambda: cluster.api.watches >= len(PODS), "the watches")
+    cluster.api.refuse = lambda request: 503 if request.headers["Authorization"].endswith(first) else None
+    cluster.api.end_watches()
+    cluster.api.set_ready(unready, False)
+    await until(lambda: cluster.api.labelled() == {ready}, "the label", within_s=30)  # before the periodic list
+    assert (await cluster.causes(ready))[-1] == "api-unreachable"
+    health = (await cluster.request(first, "/v1/status"))["health"]
+    assert (health["pod_ready"], health["leader_endpoints"]) == (None, None)
 
 
 @pytest.mark.parametrize("settings", [{pod: {"follow_pod_readiness": "off"} for pod in PODS}])

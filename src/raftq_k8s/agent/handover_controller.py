@@ -1,4 +1,4 @@
-"""Transfers leadership when the leader's pod is not Ready or its application fails the health check.
+"""Transfers leadership when the leader cannot serve traffic, for example because its pod is not Ready.
 
 `node/handover.py` decides whether to transfer and to which member. This controller collects the inputs for that
 decision and starts the transfer. While the leader is healthy, the controller sleeps until a pod, the health check or
@@ -12,43 +12,30 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable
 from typing import Final
 
-from raftq_k8s.api.peer_health import PeerHealth, ask_peer
+from raftq_k8s.agent.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
+from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
-from raftq_k8s.node.handover import (
-    HandOver,
-    KeepLeadership,
-    LeaderHealth,
-    Peer,
-    PodHealth,
-    StayReason,
-    decide_handover,
-    find_cause,
-)
+from raftq_k8s.node.handover import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
+from raftq_k8s.node.health_history import ReadinessHistory
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
-from raftq_k8s.node.status import MemberStatus, TransferCause
-from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
+from raftq_k8s.node.status import TransferCause
+from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 
 _POLL_S: Final = 1.0
-_REQUIRED_ANSWER_S: Final = 2.0
-_OPTIONAL_ANSWER_S: Final = 0.5
-"""Seconds to wait for another agent to answer a health query, if the controller has no `health_check`.
-
-The timeout is short because, in that case, a member that does not answer can still be chosen as the next leader.
-"""
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 1.0
-_MAX_RETRY_S: Final = 30.0
+_MAX_RETRY_S: Final = 4.0
 _REMEMBERED_HANDOVERS: Final = 16
 """Number of recent leadership transfers that the controller remembers. Their times determine the back-off.
 
@@ -64,63 +51,61 @@ class HandoverController:
         node: Raftq,
         member: MemberId,
         *,
+        successors: Successors,
         pods: PodReadiness | None,
+        follows_readiness: bool,
         health_check: PermanentApplicationWatch | None,
         application: ApplicationController | None = None,
         may_lead: Callable[[], bool] = lambda: True,
-        ask: Callable[[str, float], Awaitable[PeerHealth | None]] = ask_peer,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create a controller that transfers leadership if the pod or the application of `member` is unhealthy.
 
-        If `pods` is `None`, pod readiness is ignored. If `application` is given, it is stopped before each transfer.
-        `ask` queries the health of the agent at `host:port`, with a timeout in seconds. `clock` returns seconds.
+        `pods` is `None` outside of Kubernetes. If `application` is given, it is stopped before each transfer. `clock`
+        returns seconds.
         """
         self._node = node
         self._member = member
+        self._successors = successors
         self._pods = pods
+        self.follows_readiness = follows_readiness
         self._health_check = health_check
         self._application = application
         self._may_lead = may_lead
-        self._ask = ask
         self._clock = clock
         self._loop = ControlLoop(log)
-        self._ready_until = -math.inf
-        """The `clock` time at which this pod stopped being Ready.
-
-        It is `math.inf` while the pod is Ready, and `-math.inf` if this process has never seen it Ready.
-        """
+        self._history = ReadinessHistory(clock())
+        self._is_drained = False
         self._retry_at = -math.inf
-        self._attempts: dict[MemberId, float] = {}
         self._handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
         if pods is not None:
-            pods.on_change = self._on_pod_change
+            pods.on_change = self._on_change
         if health_check is not None:
             health_check.on_failure = self._loop.enqueue
 
-    @property
-    def follows_readiness(self) -> bool:
-        return self._pods is not None
-
     def peer_health(self) -> PeerHealth:
-        """Return this member's health. An unhealthy leader queries this from each member to choose the next leader."""
-        healthy = self._health_check is None or self._health_check.is_healthy
-        now = self._clock()
-        return PeerHealth(healthy, self._may_lead(), tuple(now - at for at in self._handovers))
+        """Return this member's health. The leader queries this from each member to choose its successor."""
+        now, pod = self._clock(), self._own_pod()
+        self._record_history()
+        return PeerHealth(
+            application_healthy=self._health_check is None or self._health_check.is_healthy,
+            may_lead=self._may_lead(),
+            handover_ages_s=tuple(now - at for at in self._handovers),
+            pod_ready=None if pod is None else pod.ready,
+            reaches_api=None if self._pods is None else self._pods.reaches_api,
+            ready_as_follower=self._history.ready_as_follower,
+        )
 
-    async def ready_successor(self) -> MemberId | None:
-        """Choose a member with a Ready pod as the target of a leadership transfer.
+    async def successor_on_request(self) -> MemberId:
+        """Return the successor for a client that has named none. Raises `NotLeader` or `InvalidTransferTarget`."""
+        return await self._successors.choose(TransferCause.REQUESTED)
 
-        Return `None` to leave the choice to Raft. That happens if pod readiness is ignored, if no candidate's pod is
-        known to be unready, or if no suitable candidate is Ready.
-        """
-        candidates = successor_candidates(self._member, self._node.members.statuses())
-        if self._pods is None or self._pods.unready().isdisjoint(each.name for each in candidates):
-            return None
-        peers = self._peers(candidates, await self._ask_members())
-        return best_successor(TransferTarget(peer.name) for peer in peers if peer.pod == PodHealth(ready=True))
+    def set_drained(self, is_drained: bool) -> None:
+        """Set whether this member is shutting down, and has left the transfer of its leadership to this controller."""
+        self._is_drained = is_drained
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """Call `reconcile` whenever pod readiness or leadership changes, or the application fails its health check.
@@ -130,11 +115,11 @@ class HandoverController:
         While this member is an unhealthy leader, `reconcile` is also called every second.
         """
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(watch_serving_role(self._node, None, self._loop.enqueue))
+            tasks.create_task(watch_serving_role(self._node, None, self._on_change))
             while True:
                 self._loop.dequeue()
                 await self.reconcile()
-                is_unhealthy_leader = self._node.leadership().role == "leader" and find_cause(self._leader_health())
+                is_unhealthy_leader = self._node.leadership().role == "leader" and find_causes(self._leader_health())
                 await self._loop.wait(_POLL_S if is_unhealthy_leader else None)
 
     async def reconcile(self) -> None:
@@ -142,19 +127,21 @@ class HandoverController:
 
         `decide_handover` decides whether to transfer, and to which member.
         """
-        if not self._leads() or find_cause(self._leader_health()) is None:
+        leader = self._leader_health()
+        if not self._leads() or not find_causes(leader):
             self._stay(None)
             self._loop.succeeded()
             self._retry_at = -math.inf
             return
         if self._clock() < self._retry_at:
             return
-        answers = await self._ask_members()
+        needs_answers = self._health_check is not None or leader.has_lost_api
+        timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
+        answers = await self._successors.ask(timeout_s, check_api=leader.has_lost_api)
         decision = self._decide(answers)
-        if isinstance(decision, HandOver) and decision.cause is TransferCause.POD_NOT_READY:
-            assert self._pods is not None
+        if isinstance(decision, HandOver):
             try:
-                await self._pods.refresh()  # the watch may be behind, and without the API the label could not move
+                await self._confirm(decision.cause)
             except KubeError as error:
                 self._retry_later(StayReason.API_UNAVAILABLE, error, error.retry_after_s)
                 return
@@ -164,72 +151,65 @@ class HandoverController:
         else:
             self._stay(None if decision is None else decision.reason)
 
+    async def _confirm(self, cause: TransferCause) -> None:
+        """List the pods again if `cause` rests on the Kubernetes API. Raises `KubeError`."""
+        if self._pods is None:
+            return
+        if cause is TransferCause.POD_NOT_READY:  # the watch may be behind, and without the API no label could move
+            await self._pods.refresh()
+        elif cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
+            with contextlib.suppress(KubeError, TimeoutError):
+                async with asyncio.timeout(LONG_WAIT_S):
+                    await self._pods.refresh()
+
     def _leads(self) -> bool:
         status = self._node.status()
-        return leads_for_sure(status) and not status.transferring and self._may_lead()
+        return leads_for_sure(status) and not status.transferring and (self._may_lead() or self._is_drained)
 
-    def _on_pod_change(self) -> None:
-        pod = self._pod(self._member)
-        self._ready_until = math.inf if pod is not None and pod.ready else min(self._ready_until, self._clock())
+    def _on_change(self) -> None:
+        self._record_history()
         self._loop.enqueue()
 
-    def _pod(self, name: MemberId) -> PodHealth | None:
-        return None if self._pods is None else self._pods.health(name)
+    def _record_history(self) -> None:
+        pod, leads = self._own_pod(), self._node.leadership().role == "leader"
+        self._history.observe(self._clock(), ready=pod is not None and pod.ready, leads=leads)
+
+    def _own_pod(self) -> PodHealth | None:
+        return None if self._pods is None else self._pods.health(self._member)
 
     def _leader_health(self) -> LeaderHealth:
         ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
         return LeaderHealth(
-            pod=self._pod(self._member),
+            pod=self._own_pod() if self.follows_readiness else None,
             application_failed=self._health_check is not None and self._health_check.has_failed,
+            has_lost_api=self.follows_readiness and self._pods is not None and self._pods.has_lost_api,
+            drained=self._is_drained,
             paused=self._node.state.paused is not None,
-            unready_for_s=max(0.0, self._clock() - self._ready_until),
+            ready_as_follower=self._history.ready_as_follower,
+            unhealthy_for_s=0.0 if self._health_check is None else self._health_check.unhealthy_for_s,
+            unready_for_s=self._history.unready_for_s(self._clock()) if self.follows_readiness else 0.0,
             leader_for_s=ages_s[-1],
             member_for_s=ages_s[0],
         )
 
-    async def _ask_members(self) -> dict[MemberId, PeerHealth | None]:
-        addresses = {
-            each.name: each.http_address
-            for each in self._node.members.statuses()
-            if each.name != self._member and each.connected and each.http_address is not None
-        }
-        timeout_s = _OPTIONAL_ANSWER_S if self._health_check is None else _REQUIRED_ANSWER_S
-        answers = await asyncio.gather(*(self._ask(address, timeout_s) for address in addresses.values()))
-        return dict(zip(addresses, answers, strict=True))
-
-    def _decide(self, answers: Mapping[MemberId, PeerHealth | None]) -> HandOver | KeepLeadership | None:
+    def _decide(self, answers: Answers) -> HandOver | KeepLeadership | None:
         if not self._leads():
             return None
-        candidates = successor_candidates(self._member, self._node.members.statuses())
-        reports = (self.peer_health(), *filter(None, answers.values()))
-        ages_s = [age_s for report in reports for age_s in report.handover_ages_s]
-        return decide_handover(self._leader_health(), self._peers(candidates, answers), ages_s)
-
-    def _peers(self, candidates: Sequence[MemberStatus], answers: Mapping[MemberId, PeerHealth | None]) -> list[Peer]:
-        unanswered = PeerHealth(application_healthy=self._health_check is None)
-        led_until = {failover.from_: failover.at for failover in self._node.failovers()}
-        return [
-            Peer(
-                name=each.name,
-                pod=self._pod(each.name),
-                application_healthy=answer.application_healthy,
-                since_leading_s=time.time() - led_until.get(each.name, -math.inf),
-                since_attempt_s=self._clock() - self._attempts.get(each.name, -math.inf),
-            )
-            for each in candidates
-            if (answer := answers.get(each.name) or unanswered).may_lead and not each.volume_full
-        ]
+        ages_s = [age_s for report in (self.peer_health(), *answers.values()) for age_s in report.handover_ages_s]
+        return decide_handover(self._leader_health(), self._successors.peers(answers), ages_s)
 
     async def _hand_over(self, handover: HandOver) -> None:
-        self._attempts[handover.successor] = self._clock()
-        self._handovers.append(self._clock())  # the successor may ask for it before the transfer returns
+        self._successors.record_attempt(handover.successor)
+        if handover.adds_back_off:
+            self._handovers.append(self._clock())  # the successor may ask for it before the transfer returns
         try:
             async with contextlib.nullcontext() if self._application is None else self._application.suspended():
                 leader = await self._node.transfer_leadership(
                     handover.successor, _TRANSFER_TIMEOUT_S, cause=handover.cause
                 )
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
-            self._handovers.pop()
+            if handover.adds_back_off:
+                self._handovers.pop()
             self._retry_later(StayReason.TRANSFER_FAILED, error)  # writes wait during each attempt
         else:
             self._stay(None)
@@ -243,9 +223,8 @@ class HandoverController:
         self.blocked = reason
         if reason is None:
             self._loop.resolved()
-        elif reason is not StayReason.STARTING:
+        elif reason is not StayReason.STARTING and not self._is_drained:  # the shutdown logs its own failure
             self._loop.report(
-                "this member's application or pod is unhealthy, but the member cannot transfer leadership for now, "
-                f"because {reason.description}",
+                f"this member should hand over its leadership, but keeps it for now, because {reason.description}",
                 error,
             )

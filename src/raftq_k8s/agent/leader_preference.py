@@ -1,9 +1,8 @@
 """Transfers leadership to the preferred leader, as configured by `leader_priority` and `leader_zone`.
 
 Members are ranked by their priority, and then by whether they run in the preferred zone. Both settings are the same on
-all members, so the leader can rank the others without contacting them. Only the leader acts, and it uses an ordinary
-leadership transfer. Ranks do not influence elections, so if no preferred member is healthy, any other member leads. If
-the agents follow pod readiness, a member whose pod is not Ready does not count as healthy.
+all members. Only the leader acts, and it uses an ordinary leadership transfer to a member that is fit to lead (see
+`node/transfer_target.py`). Ranks do not influence elections, so if no preferred member is fit, any other member leads.
 
 To prevent flapping, the target must be the best choice for one minute before leadership moves. Each failed transfer
 doubles that time. So does each loss of leadership by the target within the last hour, except the first. The maximum is
@@ -18,8 +17,8 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 
 import msgspec
 
+from raftq_k8s.agent.successors import LONG_WAIT_S, Successors
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
@@ -27,8 +26,8 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
-from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
-from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
+from raftq_k8s.node.status import Failover, TransferCause
+from raftq_k8s.node.transfer_target import choose_successor
 from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
@@ -58,18 +57,6 @@ class Preference(msgspec.Struct, frozen=True):
         return self.priorities.get(ordinal, 0), bool(self.zone) and zones.get(member) == self.zone
 
 
-def preferred_leader(
-    me: MemberId, members: Sequence[MemberStatus], rank: Callable[[MemberId], tuple[int, bool]]
-) -> MemberId | None:
-    """Return the healthy voter that is most preferred as the leader.
-
-    Return `None` if no healthy voter has a higher `rank` than the current leader `me`.
-    """
-    healthy = (each for each in successor_candidates(me, members) if each.lag is not None and not each.volume_full)
-    best = best_successor(TransferTarget(each.name, preference=rank(each.name)) for each in healthy)
-    return best if best is not None and rank(best) > rank(me) else None
-
-
 def stable_time(target: MemberId, failed_transfers: int, failovers: Sequence[Failover], time_s: float) -> float:
     """Return how many seconds `target` must remain the preferred leader before leadership is transferred to it.
 
@@ -94,7 +81,7 @@ class PreferenceController:
         *,
         kube: KubeClient | None,
         service: str,
-        readiness: PodReadiness | None = None,
+        successors: Successors,
         application: ApplicationController | None = None,
         is_shutting_down: Callable[[], bool] = lambda: False,
         clock: Callable[[], float] = time.monotonic,
@@ -108,7 +95,8 @@ class PreferenceController:
         self._preference = preference
         self._kube = kube
         self._service = service
-        self._readiness = readiness
+        self._successors = successors
+        successors.preference = self._rank
         self._application = application
         self._is_shutting_down = is_shutting_down
         self._clock = clock
@@ -152,9 +140,15 @@ class PreferenceController:
         ):
             return None
         await self._read_zones(status.member)
-        unready = frozenset() if self._readiness is None else self._readiness.unready()
-        members = [member for member in self._node.members.statuses() if member.name not in unready]
-        return preferred_leader(status.member, members, lambda member: self._preference.rank(member, self._zones))
+        own_rank = self._rank(status.member)
+        if all(peer.preference <= own_rank for peer in self._successors.peers({})):
+            return None
+        peers = self._successors.peers(await self._successors.ask(LONG_WAIT_S))
+        best = choose_successor((peer for peer in peers if peer.preference > own_rank), TransferCause.PREFERENCE)
+        return None if best is None else best.name
+
+    def _rank(self, member: MemberId) -> tuple[int, bool]:
+        return self._preference.rank(member, self._zones)
 
     async def _read_zones(self, me: MemberId) -> None:
         """Read the pods' availability zones from the EndpointSlices of the headless Service.

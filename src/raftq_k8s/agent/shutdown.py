@@ -13,7 +13,8 @@ Each step has a time limit:
 6. It keeps forwarding requests for `endpoint_settle_ms`, so that all Kubernetes nodes can learn the new endpoints.
 
 The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts these steps, and they run only once.
-They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT.
+They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT. If the member leads during
+step 2 or after step 4, the handover controller keeps looking for a successor.
 """
 
 import asyncio
@@ -67,6 +68,8 @@ class Shutdown:
         timeouts: ShutdownTimeouts,
         *,
         redirect_clients: Callable[[], None],
+        choose_successor: Callable[[TransferCause], Awaitable[MemberId]],
+        keep_handing_over: Callable[[bool], None],
         application: ApplicationController | None,
         pods: Operator | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -74,6 +77,8 @@ class Shutdown:
         self._node = node
         self._timeouts = timeouts
         self._redirect_clients = redirect_clients
+        self._choose_successor = choose_successor
+        self._keep_handing_over = keep_handing_over
         self._application = application
         self._operator = pods
         self._sleep = sleep
@@ -101,13 +106,16 @@ class Shutdown:
 
     async def _run_steps(self) -> None:
         self._redirect_clients()
+        self._keep_handing_over(True)
         await self._wait_for_quorum_of_others()
+        self._keep_handing_over(False)
         if self._application is not None:
             try:
                 await self._application.shut_down()
             except Exception:  # leadership must be transferred even if a hook fails
                 log.exception("unexpected error while stopping the application; continuing to shut down")
         successor = await self._transfer_leadership()
+        self._keep_handing_over(True)
         if self._operator is not None:
             try:
                 await self._operator.release_routes()
@@ -144,11 +152,11 @@ class Shutdown:
         try:
             self._node.set_eligible(False)
             async with asyncio.timeout(self._timeouts.transfer):
-                target = None if self._operator is None else await self._operator.choose_successor()
-                if self._operator is not None and target is not None:
-                    self._operator.label.leave_label_to_successor()
                 while True:
                     try:
+                        target = await self._choose_successor(TransferCause.SHUTDOWN)
+                        if self._operator is not None:
+                            self._operator.label.leave_label_to_successor()
                         successor = await self._node.transfer_leadership(
                             target, self._timeouts.transfer, cause=TransferCause.SHUTDOWN
                         )
@@ -158,7 +166,6 @@ class Shutdown:
                             "member is connected",
                             error,
                         )
-                        target = None
                         if not _connected_others(self._node.status()):
                             return None
                         await self._sleep(_POLL_S)

@@ -211,9 +211,9 @@ class ClusterApi:
         leadership = self._raftq.leadership()
         if target is not None and target == leadership.leader:  # a client may repeat its request
             return json_response({"leader": target, "term": leadership.term})
-        if target is None and self._handover is not None:
-            target = await self._handover.ready_successor()
         try:
+            if target is None and self._handover is not None:
+                target = await self._handover.successor_on_request()
             async with self._application_suspended(target):
                 leader = await self._raftq.transfer_leadership(target, self._timeout_s)
         except InvalidTransferTarget as error:

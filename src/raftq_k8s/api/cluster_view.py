@@ -214,6 +214,8 @@ def summarize(
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
     voters = [member.connected for member in best.members if member.kind == "voter"]
     leader_health = best.status.health if best.status.member == leader else HealthReport()
+    views = (answer.status.health.leader_endpoints for answer in (best, *current.values()))
+    endpoints = next((view for view in views if view is not None), None)  # the leader may have lost the Kubernetes API
     return ClusterView(
         at=now_s,
         asked=asked,
@@ -237,7 +239,7 @@ def summarize(
         ),
         last_failover=next((each for each in reversed(failovers) if each.from_ is not None), None),
         failovers=failovers,
-        routing_problems=tuple(find_routing_problems(leader, leader_health, best.status.health.leader_endpoints)),
+        routing_problems=tuple(find_routing_problems(leader, leader_health, endpoints)),
     )
 
 

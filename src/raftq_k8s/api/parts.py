@@ -55,13 +55,11 @@ class Handovers(Protocol):
     """The controller that moves leadership away from an unhealthy pod. The `agent` package implements it."""
 
     blocked: StayReason | None
-
-    @property
-    def follows_readiness(self) -> bool: ...
+    follows_readiness: bool
 
     def peer_health(self) -> PeerHealth: ...
 
-    async def ready_successor(self) -> MemberId | None: ...
+    async def successor_on_request(self) -> MemberId: ...
 
 
 class AgentParts(NamedTuple):

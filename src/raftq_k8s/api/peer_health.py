@@ -1,7 +1,7 @@
 """The response to `GET /is-application-healthy`. Before a handover, the leader requests this route from a possible
 successor.
 
-The status code shows whether the application passes its health check. The other values are in two headers, so that
+The status code shows whether the application passes its health check. The other values are in headers, so that
 agents of earlier versions still understand the response. The route needs no API token. Past events are sent as ages in
 seconds, so clocks need not be synchronized.
 """
@@ -16,6 +16,13 @@ from raftq_k8s.api.member_client import REQUEST_ERRORS, MemberClient, MemberTls
 
 MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
 HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
+POD_READY_HEADER: Final = "X-Raftq-Pod-Ready"
+REACHES_API_HEADER: Final = "X-Raftq-Reaches-Api"
+READY_AS_FOLLOWER_HEADER: Final = "X-Raftq-Ready-As-Follower"
+CHECK_API_PARAMETER: Final = "check_api"
+"""Query parameter that makes the member test its contact with the Kubernetes API. A later response has the result."""
+
+_FLAGS: Final = {"true": True, "false": False}
 
 
 class PeerHealth(NamedTuple):
@@ -23,11 +30,23 @@ class PeerHealth(NamedTuple):
     may_lead: bool = True
     """Whether the member is willing to become the leader. False if it has the setting `nofailover` or is draining."""
     handover_ages_s: tuple[float, ...] = ()
-    """Seconds since each recent occasion on which the member handed over its leadership."""
+    """Seconds since each recent handover by this member that counts towards the back-off."""
+    pod_ready: bool | None = None
+    """The member's own view of its pod, for a leader that has lost the Kubernetes API. `None` if it is unknown."""
+    reaches_api: bool | None = None
+    """See `ApiContact.reaches_api`."""
+    ready_as_follower: bool = False
+    """See `ReadinessHistory.ready_as_follower`."""
 
     def headers(self) -> dict[str, str]:
-        ages = ",".join(f"{age_s:.1f}" for age_s in self.handover_ages_s)
-        return {MAY_LEAD_HEADER: str(self.may_lead).lower(), HANDOVERS_HEADER: ages}
+        values = {
+            MAY_LEAD_HEADER: self.may_lead,
+            HANDOVERS_HEADER: ",".join(f"{age_s:.1f}" for age_s in self.handover_ages_s),
+            POD_READY_HEADER: self.pod_ready,
+            REACHES_API_HEADER: self.reaches_api,
+            READY_AS_FOLLOWER_HEADER: self.ready_as_follower,
+        }
+        return {name: str(value).lower() for name, value in values.items() if value is not None}
 
     @classmethod
     def from_response(cls, status: int, headers: Mapping[str, str]) -> "PeerHealth":
@@ -35,19 +54,29 @@ class PeerHealth(NamedTuple):
         ages_s = tuple(map(float, filter(None, headers.get(HANDOVERS_HEADER, "").split(","))))
         if not all(0 <= age_s < math.inf for age_s in ages_s):
             raise ValueError(f"the header {HANDOVERS_HEADER} must list finite, non-negative numbers of seconds")
-        return cls(status == HTTPStatus.OK, headers.get(MAY_LEAD_HEADER) != "false", ages_s)
+        return cls(
+            application_healthy=status == HTTPStatus.OK,
+            may_lead=headers.get(MAY_LEAD_HEADER) != "false",
+            handover_ages_s=ages_s,
+            pod_ready=_FLAGS.get(headers.get(POD_READY_HEADER, "")),
+            reaches_api=_FLAGS.get(headers.get(REACHES_API_HEADER, "")),
+            ready_as_follower=headers.get(READY_AS_FOLLOWER_HEADER) == "true",
+        )
 
 
-async def ask_peer(address: str, timeout_s: float, tls: MemberTls | None = None) -> PeerHealth | None:
+async def ask_peer(
+    address: str, timeout_s: float, tls: MemberTls | None = None, *, check_api: bool = False
+) -> PeerHealth | None:
     """Query `/is-application-healthy` of the agent at `address` (`host:port`).
 
     Return `None` if the request fails, the response is invalid, or the agent's version does not have this route.
     """
+    query = f"?{CHECK_API_PARAMETER}" if check_api else ""
     try:
         async with (
             asyncio.timeout(timeout_s),
             MemberClient(tls) as members,
-            members.get(address, "/is-application-healthy") as response,
+            members.get(address, f"/is-application-healthy{query}") as response,
         ):
             if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
                 return None

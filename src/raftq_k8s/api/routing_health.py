@@ -20,7 +20,9 @@ class HealthReport(msgspec.Struct, frozen=True):
     """What an agent knows about its pod and about the application in that pod."""
 
     pod_ready: bool | None = None
-    """Whether Kubernetes reports this pod as Ready. `None` outside of Kubernetes, and until the pod has been read."""
+    """Whether Kubernetes reports this pod as Ready. `None` outside of Kubernetes, until the pod has been read, and
+    while the agent cannot reach the Kubernetes API.
+    """
     application_healthy: bool | None = None
     """Whether the application passes `application_health_check`. `None` without that setting.
 
@@ -29,12 +31,11 @@ class HealthReport(msgspec.Struct, frozen=True):
     """
     leader_endpoints: tuple[str, ...] | None = None
     """Names of the Ready pods with the leader label. A Service that selects the label routes to these pods. `None`
-    outside of Kubernetes, and until the pods have been read.
+    outside of Kubernetes, until the pods have been read, and while the agent cannot reach the Kubernetes API.
     """
     handover_blocked: str | None = None
-    """Why this agent remains the leader although its pod or application is unhealthy. `None` if no handover is blocked.
-    The reasons are `disabled`, `paused`, `starting`, `no-successor`, `back-off`, `api-unavailable` and
-    `transfer-failed`.
+    """Why this agent remains the leader although it should hand over. `None` if no handover is blocked. The reasons are
+    `disabled`, `paused`, `starting`, `no-successor`, `back-off`, `api-unavailable` and `transfer-failed`.
     """
 
 

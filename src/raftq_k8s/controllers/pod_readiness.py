@@ -1,29 +1,35 @@
-"""Tracks which pods of the StatefulSet are Ready.
+"""Tracks which pods of the StatefulSet are Ready, and whether this agent reaches the Kubernetes API.
 
 The data normally comes from the pod watch, so an idle agent sends no extra requests. Because a watch can lag or break,
-the pods are also listed in two cases: before a decision that depends on their readiness (`refresh`), and when the label
-controller's periodic list shows a change that the watch has missed.
+the pods are also listed before a decision that depends on their readiness (`refresh`), when the label controller's
+periodic list shows a change that the watch has missed, and every 2 seconds while the watch is reconnecting.
+
+The lists also show whether the agent has lost the API. TCP keep-alive ends the watch within 12 seconds of a network
+partition, so the agent knows well before Kubernetes marks its node. All readiness is then reported as unknown.
 """
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable, Iterable, Mapping
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.node.handover import PodHealth
+from raftq_k8s.node.health_history import ApiContact
+from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0
-"""Seconds to wait for a watch event about a changed pod before assuming that the event was lost."""
-_RETRY_S: Final = 32.0
+"""Seconds to wait for a watch event before assuming that it was lost. This delay also limits the rate of lists."""
+_RETRY_DELAYS: Final = RetryDelays(retry=0.1, retry_cap=0.1, rejected=1.0, rejected_cap=32.0)
 
 log = logging.getLogger(__name__)
 
@@ -43,8 +49,10 @@ def setup(context: Context) -> None:
 
 
 class PodReadiness(Reconciler):
-    def __init__(self, client: KubeClient, pod_set: PodSet) -> None:
-        super().__init__(log, RetryDelays.between(_RETRY_S, _RETRY_S))
+    def __init__(self, client: KubeClient, pod_set: PodSet, clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__(log, _RETRY_DELAYS)
+        self._clock = clock
+        self._contact = ApiContact()
         self._client = client
         self._pod_set = pod_set
         self._read: dict[MemberId, ObservedPod] = {}
@@ -54,28 +62,39 @@ class PodReadiness(Reconciler):
         """Names of the pods that have had a watch event since the last request to list the pods."""
         self._is_watch_silent = False
         """Whether no watch event has arrived since `PodController` last listed the pods."""
+        self._is_watch_connecting = False
+        self._is_list_requested = False
         self._listing = asyncio.Lock()
         self.on_change: Callable[[], object] = lambda: None
+
+    @property
+    def has_lost_api(self) -> bool:
+        return self._contact.is_lost(self._clock())
+
+    @property
+    def reaches_api(self) -> bool | None:
+        """See `ApiContact.reaches_api`."""
+        return self._contact.reaches_api(self._clock())
 
     def health(self, name: MemberId) -> PodHealth | None:
         """Return whether a pod is Ready and whether it is terminating, as last observed.
 
-        Return `None` if the pod is unknown or does not belong to the agents' StatefulSet.
+        Return `None` if the pod is unknown or does not belong to the agents' StatefulSet, or if the API is lost.
         """
         pod = self._pods.get(name)
-        return pod.health if pod is not None and pod.metadata.ours else None
+        return pod.health if pod is not None and pod.metadata.ours and not self.has_lost_api else None
 
-    def unready(self) -> frozenset[MemberId]:
-        """Return the pods that are known not to be Ready."""
-        return frozenset(name for name, pod in self._pods.items() if not pod.health.ready)
+    def revision(self, name: MemberId) -> str | None:
+        """Return the StatefulSet revision of a pod, or `None` if it is unknown."""
+        return self._pods[name].metadata.revision if name in self._pods else None
 
     def ready_leaders(self) -> tuple[MemberId, ...] | None:
-        """Return the names of the Ready pods with the leader label, or `None` if no pods are known yet.
+        """Return the names of the Ready pods with the leader label, or `None` if they are unknown.
 
         Pods outside the StatefulSet are included if they match its selector, because a Service would route to them too.
         """
         ready = (name for name, pod in self._pods.items() if pod.metadata.role == LEADER and pod.health.ready)
-        return tuple(sorted(ready)) if self._pods else None
+        return tuple(sorted(ready)) if self._pods and not self.has_lost_api else None
 
     def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
         """Update the stored state of a pod from a watch event."""
@@ -88,11 +107,41 @@ class PodReadiness(Reconciler):
             self._pods[name] = pod
         self.on_change()
 
+    def watch_connecting(self, is_connecting: bool) -> None:
+        """Record whether the watch is trying to connect, and therefore delivers no events."""
+        self._is_watch_connecting = is_connecting
+        self.enqueue()
+
+    def request_list(self) -> None:
+        """List the pods soon, and repeat that until it succeeds."""
+        if not self._is_list_requested:
+            self._is_list_requested = True
+            self.enqueue()
+
+    @contextlib.contextmanager
+    def recording_contact(self) -> Iterator[None]:
+        """Record whether the request in the `with` block has reached the Kubernetes API."""
+        started_at = self._clock()
+        try:
+            yield
+        except KubeBusy:  # an overloaded API server is no reason to move the leadership
+            raise
+        except KubeError:
+            self._contact.failed(self._clock())
+            self.request_list()
+            self.on_change()
+            raise
+        if self.has_lost_api:  # the stored states are too old to trust
+            self._pods = {name: pod for name, pod in self._pods.items() if name in self._changed}
+        self._contact.succeeded(started_at)
+
     async def refresh(self) -> None:
         """List the pods through the Kubernetes API, and update their stored state. Raises `KubeError`."""
         async with self._listing:
             self._changed.clear()
-            found = await self._client.list(PODS, labels=self._pod_set.selector)
+            with self.recording_contact():
+                found = await self._client.list(PODS, labels=self._pod_set.selector)
+            self._is_list_requested = False
             listed = {MemberId(pod.metadata.name): WatchedPod.of(pod, self._pod_set) for pod in found}
             # An event that arrived meanwhile may be newer than the list. If it is older, another event will follow.
             self._pods = {name: pod for name, pod in listed.items() if name not in self._changed} | {
@@ -114,11 +163,12 @@ class PodReadiness(Reconciler):
         await asyncio.sleep(_WATCH_DELAY_S)
 
     async def reconcile(self) -> Result:
-        """List the pods with their status if the watch appears to have missed a change."""
+        """List the pods with their status if that was requested, or if the watch may have missed a change."""
         watched = {name: pod.metadata for name, pod in self._pods.items()}
-        if self._is_watch_silent and _versions(self._read) != _versions(watched):
+        has_missed_change = self._is_watch_silent and _versions(self._read) != _versions(watched)
+        if self._is_list_requested or self._is_watch_connecting or has_missed_change:
             await self.refresh()
-        return Result()
+        return Result(requeue_after=0.0 if self._is_watch_connecting else None)
 
     def describe_failure(self, error: KubeError) -> str:
         return "cannot read the readiness of the agents' pods (will retry)"

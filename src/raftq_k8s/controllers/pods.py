@@ -93,7 +93,13 @@ class PodController:
 
     async def run(self) -> None:
         """Run the kopf handlers until cancelled."""
-        await NamespaceWatch(self._client, [PODS], self.register_handlers, labels=self.pod_set.selector).run()
+        await NamespaceWatch(
+            self._client,
+            [PODS],
+            self.register_handlers,
+            labels=self.pod_set.selector,
+            on_connecting=self._readiness.watch_connecting,
+        ).run()
 
     def register_handlers(self, registry: "kopf.OperatorRegistry", call_in_agent: CallInAgent) -> None:
         """Register the kopf handlers. They run in kopf's thread, so they only decode the pod and pass it on."""
@@ -143,7 +149,8 @@ class PodController:
 
     async def list(self) -> tuple[ObservedPod, ...]:
         """List the pods that match the StatefulSet's selector. Raises `KubeError`."""
-        pods = tuple(map(self._observe, await self._client.list(POD_METADATA, labels=self.pod_set.selector)))
+        with self._readiness.recording_contact():
+            pods = tuple(map(self._observe, await self._client.list(POD_METADATA, labels=self.pod_set.selector)))
         before, self._listed = self._listed, {pod.name for pod in pods if pod.ours}
         self._discovery.pods_listed(self._listed)
         self._readiness.pods_listed(pods)

@@ -81,16 +81,19 @@ class NamespaceWatch:
         handlers: RegisterHandlers,
         *,
         labels: str = "",
+        on_connecting: Callable[[bool], None] = lambda is_connecting: None,
         first_restart_s: float = _FIRST_RESTART_S,
     ) -> None:
         """Prepare to run `handlers` for the `resources` in the namespace of `client` that match the selector `labels`.
 
-        kopf opens its own connections, with the credentials of `client`.
+        kopf opens its own connections, with the credentials of `client`. `on_connecting` gets `True` when kopf tries to
+        start or resume the watch, and `False` when the API server has accepted or forbidden it.
         """
         self._config = config = msgspec.structs.replace(client.config, namespace=client.namespace)
         self._resources = resources
         self._handlers = handlers
         self._labels = labels
+        self._on_connecting = on_connecting
         self._first_restart_s = first_restart_s
         self._tls = api_tls(config.url, config.authority)
         self._loop = ControlLoop(log)
@@ -111,7 +114,9 @@ class NamespaceWatch:
 
     async def _watch(self, tls: TlsOption) -> BaseException | None:
         """Run kopf until it exits or the CA file changes. Return the error that kopf exited with, if any."""
-        thread = _KopfThread(self._config, tls, self._resources, self._labels, self._handlers, self._received)
+        thread = _KopfThread(
+            self._config, tls, self._resources, self._labels, self._handlers, self._received, self._on_connecting
+        )
         thread.start()
         try:
             while not thread.ended.done() and self._tls.get_last_valid() is tls:
@@ -174,6 +179,7 @@ class _KopfThread(threading.Thread):
         labels: str,
         handlers: RegisterHandlers,
         on_event: CallInAgent,
+        on_connecting: Callable[[bool], None],
     ) -> None:
         """Prepare the thread. `on_event` receives the calls of the handlers, in the caller's event loop."""
         super().__init__(name=f"watch-{config.namespace}"[:15], daemon=True)
@@ -183,6 +189,7 @@ class _KopfThread(threading.Thread):
         self._labels = labels
         self._handlers = handlers
         self._on_event = on_event
+        self._on_connecting = on_connecting
         self._caller = asyncio.get_running_loop()
         self._loop = asyncio.new_event_loop()
         self._stopped = asyncio.Event()
@@ -211,8 +218,18 @@ class _KopfThread(threading.Thread):
         return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=self._tls, socket_factory=create_api_socket),
             headers={"User-Agent": "raftq"} | ({"Authorization": f"Bearer {token}"} if token else {}),
-            middlewares=[_obey_retry_after],
+            middlewares=[_obey_retry_after, self._report_connecting],
         )
+
+    async def _report_connecting(
+        self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+    ) -> aiohttp.ClientResponse:
+        """Infer the state of the watch from kopf's requests, because kopf has no callback for it."""
+        self._call(self._on_connecting, True)
+        response = await send(request)
+        if response.status == 403 or (response.status == 200 and "watch" in request.url.query):
+            self._call(self._on_connecting, False)
+        return response
 
     async def _operate(self) -> None:
         import kopf  # imported late, because it is slow to load, takes 5 MiB, and is needed only in pods

@@ -6,18 +6,19 @@ and reads no clock; all times are durations in seconds.
 
 Rules:
 
- 1. *Cause.* The leader hands over if its application has failed the health check for too long, or if its pod is not
-    Ready. It never does so while the cluster is paused.
- 2. *Healthy successor.* The successor's application must pass the health check. If the cause is readiness, the
-    successor's pod must also be Ready. Without such a pod, the leader stays, because a new leader would not help.
+ 1. *Cause.* The leader hands over if its pod is not Ready, or if its application has failed the health check for too
+    long. It also hands over if it has lost the Kubernetes API: it then cannot set the label, and Kubernetes will soon
+    mark the pods of a node without the API as not Ready. A pause blocks all three. A drained leader always hands over.
+ 2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
-    Also, an application may be Ready only while it leads. A leader that has not been Ready since its election
-    therefore does not hand over to a pod that led within the last `ROLE_CHANGE_S`.
- 4. *Back-off.* Leadership itself may make a pod unready, for example if the traffic overloads the application. So only
-    the first handover is immediate. The wait doubles with each further handover in the cluster, up to
-    `MAX_BACK_OFF_S`. It is reset if `CALM_S` passes after the wait without a handover. A leader whose pod was already
-    unready at its election does not wait, because leading cannot be the reason. This exception cannot cause a cycle of
-    handovers, because the successor is Ready at its own election.
+    Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, a leader that
+    has not been Ready since its election therefore does not hand over to a pod that led in the last `ROLE_CHANGE_S`.
+ 4. *Back-off.* Leadership itself may break an application, for example if the traffic overloads it. So only the first
+    handover of a broken leader is immediate. The wait doubles with each further one in the cluster, up to
+    `MAX_BACK_OFF_S`. It is reset if `CALM_S` passes after the wait without a handover.
+ 5. *No back-off if leading cannot be the reason.* That is so if the leader is drained or has lost the API, or if it was
+    already broken at its election and the successor is fit. Such handovers do not lengthen the back-off either. An
+    application cannot cause a cycle of them, because the successor works at its own election.
 
 `tests/unit/node/test_handover_model.py` tests these rules against simulated applications.
 """
@@ -30,8 +31,9 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.control_loop import backoff
+from raftq_k8s.node.health_history import ROLE_CHANGE_S
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import TransferTarget, best_successor
+from raftq_k8s.node.transfer_target import Peer, PodHealth, choose_successor
 from raftq_k8s.raft.types import MemberId
 
 FIRST_BACK_OFF_S: Final = 10.0
@@ -51,18 +53,6 @@ During this period, a pod that has not been Ready yet causes no leadership hando
 
 The value is the default period of a Kubernetes readiness probe.
 """
-ROLE_CHANGE_S: Final = 90.0
-"""Assumed delay, in seconds, between a pod gaining or losing leadership and the resulting change in its readiness.
-
-The value allows 60 seconds for the application to learn its role, plus 30 seconds for three failed probes.
-"""
-
-
-class PodHealth(msgspec.Struct, frozen=True):
-    """Whether a pod is Ready and whether it is terminating, as reported by Kubernetes."""
-
-    ready: bool
-    terminating: bool = False
 
 
 class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +62,13 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """State of the leader's pod. `None` if it is unknown, or if handovers based on pod readiness are disabled."""
     application_failed: bool = False
     """Whether the application's health check has been failing for longer than the configured tolerance."""
+    has_lost_api: bool = False
+    drained: bool = False
     paused: bool = False
+    ready_as_follower: bool = False
+    """See `ReadinessHistory.ready_as_follower`."""
+    unhealthy_for_s: float = 0.0
+    """Seconds since the application began to fail its health check. 0 if it passes."""
     unready_for_s: float = 0.0
     """Seconds since the leader's pod was last Ready. Infinite if this process has never seen the pod Ready."""
     leader_for_s: float = math.inf
@@ -86,17 +82,9 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     def was_elected_unready(self) -> bool:
         return self.unready_for_s > self.leader_for_s
 
-
-class Peer(msgspec.Struct, frozen=True, kw_only=True):
-    """A voter that could take over from the leader: it is connected, has caught up and is allowed to lead."""
-
-    name: MemberId
-    pod: PodHealth | None
-    application_healthy: bool = True
-    since_leading_s: float = math.inf
-    """Seconds since this voter was last the leader. Infinite if it is not known to have led."""
-    since_attempt_s: float = math.inf
-    """Seconds since the current leader last tried to hand over to this voter. Infinite if it has not tried."""
+    @property
+    def was_elected_broken(self) -> bool:
+        return self.was_elected_unready or self.unhealthy_for_s > self.leader_for_s
 
 
 class StayReason(StrEnum):
@@ -121,7 +109,7 @@ _DESCRIPTIONS: Final = {
     StayReason.STARTING: "the agent has only just started",
     StayReason.NO_SUCCESSOR: "no other pod is healthy and able to take over",
     StayReason.BACK_OFF: "leadership was handed over recently, and the back-off delay has not passed yet",
-    StayReason.API_UNAVAILABLE: "a request to the Kubernetes API failed",
+    StayReason.API_UNAVAILABLE: "the Kubernetes API is unavailable",
     StayReason.TRANSFER_FAILED: "the last attempt to transfer leadership failed",
 }
 
@@ -133,20 +121,22 @@ class KeepLeadership(msgspec.Struct, frozen=True):
 class HandOver(msgspec.Struct, frozen=True):
     successor: MemberId
     cause: TransferCause
+    adds_back_off: bool = True
+    """Whether this handover counts towards the back-off of later ones."""
 
 
-def find_cause(leader: LeaderHealth) -> TransferCause | None:
-    """Return why the leader should hand over: its application is unhealthy, or its pod is not Ready.
-
-    Return `None` if neither applies.
+def find_causes(leader: LeaderHealth) -> list[TransferCause]:
+    """Return the reasons why the leader should hand over. Those without a back-off come first.
 
     The readiness of a terminating pod is ignored, because the agent hands over anyway when it shuts down.
     """
-    if leader.application_failed:
-        return TransferCause.APPLICATION_UNHEALTHY
-    if leader.pod is not None and not leader.pod.ready and not leader.pod.terminating:
-        return TransferCause.POD_NOT_READY
-    return None
+    applies = {
+        TransferCause.SHUTDOWN: leader.drained,
+        TransferCause.API_UNREACHABLE: leader.has_lost_api,
+        TransferCause.APPLICATION_UNHEALTHY: leader.application_failed,
+        TransferCause.POD_NOT_READY: leader.pod == PodHealth(ready=False) and not leader.application_failed,
+    }
+    return [cause for cause in applies if applies[cause]]
 
 
 def decide_handover(
@@ -155,25 +145,35 @@ def decide_handover(
     """Decide whether an unhealthy leader should transfer its leadership, and to which of `peers`.
 
     Return `None` if the leader is healthy. `handover_ages_s` contains the seconds since each recent handover in the
-    cluster.
+    cluster that counts towards the back-off.
     """
-    cause = find_cause(leader)
-    if cause is None:
-        return None
-    if leader.paused:
+    in_back_off = back_off_left_s(handover_ages_s) > 0
+    staying = [peer for peer in peers if not (peer.pod and peer.pod.terminating)]
+    decision = None
+    for cause in find_causes(leader):
+        decision = _decide_for(cause, leader, staying, in_back_off)
+        if isinstance(decision, HandOver):
+            break
+    return decision
+
+
+def _decide_for(
+    cause: TransferCause, leader: LeaderHealth, peers: Sequence[Peer], in_back_off: bool
+) -> HandOver | KeepLeadership:
+    if leader.paused and not leader.drained:
         return KeepLeadership(StayReason.PAUSED)
-    better = [peer for peer in peers if peer.application_healthy and not (peer.pod and peer.pod.terminating)]
     if cause is TransferCause.POD_NOT_READY:
         if _awaits_first_probe(leader):
             return KeepLeadership(StayReason.STARTING)
-        better = [peer for peer in better if _is_ready_as_follower(peer, leader)]
-    successor = best_successor(map(_as_candidate, better))
+        if _may_become_ready_by_leading(leader, peers):
+            peers = [peer for peer in peers if peer.since_leading_s >= ROLE_CHANGE_S]
+    successor = choose_successor(peers, cause)
     if successor is None:
-        return KeepLeadership(StayReason.NO_SUCCESSOR)
-    was_broken_before = cause is TransferCause.POD_NOT_READY and leader.was_elected_unready
-    if not was_broken_before and back_off_left_s(handover_ages_s) > 0:
-        return KeepLeadership(StayReason.BACK_OFF)
-    return HandOver(successor, cause)
+        is_about_api = cause is TransferCause.API_UNREACHABLE
+        return KeepLeadership(StayReason.API_UNAVAILABLE if is_about_api else StayReason.NO_SUCCESSOR)
+    if not _needs_back_off(cause, leader, successor):
+        return HandOver(successor.name, cause, adds_back_off=False)
+    return KeepLeadership(StayReason.BACK_OFF) if in_back_off else HandOver(successor.name, cause)
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
@@ -193,12 +193,12 @@ def _awaits_first_probe(leader: LeaderHealth) -> bool:
     return math.isinf(leader.unready_for_s) and leader.member_for_s < STARTUP_S
 
 
-def _is_ready_as_follower(peer: Peer, leader: LeaderHealth) -> bool:
-    if peer.pod is None or not peer.pod.ready:
+def _may_become_ready_by_leading(leader: LeaderHealth, peers: Sequence[Peer]) -> bool:
+    followers_can_be_ready = leader.ready_as_follower or any(peer.ready_as_follower for peer in peers)
+    return leader.was_elected_unready and not followers_can_be_ready
+
+
+def _needs_back_off(cause: TransferCause, leader: LeaderHealth, successor: Peer) -> bool:
+    if cause in (TransferCause.SHUTDOWN, TransferCause.API_UNREACHABLE):
         return False
-    return not leader.was_elected_unready or peer.since_leading_s >= ROLE_CHANGE_S
-
-
-def _as_candidate(peer: Peer) -> TransferTarget:
-    unready = peer.pod is not None and not peer.pod.ready
-    return TransferTarget(peer.name, unready=unready, last_tried=-min(peer.since_leading_s, peer.since_attempt_s))
+    return not (leader.was_elected_broken and successor.is_fit)

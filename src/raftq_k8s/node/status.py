@@ -180,6 +180,7 @@ class TransferCause(StrEnum):
     APPLICATION_UNHEALTHY = "application-unhealthy"
     PREFERENCE = "preference"
     DISK_FULL = "disk-full"
+    API_UNREACHABLE = "api-unreachable"
 
     @property
     def description(self) -> str:
@@ -193,6 +194,7 @@ _CAUSES: Final = {
     TransferCause.APPLICATION_UNHEALTHY: "the leader's application was unhealthy",
     TransferCause.PREFERENCE: "another member is preferred",
     TransferCause.DISK_FULL: "the leader's disk was full",
+    TransferCause.API_UNREACHABLE: "the leader could not reach the Kubernetes API",
 }
 
 
@@ -217,9 +219,9 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     from the start of the process.
     """
     cause: str | None = None
-    """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`
-    or `disk-full`. `None` if this was not a transfer. Only the previous leader knows the cause, so the value is also
-    `None` unless that member contributed to this history.
+    """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`,
+    `disk-full` or `api-unreachable`. `None` if this was not a transfer. Only the previous leader knows the cause, so
+    the value is also `None` unless that member contributed to this history.
     """
 
 

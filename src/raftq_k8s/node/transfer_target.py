@@ -1,70 +1,135 @@
-"""Chooses the next leader when this member hands over its leadership.
+"""Chooses the next leader when this member gives up its leadership.
 
-A leader hands over, for example, when it shuts down, when it is unhealthy, or when another member is preferred. Any
-voter that is connected and has nearly caught up can take over. These voters are compared by the following criteria, and
-the first difference decides:
+A member is *fit* if it may lead, has caught up, has room on its volume, has a Ready pod that is not terminating, passes
+its health check, and has not lost the Kubernetes API. What the successor needs depends on the cause of the transfer:
 
- 1. Avoid a member with a full volume, because it could not accept writes.
- 2. Avoid a pod that is terminating.
- 3. Avoid a pod that is not Ready, because Services would not route to it.
- 4. Prefer the member that was tried least recently, so that one with a healthy application is found quickly.
- 5. Avoid a pod that a rollout has yet to replace, because leadership would move twice.
+- At a shutdown or a client's request, the leader must go, so any member that may lead is acceptable.
+- After a failed health check, the successor needs neither a Ready pod nor the API. Some applications are Ready only
+  while they lead, and some clients find the leader without a Service.
+- In all other cases the successor must be fit, because a new leader would not help otherwise.
+
+The acceptable members are compared by these criteria, and the first difference decides:
+
+ 1. Prefer a member that is fit, or comes closest.
+ 2. Avoid a member that has failed to take over, and above all the one that failed last.
+ 3. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
+ 4. Avoid a member that does not answer, because it may have just failed.
+ 5. If the application is at fault, prefer the member that led least recently, so that a working one is found quickly.
  6. Follow the configured preference: first priority, then zone.
  7. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
-
-Each caller knows only some of these facts. The unknown ones keep their default values and do not affect the choice.
 """
 
-from collections.abc import Iterable, Sequence
+import math
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from raftq_k8s.node.status import MemberStatus
+from raftq_k8s.node.status import MemberStatus, TransferCause
 from raftq_k8s.raft.types import MemberId
 
 MAX_SUCCESSOR_LAG: Final = 1000
-"""Maximum replication lag, in log entries, of a voter that is chosen as the next leader.
+"""Maximum replication lag, in log entries, of a voter that counts as caught up.
 
-The limit is needed because writes wait during a leadership transfer until the voter has caught up.
+The limit is needed because writes wait during a leadership transfer until the voter has the whole log.
 """
 
 
-class TransferTarget(msgspec.Struct, frozen=True):
-    """A member that could become the next leader, with the facts that are used to rank it."""
+class PodHealth(msgspec.Struct, frozen=True):
+    """Whether a pod is Ready and whether it is terminating, as reported by Kubernetes."""
+
+    ready: bool
+    terminating: bool = False
+
+
+READY: Final = PodHealth(ready=True)
+
+
+class Peer(msgspec.Struct, frozen=True, kw_only=True):
+    """What the leader knows about another connected voter."""
 
     name: MemberId
+    caught_up: bool = True
     volume_full: bool = False
-    terminating: bool = False
-    unready: bool = False
-    last_tried: float = 0.0
-    """Time at which the member last led or was asked to take over.
-
-    The value is used only for ranking: an earlier time is preferred.
-    """
+    may_lead: bool = True
+    """False if the member has the setting `nofailover` or is draining."""
+    pod: PodHealth | None = READY
+    """`None` if the pod's state is unknown. Where readiness does not affect the leadership, every pod is Ready."""
+    application_healthy: bool = True
+    reaches_api: bool | None = None
+    """See `ApiContact.reaches_api`."""
+    ready_as_follower: bool = False
+    """See `ReadinessHistory.ready_as_follower`."""
+    answered: bool = True
+    """Whether the member has answered the leader's query about its health."""
     outdated: bool = False
-    """Whether the member's pod has yet to be replaced by a rolling update."""
+    """Whether the pod has the leader's revision, so that a rollout that replaces the leader will replace it too."""
     preference: tuple[int, bool] = (0, False)
     """The member's configured leader priority, and whether it runs in the preferred zone."""
+    since_leading_s: float = math.inf
+    """Seconds since this voter was last the leader. Infinite if it is not known to have led."""
+    since_attempt_s: float = math.inf
+    """Seconds since the current leader last tried to hand over to this voter. Infinite if it has not tried."""
+
+    @property
+    def is_fit(self) -> bool:
+        return self.may_lead and not any((*_serving_defects(self), *_routing_defects(self)))
 
 
-def successor_candidates(me: MemberId, members: Sequence[MemberStatus]) -> list[MemberStatus]:
-    """Return the voters that could take over from `me`.
+def connected_voters(me: MemberId, members: Iterable[MemberStatus]) -> list[Peer]:
+    """Return the voters that are connected to the leader `me`, with the facts that Raft knows about them."""
+    return [
+        Peer(
+            name=each.name,
+            caught_up=each.lag is not None and each.lag <= MAX_SUCCESSOR_LAG,
+            volume_full=each.volume_full,
+        )
+        for each in members
+        if each.name != me and each.kind == "voter" and each.connected
+    ]
 
-    Each is connected, and is at most `MAX_SUCCESSOR_LAG` log entries behind.
-    """
-    others = (member for member in members if member.name != me and member.kind == "voter" and member.connected)
-    return [member for member in others if (member.lag or 0) <= MAX_SUCCESSOR_LAG]
+
+def choose_successor(peers: Iterable[Peer], cause: TransferCause) -> Peer | None:
+    """Return the best successor for a transfer with this cause, or `None` if no peer is acceptable."""
+    acceptable = (peer for peer in peers if _is_acceptable(peer, cause))
+    return min(acceptable, key=lambda peer: _rank(peer, cause), default=None)
 
 
-def best_successor(candidates: Iterable[TransferTarget]) -> MemberId | None:
-    best = min(candidates, key=_rank, default=None)
-    return None if best is None else best.name
+def _is_acceptable(peer: Peer, cause: TransferCause) -> bool:
+    match cause:
+        case TransferCause.SHUTDOWN | TransferCause.REQUESTED:
+            return peer.may_lead
+        case TransferCause.APPLICATION_UNHEALTHY:
+            return peer.may_lead and not any(_serving_defects(peer))
+        case TransferCause.API_UNREACHABLE:  # an idle member may not have noticed yet that the API is down for all
+            return peer.is_fit and peer.reaches_api is True
+        case _:
+            return peer.is_fit
 
 
-def _rank(member: TransferTarget) -> tuple[object, ...]:
-    """Return the sort key of a candidate. The lowest key is the best."""
-    priority, in_zone = member.preference
-    ordinal = int(member.name.rpartition("-")[2])
-    health = member.volume_full, member.terminating, member.unready
-    return (*health, member.last_tried, member.outdated, -priority, not in_zone, ordinal)
+def _serving_defects(peer: Peer) -> tuple[bool, ...]:
+    """Return what would keep the peer from working as the leader, with the worst defect first."""
+    terminating = peer.pod is not None and peer.pod.terminating
+    return not peer.caught_up, peer.volume_full, terminating, not peer.application_healthy
+
+
+def _routing_defects(peer: Peer) -> tuple[bool, ...]:
+    """Return what would keep a Service from routing to the peer, with the worst defect first."""
+    return peer.reaches_api is False, peer.pod is None or not peer.pod.ready
+
+
+def _rank(peer: Peer, cause: TransferCause) -> tuple[object, ...]:
+    """Return the sort key of a peer. The lowest key is the best."""
+    priority, in_zone = peer.preference
+    is_application_at_fault = cause in (TransferCause.POD_NOT_READY, TransferCause.APPLICATION_UNHEALTHY)
+    return (
+        *_serving_defects(peer),
+        *_routing_defects(peer),
+        -peer.since_attempt_s,
+        peer.outdated and cause is TransferCause.SHUTDOWN,
+        not peer.answered,
+        -peer.since_leading_s if is_application_at_fault else 0.0,
+        -priority,
+        not in_zone,
+        int(peer.name.rpartition("-")[2]),
+    )

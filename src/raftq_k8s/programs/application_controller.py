@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -20,7 +20,6 @@ from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
 from raftq_k8s.programs import application_lease as rules
 from raftq_k8s.programs import hooks
 from raftq_k8s.programs.application_lease import ApplicationLease
@@ -107,8 +106,8 @@ class ApplicationController:
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
         """Latest term in which this leader warned that it is waiting for an earlier cluster's application."""
-        self._tried: dict[MemberId, Term] = {}
-        """For each member, the latest term in which it led or was asked to lead. Used to choose the next leader."""
+        self.choose_successor: Callable[[TransferCause], Awaitable[MemberId]] | None = None
+        """Returns the target of a transfer, or raises `InvalidTransferTarget`. If it is not set, Raft chooses."""
         self._start_task: asyncio.Task[None] | None = None
         self._notify_task: asyncio.Task[None] | None = None
         """Background task that passes a lease renewal or a leader change to the hooks."""
@@ -260,8 +259,6 @@ class ApplicationController:
         with contextlib.suppress(NotStarted):
             while True:
                 leadership = await self._node.next_leadership(leadership)
-                if leadership.leader is not None:
-                    self._tried[leadership.leader] = leadership.term
                 self._loop.enqueue()
 
     async def _act_until_cancelled(self) -> None:
@@ -345,9 +342,9 @@ class ApplicationController:
         try:
             if paused is not None:
                 raise TransferFailed("the cluster is paused")
-            successor = await self._node.transfer_leadership(
-                self._choose_successor(term), _TRANSFER_TIMEOUT_S, cause=TransferCause.APPLICATION_UNHEALTHY
-            )
+            cause = TransferCause.APPLICATION_UNHEALTHY
+            target = None if self.choose_successor is None else await self.choose_successor(cause)
+            successor = await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S, cause=cause)
             log.info("transferred leadership to %s, because this member cannot run the application", successor)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             log.warning(
@@ -358,15 +355,6 @@ class ApplicationController:
             if self._lease.needs_new_term(term):
                 self._node.observe_term(Term(term + 1))
         self._lease.transfer_ended(self._clock())
-
-    def _choose_successor(self, term: Term) -> MemberId | None:
-        successor = best_successor(
-            TransferTarget(each.name, each.volume_full, last_tried=self._tried.get(each.name, NO_TERM))
-            for each in successor_candidates(self._member, self._node.members.statuses())
-        )
-        if successor is not None:
-            self._tried[successor] = term
-        return successor
 
     # ------------------------------------------------------------------------------------------------------------ hooks
 

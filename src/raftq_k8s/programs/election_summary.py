@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftq_k8s.programs.coordinator import USUAL_LEASE, ElectionCoordinator, WaitingCandidate, next_candidate
-from raftq_k8s.programs.election_status import SILENT_MS, ElectionStatus, TrialStatus
+from raftq_k8s.programs.election_status import FIRST_PROTECTED, SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.programs.trials import Trials, outcome_of, revision_of
 from raftq_k8s.raft.types import Milliseconds
@@ -38,7 +38,8 @@ def describe(
             waiting=_pods(waiting),
             stops_within_ms=None,
             problem=_describe_wait(coordinator.may_start_at(raft, table, name, next_lease) - raft.now),
-            earlier_wrappers=_legacy_wrappers(everyone, wrappers),
+            earlier_wrappers=_legacy_wrappers(everyone, wrappers, VERSION),
+            unprotected_wrappers=_legacy_wrappers(everyone, wrappers, FIRST_PROTECTED),
             trials=_describe_trials(trials, _pods(waiting)),
         )
     has_ended, silent_ms = coordinator.has_ended(raft, table, name), coordinator.silent_ms(raft, name)
@@ -55,7 +56,8 @@ def describe(
         problem=_describe_problem(holder, waiting, has_ended=has_ended, lost_ms=silent_ms if keeps else 0.0)
         or _describe_failed_trial(trials, (holder.pod, *_pods(waiting))),
         silent_ms=silent_ms,
-        earlier_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers),
+        earlier_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers, VERSION),
+        unprotected_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers, FIRST_PROTECTED),
         trials=_describe_trials(trials, (holder.pod, *_pods(waiting))),
     )
 
@@ -76,8 +78,8 @@ def _describe_failed_trial(trials: Trials, pods: Sequence[str]) -> str | None:
     return None
 
 
-def _legacy_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str]) -> tuple[str, ...]:
-    return tuple(pod for key, pod in pods.items() if key in wrappers and _order(wrappers[key]) < _order(VERSION))
+def _legacy_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str], before: str) -> tuple[str, ...]:
+    return tuple(pod for key, pod in pods.items() if key in wrappers and _order(wrappers[key]) < _order(before))
 
 
 def _order(release: str) -> tuple[int, ...]:

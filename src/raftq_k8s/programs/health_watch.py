@@ -97,6 +97,11 @@ class PermanentApplicationWatch:
     def is_healthy(self) -> bool:
         return self.problem is None
 
+    @property
+    def unhealthy_for_s(self) -> float:
+        """Seconds for which the checks have been failing without interruption. 0 if the last check passed."""
+        return max(0.0, self._clock() - self._unhealthy_since) / 1000
+
     async def run(self) -> None:
         """Check the application's health periodically, until cancelled."""
         while True:

@@ -25,6 +25,7 @@ const CAUSES = {
   "application-unhealthy": "the leader's application was unhealthy",
   preference: "another member is preferred",
   "disk-full": "the leader's disk was full",
+  "api-unreachable": "the leader could not reach the Kubernetes API",
 };
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {

@@ -15,9 +15,9 @@ from raftq_k8s.controllers.services.definition import InvalidService
 from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
 from raftq_k8s.node.config import RaftqOptions
-from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
+from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.programs.program_claim import ProgramIdentity

@@ -286,7 +286,7 @@ FORMATS = {
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,
-    "failovers-2.txt": failovers,
+    "failovers-3.txt": failovers,
     "programs-1.txt": programs,
     "kubernetes-1.txt": kubernetes,
 }

@@ -8,11 +8,14 @@ import msgspec
 import pytest
 
 from raftq_k8s.agent.handover_controller import HandoverController
+from raftq_k8s.agent.successors import Successors
 from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.errors import TransferFailed
-from raftq_k8s.node.handover import PodHealth
-from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
+from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus, TransferCause
+from raftq_k8s.node.transfer_target import PodHealth
+from raftq_k8s.raft.consensus import InvalidTransferTarget
+from raftq_k8s.raft.output import LeadershipState
 
 NAMES = ("raftq-0", "raftq-1", "raftq-2")
 
@@ -24,22 +27,24 @@ class FakeReadiness:
         """Changes that only a list shows."""
         self.error = None
         self.lists = 0
+        self.has_lost_api, self.reaches_api, self.revisions = False, None, {}
 
     def show(self, name, ready):
         self.watched[name] = ready
         self.on_change()
 
     def health(self, name):
-        return PodHealth(self.watched[name])
+        return None if self.has_lost_api else PodHealth(self.watched[name])
 
-    def unready(self):
-        return {name for name, ready in self.watched.items() if not ready}
+    def revision(self, name):
+        return self.revisions.get(name, "old")
 
     async def refresh(self):
         self.lists += 1
         if self.error is not None:
             raise self.error
         self.watched |= self.listed
+        self.has_lost_api = False
 
 
 class Leader:
@@ -55,14 +60,24 @@ class Leader:
         self.answers = {name: PeerHealth() for name in NAMES[1:]}
         self.may_lead, self.transfer_fails, self.transfers, self.asked = True, False, [], 0
         self.pods = FakeReadiness()
-        self.controller = HandoverController(
+        self.successors = Successors(
             self,
             "raftq-0",
             pods=self.pods,
+            follows_readiness=True,
+            has_health_check=health_check is not None,
+            ask=self.ask,
+            clock=lambda: self.now,
+        )
+        self.controller = HandoverController(
+            self,
+            "raftq-0",
+            successors=self.successors,
+            pods=self.pods,
+            follows_readiness=True,
             health_check=health_check,
             application=application,
             may_lead=lambda: self.may_lead,
-            ask=self.ask,
             clock=lambda: self.now,
         )
         self.pods.show("raftq-0", was_ready)
@@ -74,7 +89,11 @@ class Leader:
     def failovers(self):
         return self.history
 
-    async def ask(self, address, timeout_s):
+    def leadership(self):
+        return LeadershipState("leader", self.history[-1].term, "raftq-0", established=True)
+
+    async def ask(self, address, timeout_s, *, check_api):
+        assert check_api is self.pods.has_lost_api
         self.asked += 1
         return self.answers[address]
 
@@ -100,7 +119,7 @@ async def test_unready_leader_transfers_with_its_cause_and_tells_the_others(lead
     await leader.reconcile()
     leader.now += 3
     assert leader.transfers == [("raftq-1", "pod-not-ready")]
-    assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,))
+    assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,), pod_ready=False)
 
 
 async def test_ready_leader_sends_no_request(leader):
@@ -150,7 +169,7 @@ async def test_leader_stays_while_the_api_is_unavailable(leader):
 
 
 async def test_failed_health_check_needs_no_api_but_an_answer_of_the_successor():
-    leader = Leader(SimpleNamespace(has_failed=True, is_healthy=False))
+    leader = Leader(SimpleNamespace(has_failed=True, is_healthy=False, unhealthy_for_s=30.0))
     leader.pods.error, leader.answers["raftq-1"] = KubeUnreachable("no connection"), None
     await leader.reconcile()
     assert leader.transfers == [("raftq-2", "application-unhealthy")]
@@ -158,7 +177,7 @@ async def test_failed_health_check_needs_no_api_but_an_answer_of_the_successor()
 
 
 async def test_without_a_health_check_a_ready_pod_need_not_answer(leader):
-    leader.answers["raftq-1"] = None
+    leader.answers = dict.fromkeys(NAMES)
     assert await leader.reconcile() == (["raftq-1"], None)
 
 
@@ -183,6 +202,9 @@ async def test_previous_leader_is_distrusted_after_an_election_of_an_unready_pod
     leader.pods.watched["raftq-2"] = False
     leader.history += (Failover(time.time(), "raftq-1", "raftq-0", 2, "transfer", 1.0),)
     assert await leader.reconcile(after_s=60.0) == ([], "no-successor")
+    leader.answers["raftq-1"] = PeerHealth(ready_as_follower=True)
+    assert await leader.reconcile() == (["raftq-1"], None)
+    assert leader.controller.peer_health().handover_ages_s == ()
 
 
 async def test_member_that_has_just_joined_waits_for_its_first_probe():
@@ -211,9 +233,51 @@ async def test_application_that_the_agent_started_is_stopped_first():
     assert await leader.reconcile() == (["suspended", "raftq-1"], None)
 
 
-async def test_transfer_without_a_target_avoids_an_unready_pod(leader):
-    assert await leader.controller.ready_successor() is None
+async def test_drained_leader_keeps_trying(leader):
+    leader.may_lead, leader.answers = False, dict.fromkeys(NAMES, PeerHealth(may_lead=False))
+    leader.controller.set_drained(True)
+    assert await leader.reconcile() == ([], "no-successor")
+    leader.answers["raftq-2"] = PeerHealth()
+    await leader.reconcile()
+    assert leader.transfers == [("raftq-2", "shutdown")]
+
+
+async def test_leader_without_the_api_relies_on_what_the_members_say_about_their_pods(leader):
+    leader.pods.has_lost_api, leader.pods.error = True, KubeUnreachable("no connection")
+    assert await leader.reconcile() == ([], "api-unavailable"), "the answers are those of an earlier release"
+    leader.answers = {name: PeerHealth(pod_ready=name == "raftq-2", reaches_api=True) for name in NAMES}
+    await leader.reconcile()
+    assert leader.transfers == [("raftq-2", "api-unreachable")]
+
+
+async def test_leader_stays_if_the_api_has_returned_for_it_too(leader):
+    leader.pods.show("raftq-0", True)
+    leader.pods.has_lost_api = True
+    leader.answers = dict.fromkeys(NAMES, PeerHealth(pod_ready=True, reaches_api=True))
+    assert await leader.reconcile() == ([], None)
+
+
+async def test_transfer_without_a_target_prefers_a_ready_pod_and_needs_one_that_may_lead(leader):
     leader.pods.show("raftq-1", False)
-    assert await leader.controller.ready_successor() == "raftq-2"
+    assert await leader.controller.successor_on_request() == "raftq-2"
     leader.answers["raftq-2"] = PeerHealth(may_lead=False)
-    assert await leader.controller.ready_successor() is None
+    assert await leader.controller.successor_on_request() == "raftq-1"
+    leader.answers["raftq-1"] = PeerHealth(may_lead=False)
+    with pytest.raises(InvalidTransferTarget):
+        await leader.controller.successor_on_request()
+
+
+async def test_shutdown_chooses_an_updated_pod_even_if_the_watch_still_shows_it_as_unready(leader):
+    leader.pods.show("raftq-2", False)
+    leader.pods.revisions["raftq-2"], leader.pods.listed["raftq-2"] = "new", True
+    assert await leader.successors.choose(TransferCause.SHUTDOWN) == "raftq-2"
+
+
+@pytest.mark.parametrize(("elected", "second"), [("raftq-0", "raftq-2"), ("raftq-1", "raftq-1")])
+async def test_attempt_counts_as_failed_until_another_member_has_led(leader, elected, second):
+    assert await leader.successors.choose(TransferCause.REQUESTED) == "raftq-1"
+    leader.history += (
+        Failover(0.0, "raftq-0", elected, 2, "silent", 1.0),
+        Failover(0.0, elected, "raftq-0", 3, "silent", 1.0),
+    )
+    assert await leader.successors.choose(TransferCause.REQUESTED) == second

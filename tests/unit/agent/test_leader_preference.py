@@ -6,37 +6,42 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftq_k8s.agent.leader_preference import Preference, PreferenceController, preferred_leader, stable_time
+from raftq_k8s.agent.leader_preference import Preference, PreferenceController, stable_time
+from raftq_k8s.agent.successors import Successors
+from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.kube.resources import ENDPOINT_SLICES
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
-from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
+from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG, PodHealth
 from raftq_k8s.raft.output import LeadershipState
 
 HOUR = 3600.0
 
 
 def voter(ordinal, **changes):
-    status = MemberStatus(f"raftq-{ordinal}", "i", "voter", True, 1, 0, 1.0, 1.0, None)
+    status = MemberStatus(f"raftq-{ordinal}", "i", "voter", True, 1, 0, 1.0, 1.0, f"raftq-{ordinal}")
     return msgspec.structs.replace(status, **changes)
 
 
-def preferred(priorities, *others, zone="", zones={}):  # noqa: B006 (never changed)
+async def preferred(priorities, *others, zone="", zones={}):  # noqa: B006 (never changed)
     """Member that should lead instead of raftq-0."""
-    preference = Preference(priorities, zone)
-    return preferred_leader("raftq-0", (voter(0), *others), lambda member: preference.rank(member, zones))
+    leader = Leader(Preference(priorities, zone))
+    leader.node.members.statuses = lambda: (voter(0), *others)
+    for endpoint in leader.kube.endpoints:
+        endpoint["zone"] = zones.get(endpoint["targetRef"]["name"])
+    return next(iter(await leader.after(70.0)), None)
 
 
-def test_member_with_the_highest_priority_should_lead():
-    assert preferred({1: 5, 2: 10}, voter(1), voter(2)) == "raftq-2"
-    assert preferred({0: -1}, voter(1), voter(2)) == "raftq-1"
+async def test_member_with_the_highest_priority_should_lead():
+    assert await preferred({1: 5, 2: 10}, voter(1), voter(2)) == "raftq-2"
+    assert await preferred({0: -1}, voter(1), voter(2)) == "raftq-1"
 
 
-def test_leader_stays_unless_another_ranks_higher():
-    assert preferred({0: 10, 1: 10}, voter(1), voter(2)) is None
-    assert preferred({}, voter(1), voter(2)) is None
+async def test_leader_stays_unless_another_ranks_higher():
+    assert await preferred({0: 10, 1: 10}, voter(1), voter(2)) is None
+    assert await preferred({}, voter(1), voter(2)) is None
 
 
 @pytest.mark.parametrize(
@@ -44,16 +49,16 @@ def test_leader_stays_unless_another_ranks_higher():
     [{"connected": False}, {"kind": "learner"}, {"lag": MAX_SUCCESSOR_LAG + 1}, {"lag": None}, {"volume_full": True}],
     ids=str,
 )
-def test_unhealthy_member_should_not_lead(state):
-    assert preferred({1: 5, 2: 10}, voter(1), voter(2, **state)) == "raftq-1"
+async def test_unhealthy_member_should_not_lead(state):
+    assert await preferred({1: 5, 2: 10}, voter(1), voter(2, **state)) == "raftq-1"
 
 
-def test_preferred_zone_decides_between_equal_priorities():
+async def test_preferred_zone_decides_between_equal_priorities():
     zones = {"raftq-0": "a", "raftq-1": "b", "raftq-2": "b"}
-    assert preferred({2: 1}, voter(1), voter(2), zone="b", zones=zones) == "raftq-2"
-    assert preferred({}, voter(1), voter(2), zone="b", zones=zones) == "raftq-1"
-    assert preferred({0: 1}, voter(1), voter(2), zone="b", zones=zones) is None
-    assert preferred({}, voter(1), voter(2), zone="b") is None, "the zones are not known yet"
+    assert await preferred({2: 1}, voter(1), voter(2), zone="b", zones=zones) == "raftq-2"
+    assert await preferred({}, voter(1), voter(2), zone="b", zones=zones) == "raftq-1"
+    assert await preferred({0: 1}, voter(1), voter(2), zone="b", zones=zones) is None
+    assert await preferred({}, voter(1), voter(2), zone="b") is None, "the zones are not known yet"
 
 
 def lost(member, at):
@@ -128,17 +133,26 @@ class Leader:
         self.node, self.kube = FakeNode(), FakeKube()
         self.now = 1000.0
         self.is_shutting_down = False
-        self.unready = set()
+        self.unready, self.answers, self.asked = set(), {}, 0
+        pods = SimpleNamespace(
+            health=lambda name: PodHealth(name not in self.unready), revision=lambda name: None, has_lost_api=False
+        )
         self.controller = PreferenceController(
             self.node,
             preference,
             kube=self.kube,
             service="raftq-headless",
-            readiness=SimpleNamespace(unready=lambda: self.unready),
+            successors=Successors(
+                self.node, "raftq-0", pods=pods, follows_readiness=True, has_health_check=True, ask=self.ask
+            ),
             application=application,
             is_shutting_down=lambda: self.is_shutting_down,
             clock=lambda: self.now,
         )
+
+    async def ask(self, address, timeout_s, *, check_api):
+        self.asked += 1
+        return self.answers.get(address, PeerHealth())
 
     async def after(self, seconds):
         """Members to which leadership was transferred by then."""
@@ -165,6 +179,17 @@ async def test_preferred_pod_must_be_ready_for_the_whole_minute(leader):
     leader.unready = set()
     assert await leader.after(60.0) == []
     assert await leader.after(10.0) == ["raftq-2"]
+
+
+@pytest.mark.parametrize("answer", [PeerHealth(False), PeerHealth(may_lead=False), PeerHealth(reaches_api=False), None])
+async def test_preferred_member_must_be_fit(leader, answer):
+    leader.answers["raftq-2"] = answer
+    assert await leader.after(300.0) == []
+
+
+async def test_preferred_leader_asks_nobody():
+    leader = Leader(Preference({0: 1}))
+    assert (await leader.after(70.0), leader.asked) == ([], 0)
 
 
 async def test_minute_begins_again_when_the_target_was_unhealthy(leader):

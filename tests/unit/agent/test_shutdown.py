@@ -28,6 +28,7 @@ class FakeNode:
         self.connected = connected
         self.calls = []
         self.targets = []
+        self.is_handing_over = False
         self.stop_fails = self.release_fails = None
         self.routed = []
         """Whether the Services route to the successor, at each question."""
@@ -39,7 +40,7 @@ class FakeNode:
         self.calls.append(f"eligible: {eligible}")
 
     async def transfer_leadership(self, target, timeout_s, *, cause):
-        assert cause == "shutdown"
+        assert (cause, self.is_handing_over) == ("shutdown", False)
         self.calls.append("transfer")
         self.targets.append(target)
         outcome = self.outcomes.pop(0) if len(self.outcomes) > 1 else self.outcomes[0]
@@ -48,6 +49,12 @@ class FakeNode:
         if outcome is None:
             await asyncio.Event().wait()
         return outcome
+
+    async def choose_successor(self, cause):
+        return "cb"[len(self.targets) % 2]
+
+    def keep_handing_over(self, is_on):
+        self.is_handing_over = is_on
 
     def shutdown(self, timeouts=LONG):
         async def release():
@@ -71,9 +78,6 @@ class FakeNode:
                 raise answer
             return answer
 
-        async def choose_successor():
-            return "c"
-
         label = SimpleNamespace(leave_label_to_successor=lambda: self.calls.append("label left"))
 
         def redirect_clients():
@@ -83,12 +87,11 @@ class FakeNode:
             self,
             timeouts,
             redirect_clients=redirect_clients,
+            choose_successor=self.choose_successor,
+            keep_handing_over=self.keep_handing_over,
             application=SimpleNamespace(shut_down=stop_application),
             pods=SimpleNamespace(
-                label=label,
-                choose_successor=choose_successor,
-                release_routes=release,
-                routes=SimpleNamespace(route_only_to=is_routed_to),
+                label=label, release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)
             ),
             sleep=sleep,
         )
@@ -112,12 +115,20 @@ async def test_shutdown_steps_of_a_leader_are_in_order():
 async def test_without_kubernetes_and_application_only_leadership_is_transferred():
     node = FakeNode("b")
     timeouts = ShutdownTimeouts(quorum=0, transfer=5, route=5, settle=0)
-    shutdown = Shutdown(node, timeouts, redirect_clients=lambda: None, application=None, pods=None)
+    shutdown = Shutdown(
+        node,
+        timeouts,
+        redirect_clients=lambda: None,
+        choose_successor=node.choose_successor,
+        keep_handing_over=node.keep_handing_over,
+        application=None,
+        pods=None,
+    )
     assert not shutdown.has_begun()
     await shutdown.run("asked")
     assert shutdown.has_begun()
     assert node.calls == ["eligible: False", "transfer"]
-    assert node.targets == [None]
+    assert node.targets == ["c"]
 
 
 @pytest.mark.parametrize("error", [NotLeader("b"), NotStarted("not yet")])
@@ -127,10 +138,10 @@ async def test_follower_transfers_nothing(error):
     assert node.calls[-3:] == ["transfer", "routes released", "sleep 5"]
 
 
-async def test_after_a_failed_transfer_raft_chooses_the_successor():
+async def test_after_a_failed_transfer_the_successor_is_chosen_again():
     node = FakeNode(TransferFailed("b did not make it"), InvalidTransferTarget("not now"), "c")
     await node.shutdown().run("asked")
-    assert node.targets == ["c", None, None]
+    assert node.targets == ["c", "b", "c"]
 
 
 async def test_shutdown_ends_if_nobody_takes_over_in_time():
@@ -138,6 +149,7 @@ async def test_shutdown_ends_if_nobody_takes_over_in_time():
     async with asyncio.timeout(5):
         await node.shutdown(ShutdownTimeouts(quorum=0, transfer=0.01, route=0, settle=0)).run("asked")
     assert node.calls[-2:] == ["routes released", "sleep 0"]
+    assert node.is_handing_over
 
 
 async def test_shutdown_continues_if_the_application_cannot_be_stopped(caplog):
@@ -159,6 +171,7 @@ async def test_shutdown_waits_while_the_others_have_no_quorum():
     waiting = asyncio.create_task(node.shutdown().run("asked"))
     await until(lambda: node.calls.count("sleep 0.1") >= 3, "three checks of the quorum", every_s=0)
     assert not {"application stopped", "eligible: False"} & set(node.calls)  # no other member may be electable
+    assert node.is_handing_over
     node.connected = ("b", "c")
     await waiting
     assert node.calls[-2:] == ["routes released", "sleep 5"]

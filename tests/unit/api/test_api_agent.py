@@ -223,7 +223,7 @@ async def test_leader_counts_only_when_its_application_is_promoted(
     assert await health(http) == (503, 200)
 
 
-@pytest.mark.parametrize("health", [PeerHealth(), PeerHealth(False, False, (0.5, 812.0))], ids=str)
+@pytest.mark.parametrize("health", [PeerHealth(), PeerHealth(False, False, (0.5, 812.0), False, True, True)], ids=str)
 async def test_other_members_can_ask_whether_this_one_could_take_over(raftq: FakeRaftq, health: PeerHealth) -> None:
     api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(handover=SimpleNamespace(peer_health=lambda: health)))
     await api.start()

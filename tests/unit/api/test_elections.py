@@ -299,12 +299,14 @@ async def test_candidates_that_wait_are_refused_before_programs_that_run(scene):
         assert (await scene.renew(token))["lease_ms"] > 0
 
 
-async def test_earlier_wrappers_are_named(scene):
+@pytest.mark.parametrize(("version", "unprotected"), [("0.1.9", ["orders-b"]), ("0.3.0", [])])
+async def test_earlier_wrappers_are_named(scene, version, unprotected):
     scene.session.headers["User-Agent"] = f"raftq/{VERSION}"
     await scene.start()
-    scene.session.headers["User-Agent"] = "raftq/0.1.9"
+    scene.session.headers["User-Agent"] = f"raftq/{version}"
     await scene.join(BERT, "orders-b", hold_ms=1.0)
-    assert (await scene.list())[0]["earlier_wrappers"] == ["orders-b"]
+    [listed] = await scene.list()
+    assert (listed["earlier_wrappers"], listed["unprotected_wrappers"]) == (["orders-b"], unprotected)
 
 
 async def test_strange_user_agent_hides_no_election(scene):

@@ -1,16 +1,13 @@
-"""The next leader and the route to it, with a fake Kubernetes API."""
+"""The route to the leader, with a fake Kubernetes API."""
 
 import pytest
 
 from raftq_k8s.agent import operator_setup
-from raftq_k8s.controllers.label.protocol import AbsentPod, LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.leader_routes import is_routed_to
-from raftq_k8s.controllers.operator import Operator, choose_successor
+from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointSlice, ObjectMeta, PodReference
-from raftq_k8s.node.status import MemberStatus
-from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.operators import context_for, resolved_settings
 
@@ -40,72 +37,6 @@ def test_services_route_to_the_successor_alone(slices, is_routed):
     assert is_routed_to("b", "leader", slices) is is_routed
 
 
-ME = "raftq-2"
-
-
-def member(ordinal, kind="voter", connected=True, lag=0):
-    return MemberStatus(f"raftq-{ordinal}", "i", kind, connected, 1, lag, 1.0, 1.0, None)
-
-
-def pods(*revisions, terminating=()):
-    """Pods from ordinal 0 on; `None` for a pod that is not known."""
-    return {
-        f"raftq-{ordinal}": ObservedPod(
-            f"raftq-{ordinal}", "u", "1", None, LeaderAnnotations(), True, ordinal in terminating, revision
-        )
-        for ordinal, revision in enumerate(revisions)
-        if revision is not None
-    }
-
-
-FIVE = [member(ordinal) for ordinal in range(5)]
-
-
-@pytest.mark.parametrize(
-    ("seen", "best"),
-    [
-        (pods("old", "old", "old", "old", "old"), "raftq-0"),  # updated last in a rollout
-        (pods("old", "old", "old", "new", "new"), "raftq-3"),  # already updated
-        (pods("old", "old", "old", "old", "old", terminating={0}), "raftq-1"),
-        (pods("old", "old", "old", "new", "new", terminating={3, 4}), "raftq-0"),
-        (pods("old", "old", "old", "old", "old", terminating={0, 1, 3, 4}), "raftq-0"),
-        (pods(None, None, "old", "old", None), "raftq-3"),
-    ],
-)
-def test_successor_stays_then_is_updated_then_has_the_lowest_ordinal(seen, best):
-    assert choose_successor(ME, FIVE, seen) == best
-
-
-def test_ready_pod_is_preferred_to_an_updated_one():
-    seen = pods("old", "old", "old", "new", "new")
-    assert choose_successor(ME, FIVE, seen, {"raftq-0", "raftq-3", "raftq-4"}) == "raftq-1"
-    assert choose_successor(ME, FIVE, seen, set(seen)) == "raftq-3"
-
-
-def test_member_that_lags_is_no_successor():
-    lagging = member(0, lag=MAX_SUCCESSOR_LAG + 1)
-    members = [lagging, member(1, kind="learner"), member(2), member(3, connected=False), member(4)]
-    assert choose_successor(ME, members, pods(*["old"] * 5)) == "raftq-4"
-
-
-@pytest.mark.parametrize(
-    "seen",
-    [
-        {},
-        pods(None, None, "old"),
-        pods("old", "old", None),
-        {ME: pods("x")["raftq-0"], "raftq-0": AbsentPod(LeaderAnnotations())},
-    ],
-)
-def test_no_successor_is_preferred_without_known_pods(seen):
-    assert choose_successor(ME, FIVE, seen) is None
-
-
-def test_successors_are_ordered_by_number():
-    members = [member(10), member(9), member(2)]
-    assert choose_successor(ME, members, pods(*["old"] * 11)) == "raftq-9"
-
-
 @pytest.fixture
 async def api():
     async with FakeKubeApi() as api:
@@ -126,16 +57,7 @@ async def test_readiness_is_followed_unless_the_agent_starts_the_application(
     api, tmp_path, setting, application, is_followed
 ):
     async with context_for(api, tmp_path, application=application, follow_pod_readiness=setting) as context:
-        assert (Operator(context).followed_readiness is not None) is is_followed
-
-
-async def test_pod_that_the_watch_shows_as_unready_is_read_again_before_a_shutdown(api, controllers):
-    for name in ("raftq-0", "raftq-1", "raftq-2"):
-        api.create(name)
-    await controllers.readiness.refresh()
-    await controllers._raftq.lead(1)
-    api.set_ready("raftq-2", True)
-    assert await controllers._find_unready_peers() == {"raftq-0", "raftq-1"}
+        assert Operator(context).follows_readiness is is_followed
 
 
 async def test_api_that_fails_may_show_the_route_later(api, controllers):

@@ -1,6 +1,7 @@
 """The readiness of the pods, from the watch and from lists, with a fake Kubernetes API."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +10,7 @@ from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
@@ -26,14 +28,23 @@ async def api():
 
 
 @pytest.fixture
-async def readiness(api):
+def clock():
+    return SimpleNamespace(now=0.0)
+
+
+@pytest.fixture
+async def readiness(api, clock):
     client = KubeClient(KubeClientConfig(api.url, "test"))
-    yield PodReadiness(client, PODS)
+    yield PodReadiness(client, PODS, lambda: clock.now)
     await client.close()
 
 
 def watched(api, name):
     return WatchedPod.of(go_json.convert(api.pods[name], Pod), PODS)
+
+
+def unready(readiness):
+    return {name for name in ("raftq-0", "raftq-1") if (pod := readiness.health(name)) and not pod.ready}
 
 
 def list_pods(api, readiness):
@@ -52,10 +63,10 @@ async def test_write_that_the_watch_has_missed_is_noticed(api, readiness):
 async def test_endpoints_are_the_ready_pods_with_the_leader_label(api, readiness):
     assert (readiness.ready_leaders(), readiness.health("raftq-0")) == (None, None)
     await readiness.refresh()
-    assert (readiness.ready_leaders(), readiness.unready()) == (("raftq-0",), set())
+    assert (readiness.ready_leaders(), unready(readiness)) == (("raftq-0",), set())
     api.set_ready("raftq-0", False)
     readiness.pod_changed(watched(api, "raftq-0"), deleted=False)
-    assert (readiness.ready_leaders(), readiness.unready()) == ((), {"raftq-0"})
+    assert (readiness.ready_leaders(), unready(readiness)) == ((), {"raftq-0"})
     readiness.pod_changed(watched(api, "raftq-0"), deleted=True)
     assert readiness.health("raftq-0") is None
 
@@ -70,7 +81,40 @@ async def test_pods_are_listed_only_if_the_watch_has_missed_a_change(api, readin
     api.delete("raftq-1")
     list_pods(api, readiness)
     await readiness.reconcile()
-    assert (readiness.unready(), readiness.health("raftq-1")) == ({"raftq-0"}, None)
+    assert (unready(readiness), readiness.health("raftq-1")) == ({"raftq-0"}, None)
+
+
+async def test_pods_are_polled_only_while_the_watch_is_connecting(api, readiness):
+    readiness.watch_connecting(True)
+    assert (await readiness.reconcile()).requeue_after is not None
+    readiness.watch_connecting(False)
+    assert (await readiness.reconcile()).requeue_after is None
+    assert api.statuses("GET") == [200]
+
+
+@pytest.mark.parametrize(("status", "is_lost"), [(503, True), (401, True), (429, False)])
+async def test_readiness_is_unknown_while_the_api_is_lost(api, readiness, clock, status, is_lost):
+    await readiness.refresh()
+    api.refuse = lambda request: status
+    with pytest.raises(KubeError):
+        await readiness.refresh()
+    assert readiness.health("raftq-0").ready
+    clock.now += 5
+    assert readiness.has_lost_api is (readiness.health("raftq-0") is None) is is_lost
+    assert (readiness.ready_leaders() is None) is is_lost
+    api.refuse = lambda request: None
+    await readiness.reconcile()
+    assert (readiness.ready_leaders(), readiness.reaches_api) == (("raftq-0",), None)
+
+
+async def test_requested_list_proves_contact_with_the_api_for_a_short_time(api, readiness, clock):
+    for _ in range(10):
+        readiness.request_list()
+    await readiness.reconcile()
+    await readiness.reconcile()
+    assert (readiness.reaches_api, api.statuses("GET")) == (True, [200])
+    clock.now += 4
+    assert readiness.reaches_api is None
 
 
 async def test_list_does_not_overwrite_an_event_that_arrived_meanwhile(api, readiness):
@@ -81,7 +125,7 @@ async def test_list_does_not_overwrite_an_event_that_arrived_meanwhile(api, read
     await asyncio.sleep(0)
     readiness.pod_changed(event, deleted=False)
     await listing
-    assert readiness.unready() == {"raftq-0"}
+    assert unready(readiness) == {"raftq-0"}
     assert readiness.health("raftq-1").ready
 
 
@@ -90,5 +134,5 @@ async def test_silent_watch_is_repaired_after_a_list_of_the_label_controller(api
     running = asyncio.create_task(readiness.run())
     api.set_ready("raftq-0", False)
     list_pods(api, readiness)
-    await until(lambda: readiness.unready() == {"raftq-0"}, "the list")
+    await until(lambda: unready(readiness) == {"raftq-0"}, "the list")
     running.cancel()

@@ -87,6 +87,33 @@ def test_pod_that_was_broken_before_its_election_does_not_back_off():
     assert decide(A, handovers=[1.0], unready_for_s=0.1, leader_for_s=1.0) == KeepLeadership("back-off")
 
 
+def test_previous_leader_is_trusted_once_any_pod_has_been_ready_as_a_follower():
+    elected_unready = {"unready_for_s": 100.0, "leader_for_s": 1.0}
+    previous = Peer(name="raftq-1", since_leading_s=1.0)
+    witness = Peer(name="raftq-2", may_lead=False, ready_as_follower=True)
+    assert decide(previous, witness, **elected_unready).successor == "raftq-1"
+    assert decide(previous, ready_as_follower=True, **elected_unready).successor == "raftq-1"
+
+
+@pytest.mark.parametrize("broken", [{"unready_for_s": 100.0}, {"unhealthy_for_s": 100.0, "pod": READY}], ids=str)
+def test_failed_health_check_skips_the_back_off_only_for_a_fit_successor(broken):
+    leader = {"application_failed": True, "leader_for_s": 1.0, "handovers": [1.0], **broken}
+    assert decide(A, **leader) == HandOver("raftq-1", "application-unhealthy", adds_back_off=False)
+    assert decide(Peer(name="raftq-1", pod=UNREADY), **leader) == KeepLeadership("back-off")
+
+
+def test_leader_without_the_api_needs_a_member_with_proof_of_contact():
+    leader, in_contact = {"pod": None, "has_lost_api": True}, Peer(name="raftq-2", reaches_api=True)
+    assert decide(A, **leader) == KeepLeadership("api-unavailable")
+    assert decide(A, in_contact, paused=True, **leader) == KeepLeadership("paused")
+    assert decide(A, in_contact, handovers=[1.0], **leader) == HandOver("raftq-2", "api-unreachable", False)
+
+
+def test_drained_leader_hands_over_despite_pause_and_back_off_but_not_to_a_terminating_pod():
+    assert decide(A, drained=True, paused=True, handovers=[1.0]) == HandOver("raftq-1", "shutdown", False)
+    assert decide(Peer(name="raftq-1", pod=TERMINATING), drained=True) == KeepLeadership("no-successor")
+
+
 def test_back_off_doubles_up_to_its_maximum():
     ages_s, waits_s = [], []
     for _ in range(9):

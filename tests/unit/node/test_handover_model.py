@@ -5,98 +5,16 @@ during a pause. The tests check that leadership ends up on a working pod, and th
 """
 
 import math
-from dataclasses import dataclass
 from itertools import pairwise
 
 import pytest
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
-from raftq_k8s.node import handover
-from raftq_k8s.node.handover import HandOver, LeaderHealth, Peer, PodHealth, decide_handover
+from raftq_k8s.node import handover, health_history, transfer_target
+from tests.support.agents.handover_model import Cluster, SimulatedPod, clusters, healthy
 
 HOUR_S = 3600
-
-
-@dataclass
-class SimulatedPod:
-    name: str
-    phase_s: int
-    """When it is probed, within the period."""
-    leads: bool = False
-    role_changed_at: float = -math.inf
-    led_until: float = -math.inf
-    ready: bool = False
-    ready_until: float = -math.inf
-    failures: int = 0
-
-
-@dataclass
-class Cluster:
-    pods: list[SimulatedPod]
-    period_s: int
-    failure_threshold: int
-
-    def __post_init__(self):
-        self.now = 0
-        self.paused = False
-        self.handovers = []
-        self.leader = self.pods[0]
-        self.leader.leads, self.elected_at = True, 0
-
-    def run(self, seconds, works):
-        """`works(pod, age_s)` says whether the application responds, `age_s` after the pod's last change of role."""
-        for _ in range(seconds):
-            self.now += 1
-            for pod in self.pods:
-                self._probe(pod, works(pod, self.now - pod.role_changed_at))
-            self._decide()
-
-    def elect(self, pod):
-        self.leader.leads, self.leader.role_changed_at, self.leader.led_until = False, self.now, self.now
-        self.leader, self.elected_at = pod, self.now
-        pod.leads, pod.role_changed_at = True, self.now
-
-    def _probe(self, pod, works):
-        if (self.now + pod.phase_s) % self.period_s == 0:
-            pod.failures = 0 if works else pod.failures + 1
-            pod.ready = works or (pod.ready and pod.failures < self.failure_threshold)
-        if pod.ready:
-            pod.ready_until = self.now
-
-    def _decide(self):
-        leader = LeaderHealth(
-            pod=PodHealth(self.leader.ready),
-            paused=self.paused,
-            unready_for_s=self.now - self.leader.ready_until,
-            leader_for_s=self.now - self.elected_at,
-            member_for_s=self.now,
-        )
-        if self.leader.ready:
-            assert decide_handover(leader, (), ()) is None
-            return
-        others = {pod.name: pod for pod in self.pods if not pod.leads}
-        peers = [
-            Peer(name=pod.name, pod=PodHealth(pod.ready), since_leading_s=self.now - pod.led_until)
-            for pod in others.values()
-        ]
-        decision = decide_handover(leader, peers, [self.now - at for at in self.handovers[-16:]])
-        if isinstance(decision, HandOver):
-            assert others[decision.successor].ready, "handed over to a pod that is no better"
-            assert not self.paused, "handed over during a pause"
-            self.handovers.append(self.now)
-            self.elect(others[decision.successor])
-
-
-@st.composite
-def clusters(draw, longest_period_s=10):
-    phases_s = draw(st.lists(st.integers(0, longest_period_s), min_size=2, max_size=5))
-    pods = [SimulatedPod(f"raftq-{ordinal}", phase_s) for ordinal, phase_s in enumerate(phases_s)]
-    return Cluster(pods, draw(st.integers(1, longest_period_s)), draw(st.integers(1, 3)))
-
-
-def healthy(pod, age_s):
-    return True
 
 
 def check_start(cluster):
@@ -192,15 +110,17 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
     ("rule", "replacement", "check"),
     [
         ("_awaits_first_probe", lambda leader: False, check_start),
-        ("_is_ready_as_follower", lambda peer, leader: peer.pod.ready, check_ready_only_while_leading),
-        ("_is_ready_as_follower", lambda peer, leader: True, check_ready_only_while_leading),
+        ("_may_become_ready_by_leading", lambda leader, peers: False, check_ready_only_while_leading),
+        ("_routing_defects", lambda peer: (), check_ready_only_while_leading),
         ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),
         ("CALM_S", 1.0, lambda cluster: check_overload(cluster, 30, 5)),
     ],
 )
 def test_model_finds_a_missing_rule(monkeypatch, rule, replacement, check):
-    monkeypatch.setattr(handover, rule, replacement)
+    for module in (handover, health_history, transfer_target):
+        if hasattr(module, rule):
+            monkeypatch.setattr(module, rule, replacement)
 
     @settings(max_examples=500, derandomize=True, database=None, phases=[Phase.generate], deadline=None)
     @given(clusters())

@@ -2,27 +2,64 @@
 
 import pytest
 
-from raftq_k8s.node.transfer_target import TransferTarget, best_successor
+from raftq_k8s.node.status import MemberStatus, TransferCause
+from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG, Peer, PodHealth, choose_successor, connected_voters
 
 WORST_LAST = [
-    TransferTarget("raftq-2", preference=(5, True)),
-    TransferTarget("raftq-1", preference=(5, False)),
-    TransferTarget("raftq-0", preference=(4, True)),
-    TransferTarget("raftq-9"),
-    TransferTarget("raftq-10"),
-    TransferTarget("raftq-8", outdated=True, preference=(9, True)),
-    TransferTarget("raftq-7", last_tried=3.0),
-    TransferTarget("raftq-6", last_tried=4.0),
-    TransferTarget("raftq-5", terminating=True),
-    TransferTarget("raftq-4", volume_full=True),
+    Peer(name="raftq-22", preference=(5, True)),
+    Peer(name="raftq-21", preference=(5, False)),
+    Peer(name="raftq-20", preference=(4, True)),
+    Peer(name="raftq-9", since_leading_s=1.0),
+    Peer(name="raftq-11"),
+    Peer(name="raftq-10", answered=False, preference=(9, True)),
+    Peer(name="raftq-8", outdated=True, preference=(9, True)),
+    Peer(name="raftq-7", since_attempt_s=4.0),
+    Peer(name="raftq-6", since_attempt_s=3.0),
+    Peer(name="raftq-5", pod=PodHealth(False)),
+    Peer(name="raftq-4", reaches_api=False),
+    Peer(name="raftq-3", application_healthy=False),
+    Peer(name="raftq-2", pod=PodHealth(True, terminating=True)),
+    Peer(name="raftq-1", volume_full=True),
+    Peer(name="raftq-0", caught_up=False),
 ]
+PLANNED = {"shutdown", "requested"}
 
 
 @pytest.mark.parametrize("count", range(1, len(WORST_LAST)))
-def test_first_difference_decides(count):
+def test_first_difference_decides_at_a_shutdown(count):
     worse, better = WORST_LAST[count], WORST_LAST[count - 1]
-    assert best_successor([worse, better]) == better.name
+    assert choose_successor([worse, better], TransferCause.SHUTDOWN) == better
 
 
-def test_there_may_be_no_successor():
-    assert best_successor([]) is None
+@pytest.mark.parametrize(
+    ("facts", "causes"),
+    [
+        ({}, set(TransferCause)),
+        ({"reaches_api": None}, set(TransferCause) - {"api-unreachable"}),
+        ({"reaches_api": False}, {*PLANNED, "application-unhealthy"}),
+        ({"pod": PodHealth(False)}, {*PLANNED, "application-unhealthy"}),
+        ({"pod": None}, {*PLANNED, "application-unhealthy"}),
+        ({"pod": PodHealth(True, terminating=True)}, PLANNED),
+        ({"application_healthy": False}, PLANNED),
+        ({"volume_full": True}, PLANNED),
+        ({"caught_up": False}, PLANNED),
+        ({"may_lead": False}, set()),
+    ],
+)
+def test_cause_determines_who_is_acceptable(facts, causes):
+    peer = Peer(name="raftq-1", **{"reaches_api": True} | facts)
+    assert {cause for cause in TransferCause if choose_successor([peer], cause)} == causes
+
+
+def test_revision_matters_only_at_a_shutdown():
+    preferred = Peer(name="raftq-2", outdated=True, preference=(1, False))
+    assert choose_successor([Peer(name="raftq-1"), preferred], TransferCause.PREFERENCE) == preferred
+
+
+def test_only_other_connected_voters_are_peers():
+    def member(ordinal, kind="voter", connected=True, lag=0):
+        return MemberStatus(f"raftq-{ordinal}", "i", kind, connected, 1, lag, 1.0, 1.0, None)
+
+    members = [member(0, lag=MAX_SUCCESSOR_LAG + 1), member(1, "learner"), member(2), member(3, connected=False)]
+    peers = connected_voters("raftq-2", [*members, member(4)])
+    assert peers == [Peer(name="raftq-0", caught_up=False), Peer(name="raftq-4")]

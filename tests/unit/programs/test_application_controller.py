@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from raftq_k8s.agent.successors import Successors
 from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
-from raftq_k8s.node.status import MemberStatus
+from raftq_k8s.node.status import Failover, MemberStatus
 from raftq_k8s.programs import application_controller as controller
 from raftq_k8s.programs.application_lease import LeaseTimings
 from raftq_k8s.programs.hooks import ApplicationReport
@@ -208,6 +209,13 @@ async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
     async with Scene() as scene:
         others = [MemberStatus(f"raftq-{n}", "i", "voter", True, 1, 0, 1.0, 1.0, None) for n in (1, 2)]
         scene.node.members.statuses = lambda: others
+        scene.node.failovers = lambda: (
+            [Failover(0.0, "raftq-1", "raftq-0", 5, "transfer", 1.0)] * (takes_over and len(scene.node.transfers))
+        )
+        successors = Successors(
+            scene.node, "raftq-0", pods=None, follows_readiness=False, has_health_check=False, ask=None
+        )
+        scene.controller.choose_successor = successors.choose
         scene.node.takes_over = takes_over
         scene.hook.failing.add("start")
         scene.node.lead(3)

@@ -1,0 +1,133 @@
+"""Collects what the leader knows about the other voters, so that `node/transfer_target.py` can choose a successor.
+
+The facts come from Raft, from the pod watch, and from the members themselves (`api/peer_health.py`).
+"""
+
+import asyncio
+import contextlib
+import math
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, Protocol, TypeAlias
+
+import msgspec
+
+from raftq_k8s.api.peer_health import PeerHealth
+from raftq_k8s.controllers.pod_readiness import PodReadiness
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.node.errors import NotLeader
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.status import TransferCause
+from raftq_k8s.node.transfer_target import READY, Peer, PodHealth, choose_successor, connected_voters
+from raftq_k8s.raft.consensus import InvalidTransferTarget
+from raftq_k8s.raft.types import NO_TERM, MemberId, Term
+
+SHORT_WAIT_S: Final = 0.5
+"""Seconds to wait for another agent or the Kubernetes API, if a successor can also be chosen without the answer."""
+LONG_WAIT_S: Final = 2.0
+"""Seconds to wait for an answer on which the transfer depends."""
+
+Answers: TypeAlias = Mapping[MemberId, PeerHealth]
+
+
+class AskPeer(Protocol):
+    """The signature of `ask_peer`, without its TLS settings."""
+
+    def __call__(self, address: str, timeout_s: float, *, check_api: bool) -> Awaitable[PeerHealth | None]: ...
+
+
+class Successors:
+    def __init__(
+        self,
+        node: Raftq,
+        member: MemberId,
+        *,
+        pods: PodReadiness | None,
+        follows_readiness: bool,
+        has_health_check: bool,
+        ask: AskPeer,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """`pods` is `None` outside of Kubernetes. With a health check, a member that does not answer is unhealthy."""
+        self._node = node
+        self._member = member
+        self._pods = pods
+        self._follows_readiness = follows_readiness
+        self._unanswered = PeerHealth(application_healthy=not has_health_check)
+        self._ask = ask
+        self._clock = clock
+        self._attempts: dict[MemberId, tuple[Term, float]] = {}
+        """The term and time of the last transfer to each member. It has failed if no other member has led since."""
+        self.preference: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False)
+        """Returns the value of `Peer.preference` for a member."""
+
+    async def choose(self, cause: TransferCause) -> MemberId:
+        """Return the target for a transfer that is about to start. If that fails, the next call prefers another member.
+
+        Raises `NotLeader`, or `InvalidTransferTarget` if no member is acceptable.
+        """
+        leadership = self._node.leadership()
+        if leadership.role != "leader":
+            raise NotLeader(leadership.leader)
+        answers, _ = await asyncio.gather(self.ask(), self._reread_unready_pods())
+        successor = choose_successor(self.peers(answers), cause)
+        if successor is None:
+            raise InvalidTransferTarget("cannot transfer leadership because no other voter is connected and may lead")
+        self.record_attempt(successor.name)
+        return successor.name
+
+    def record_attempt(self, successor: MemberId) -> None:
+        self._attempts[successor] = self._node.leadership().term, self._clock()
+
+    async def ask(self, timeout_s: float = SHORT_WAIT_S, *, check_api: bool = False) -> Answers:
+        """Query the health of all connected members. The result omits those that do not answer."""
+        asked = {
+            each.name: self._ask(each.http_address, timeout_s, check_api=check_api)
+            for each in self._node.members.statuses()
+            if each.name != self._member and each.connected and each.http_address is not None
+        }
+        answers = await asyncio.gather(*asked.values())
+        return {name: answer for name, answer in zip(asked, answers, strict=True) if answer is not None}
+
+    def peers(self, answers: Answers) -> list[Peer]:
+        """Combine the members' answers with the current state of Raft and of the pods."""
+        failovers, now = self._node.failovers(), self._clock()
+        led_until = {each.from_: each.at for each in failovers}
+        others_term = max((each.term for each in failovers if each.to != self._member), default=NO_TERM)
+        tried_at = {name: at for name, (term, at) in self._attempts.items() if term > others_term}
+
+        def complete(peer: Peer) -> Peer:
+            answer = answers.get(peer.name, self._unanswered)
+            return msgspec.structs.replace(
+                peer,
+                may_lead=answer.may_lead,
+                pod=self._pod(peer.name, answer),
+                application_healthy=answer.application_healthy,
+                reaches_api=answer.reaches_api,
+                ready_as_follower=answer.ready_as_follower,
+                answered=peer.name in answers,
+                outdated=self._pods is not None and self._pods.revision(peer.name) == self._pods.revision(self._member),
+                preference=self.preference(peer.name),
+                since_leading_s=time.time() - led_until.get(peer.name, -math.inf),
+                since_attempt_s=now - tried_at.get(peer.name, -math.inf),
+            )
+
+        return [complete(peer) for peer in connected_voters(self._member, self._node.members.statuses())]
+
+    def _pod(self, name: MemberId, answer: PeerHealth) -> PodHealth | None:
+        pod = None if self._pods is None else self._pods.health(name)
+        if not self._follows_readiness:
+            return PodHealth(ready=True, terminating=pod is not None and pod.terminating)
+        if self._pods is not None and self._pods.has_lost_api and answer.pod_ready is not None:
+            return PodHealth(answer.pod_ready)
+        return pod
+
+    async def _reread_unready_pods(self) -> None:
+        """List the pods if one of them does not seem to be Ready.
+
+        A rollout deletes the leader's pod as soon as the previous pod is Ready, and the watch may not show that yet.
+        """
+        if self._pods is not None and any(peer.pod != READY for peer in self.peers({})):
+            with contextlib.suppress(KubeError, TimeoutError):
+                async with asyncio.timeout(SHORT_WAIT_S):
+                    await self._pods.refresh()

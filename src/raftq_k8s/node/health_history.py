@@ -1,0 +1,83 @@
+"""What a member remembers about its own health, as input to `handover.py`.
+
+The classes read no clock. All times are seconds on the caller's clock.
+"""
+
+import math
+from typing import Final
+
+API_LOSS_S: Final = 5.0
+"""Seconds for which all of a member's attempts to list the pods must fail before it has lost the Kubernetes API."""
+API_PROOF_S: Final = 3.0
+"""Seconds for which a successful request proves that a member reaches the API, counted from the request's start.
+
+The value is less than `API_LOSS_S`, so the request has started after the leader's requests began to fail.
+"""
+ROLE_CHANGE_S: Final = 90.0
+"""Assumed delay, in seconds, between a pod gaining or losing leadership and the resulting change in its readiness.
+
+The value allows 60 seconds for the application to learn its role, plus 30 seconds for three failed probes.
+"""
+
+
+class ApiContact:
+    """The outcome of a member's recent requests to the Kubernetes API."""
+
+    def __init__(self) -> None:
+        self._failing_since = math.inf
+        self._failed_at = self._proved_at = -math.inf
+
+    def succeeded(self, started_at: float) -> None:
+        self._failing_since, self._proved_at = math.inf, started_at
+
+    def failed(self, now: float) -> None:
+        self._failing_since, self._failed_at = min(self._failing_since, now), now
+
+    @property
+    def is_failing(self) -> bool:
+        return self._failing_since < math.inf
+
+    def is_lost(self, now: float) -> bool:
+        return now - self._failing_since >= API_LOSS_S
+
+    def reaches_api(self, now: float) -> bool | None:
+        """Return `False` if the last request failed, `True` if there is recent proof of contact, and otherwise `None`.
+
+        A success soon after a failure is no proof. At the end of an outage, the members regain the API one by one.
+        """
+        if self.is_failing:
+            return False
+        return True if now - self._proved_at <= API_PROOF_S and now - self._failed_at > API_LOSS_S else None
+
+
+class ReadinessHistory:
+    """How the readiness of a member's pod has changed with the member's role."""
+
+    def __init__(self, now: float) -> None:
+        self._ready_until = -math.inf
+        """Infinite while the pod is Ready."""
+        self._led_until = now
+        """Infinite while the member leads. It starts at `now`, because the previous process may have led."""
+        self._became_ready_as_follower = False
+        self._stayed_ready_as_follower = False
+
+    def observe(self, now: float, *, ready: bool, leads: bool) -> None:
+        """Record the current state. Call this at least whenever the state changes."""
+        was_ready = self._ready_until == math.inf
+        self._stayed_ready_as_follower |= was_ready and now - self._led_until > ROLE_CHANGE_S
+        if ready != was_ready:
+            self._became_ready_as_follower = ready and not leads
+        self._ready_until = math.inf if ready else min(self._ready_until, now)
+        self._led_until = math.inf if leads else min(self._led_until, now)
+
+    def unready_for_s(self, now: float) -> float:
+        """Return the seconds since the pod was last Ready, or infinity if it has never been Ready."""
+        return max(0.0, now - self._ready_until)
+
+    @property
+    def ready_as_follower(self) -> bool:
+        """Whether this pod has shown that the application can be Ready without leading.
+
+        Either the pod is Ready and became so as a follower, or it was once Ready `ROLE_CHANGE_S` after it had led.
+        """
+        return self._became_ready_as_follower or self._stayed_ready_as_follower

@@ -1,0 +1,206 @@
+"""A simulated cluster around the pure modules that decide on handovers. It advances in steps of one second.
+
+Kubernetes learns late whether an application works, through probes. An agent learns late that it has lost the API,
+through its watch, and Kubernetes marks its pod even later. A Raft election ignores all of that.
+"""
+
+import math
+from dataclasses import dataclass, field
+
+from hypothesis import strategies as st
+
+from raftq_k8s.node.handover import HandOver, LeaderHealth, decide_handover, find_causes
+from raftq_k8s.node.health_history import ApiContact, ReadinessHistory
+from raftq_k8s.node.status import TransferCause
+from raftq_k8s.node.transfer_target import Peer, PodHealth, choose_successor
+
+KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
+
+
+@dataclass(eq=False)
+class SimulatedPod:
+    name: str
+    phase_s: int
+    """When it is probed, within the period."""
+    nofailover: bool = False
+    priority: int = 0
+    refuses_transfers: bool = False
+    """It does not take over, and does not say so beforehand."""
+    revision: int = 0
+    drained: bool = False
+    terminating: bool = False
+    leads: bool = False
+    role_changed_at: float = -math.inf
+    led_until: float = -math.inf
+    ready: bool = False
+    ready_until: float = -math.inf
+    failures: int = 0
+    unhealthy_since: float = math.inf
+    api_lost_at: float = math.inf
+    # The agent's memory
+    started_at: float = 0
+    seems_ready: bool | None = False
+    must_list: bool = False
+    contact: ApiContact = field(default_factory=ApiContact)
+    history: ReadinessHistory = field(default_factory=lambda: ReadinessHistory(0))
+
+    @property
+    def has_api(self):
+        return self.api_lost_at == math.inf
+
+    @property
+    def may_lead(self):
+        return not (self.nofailover or self.drained)
+
+
+@dataclass
+class Cluster:
+    pods: list[SimulatedPod]
+    period_s: int
+    failure_threshold: int
+
+    def __post_init__(self):
+        self.now = 0
+        self.paused = False
+        self.api_is_frozen = False
+        """Connections to a frozen API server stay open, so only the periodic list notices it."""
+        self.handovers, self.backed_off, self.attempts = [], [], {}
+        self.decision = None
+        self.leader = self.labelled = self.pods[0]
+        self.leader.leads, self.elected_at = True, 0
+        self._observe(self.leader)
+
+    def run(self, seconds, works):
+        """`works(pod, age_s)` says whether the application responds, `age_s` after the pod's last change of role."""
+        for _ in range(seconds):
+            self.now += 1
+            for pod in self.pods:
+                self._probe(pod, works(pod, self.now - pod.role_changed_at))
+                self._watch(pod)
+            self._decide()
+            if self.leader.has_api:
+                self.labelled = None if self.leader.drained else self.leader
+            elif self.labelled is not None and self.labelled.has_api:
+                self.labelled = None
+
+    def elect(self, pod):
+        previous = self.leader
+        previous.leads, previous.role_changed_at, previous.led_until = False, self.now, self.now
+        self.leader, self.elected_at, self.attempts = pod, self.now, {}
+        pod.leads, pod.role_changed_at = True, self.now
+        self._observe(previous)
+        self._observe(pod)
+
+    def transfer(self, cause):
+        """Make one attempt at a planned transfer."""
+        peers = self._peers()
+        if cause is TransferCause.PREFERENCE:
+            peers = [peer for peer in peers if peer.preference[0] > self.leader.priority]
+        if (successor := choose_successor(peers, cause)) is not None:
+            self._try_transfer(successor.name)
+
+    def restart(self, pod):
+        pod.drained = pod.terminating = pod.ready = pod.seems_ready = False
+        pod.started_at, pod.must_list = self.now, True
+        pod.contact, pod.history = ApiContact(), ReadinessHistory(self.now)
+
+    def _probe(self, pod, works):
+        if not pod.has_api:  # the kubelet cannot report
+            pod.ready &= self.now - pod.api_lost_at < NODE_MARKED_S or not any(each.has_api for each in self.pods)
+        elif (self.now + pod.phase_s) % self.period_s == 0:
+            works &= not pod.drained
+            pod.failures = 0 if works else pod.failures + 1
+            pod.ready = works or (pod.ready and pod.failures < self.failure_threshold)
+        if pod.ready:
+            pod.ready_until = self.now
+
+    def _watch(self, pod):
+        seems_ready = pod.ready
+        if pod.must_list or not pod.has_api:
+            self._list_if_due(pod)
+            seems_ready = None if pod.contact.is_lost(self.now) else pod.ready if pod.has_api else pod.seems_ready
+        if seems_ready != pod.seems_ready:
+            pod.seems_ready = seems_ready
+            self._observe(pod)
+
+    def _list_if_due(self, pod):
+        pod.must_list |= (self.now + 3 * pod.phase_s) % PERIODIC_LIST_S == 0
+        pod.must_list |= not self.api_is_frozen and self.now - pod.api_lost_at >= KEEP_ALIVE_S
+        if pod.must_list and (self.now + pod.phase_s) % LIST_INTERVAL_S == 0:
+            pod.must_list = not pod.has_api
+            (pod.contact.succeeded if pod.has_api else pod.contact.failed)(self.now)
+
+    def _observe(self, pod):
+        pod.history.observe(self.now, ready=bool(pod.seems_ready), leads=pod.leads)
+
+    def _peers(self):
+        return [self._peer(pod) for pod in self.pods if not pod.leads]
+
+    def _peer(self, pod):
+        self._observe(pod)
+        ready = pod.ready if self.leader.has_api else pod.seems_ready
+        return Peer(
+            name=pod.name,
+            may_lead=pod.may_lead,
+            pod=None if ready is None else PodHealth(ready, pod.terminating),
+            application_healthy=pod.unhealthy_since == math.inf,
+            reaches_api=pod.contact.reaches_api(self.now),
+            ready_as_follower=pod.history.ready_as_follower,
+            outdated=pod.revision == self.leader.revision,
+            preference=(pod.priority, False),
+            since_leading_s=self.now - pod.led_until,
+            since_attempt_s=self.now - self.attempts.get(pod.name, -math.inf),
+        )
+
+    def _decide(self):
+        pod, self.decision = self.leader, None
+        leader = LeaderHealth(
+            pod=None if pod.seems_ready is None else PodHealth(pod.seems_ready, pod.terminating),
+            application_failed=self.now - pod.unhealthy_since >= UNHEALTHY_AFTER_S,
+            has_lost_api=pod.contact.is_lost(self.now),
+            drained=pod.drained,
+            paused=self.paused,
+            ready_as_follower=pod.history.ready_as_follower,
+            unhealthy_for_s=max(0, self.now - pod.unhealthy_since),
+            unready_for_s=pod.history.unready_for_s(self.now),
+            leader_for_s=self.now - self.elected_at - 0.5,  # within a step, the election comes after the probes
+            member_for_s=self.now - pod.started_at,
+        )
+        if not find_causes(leader):
+            return
+        for each in self.pods:
+            each.must_list |= leader.has_lost_api
+        self.decision = decide_handover(leader, self._peers(), [self.now - at for at in self.backed_off[-16:]])
+        if isinstance(self.decision, HandOver):
+            self._hand_over(self.decision)
+
+    def _hand_over(self, handover):
+        assert self.leader.drained or not self.paused, "handed over during a pause"
+        if handover.cause is TransferCause.POD_NOT_READY and not self.leader.has_api:  # the confirming list fails
+            self.leader.must_list = True
+        elif handover.cause is TransferCause.API_UNREACHABLE and self.leader.has_api:  # the confirming list succeeds
+            self.leader.contact.succeeded(self.now)
+        elif self._try_transfer(handover.successor):
+            needs_ready = handover.cause is TransferCause.POD_NOT_READY
+            assert self.leader.ready or not needs_ready, "handed over to a pod that is no better"
+            self.handovers.append(self.now)
+            self.backed_off += [self.now] * handover.adds_back_off
+
+    def _try_transfer(self, name):
+        successor = next(pod for pod in self.pods if pod.name == name)
+        assert successor.may_lead, "handed over to a member that may not lead"
+        self.attempts[name] = self.now
+        if not successor.refuses_transfers:
+            self.elect(successor)
+        return successor.leads
+
+
+@st.composite
+def clusters(draw, longest_period_s=10):
+    phases_s = draw(st.lists(st.integers(0, longest_period_s), min_size=2, max_size=5))
+    pods = [SimulatedPod(f"raftq-{ordinal}", phase_s) for ordinal, phase_s in enumerate(phases_s)]
+    return Cluster(pods, draw(st.integers(1, longest_period_s)), draw(st.integers(1, 3)))
+
+
+def healthy(pod, age_s):
+    return True

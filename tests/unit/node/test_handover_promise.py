@@ -1,0 +1,245 @@
+"""In the model of the handover, the Service has a working endpoint whenever a member is fit to lead.
+
+docs/guarantees.md states this promise, its times and its exceptions. The judge here uses the true state of the
+simulated pods, not what the agents believe.
+"""
+
+import contextlib
+import math
+import random
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftq_k8s.node import handover, health_history, transfer_target
+from raftq_k8s.node.handover import KeepLeadership
+from raftq_k8s.node.status import TransferCause
+from tests.support.agents.handover_model import UNHEALTHY_AFTER_S, Cluster, SimulatedPod, clusters, healthy
+
+ROUTING_S = 3
+"""The part of the promised times that is left for the label, the EndpointSlice and kube-proxy."""
+PROMISED_S, PROMISED_WITHOUT_API_S = 10, 30
+STARTUP_S, ROLE_CHANGE_S = 10, 90
+
+
+class Scenario:
+    """Random events in a cluster, and a judge that runs after every second."""
+
+    def __init__(self, seed):
+        self.random = rng = random.Random(seed)
+        pods = [SimulatedPod(f"raftq-{n}", rng.randrange(10)) for n in range(rng.choice([3, 3, 5]))]
+        for pod in pods[1:]:
+            pod.priority, pod.nofailover = rng.randrange(3), rng.random() < 0.2
+            pod.refuses_transfers = rng.random() < 0.1
+        self.cluster = Cluster(pods, rng.randint(1, 10), rng.randint(1, 3))
+        self.broken = set()
+        self.worked_as_leader = None
+        self.was_ready_as_follower = set()
+        self.outage_s, self.limit_s = 0, PROMISED_S
+
+    def play(self):
+        self.wait(self.random.choice([0, 20, 100]))
+        events = [self.break_probe, self.break_check, self.cut_api, self.drain, self.kill, self.elect, self.transfer]
+        for event in self.random.choices([*events, self.roll_out, self.pause, *[self.repair] * 5], k=25):
+            event(self.random.choice([self.cluster.leader, *self.cluster.pods]))
+            self.outage_s = 0  # the time counts from the last event
+            self.wait(self.random.choice([1, 3, 15, 40]))
+
+    def break_probe(self, pod):
+        self.broken.add(pod)
+
+    def break_check(self, pod):
+        pod.unhealthy_since = min(pod.unhealthy_since, self.cluster.now + 0.75)
+
+    def cut_api(self, pod):
+        pod.api_lost_at = min(pod.api_lost_at, self.cluster.now)
+
+    def pause(self, _):
+        self.cluster.paused = True
+
+    def repair(self, pod):
+        self.broken.discard(pod)
+        self.cluster.paused = False
+        pod.unhealthy_since = pod.api_lost_at = math.inf
+        if pod.drained:
+            self.kill(pod)
+
+    def drain(self, pod):
+        pod.drained = True
+        if pod.leads:
+            self.cluster.transfer(TransferCause.SHUTDOWN)
+
+    def kill(self, pod):
+        self.cluster.restart(pod)
+        self.was_ready_as_follower.discard(pod)
+        if pod.leads:
+            self.cluster.elect(self.random.choice([each for each in self.cluster.pods if each.may_lead]))
+
+    def elect(self, pod):
+        if pod.may_lead and not pod.leads:
+            self.cluster.elect(pod)
+
+    def transfer(self, _):
+        cause, before = self.random.choice([TransferCause.REQUESTED, TransferCause.PREFERENCE]), self.cluster.leader
+        self.cluster.transfer(cause)
+        if cause is TransferCause.PREFERENCE and self.cluster.leader is not before:
+            assert self.cluster.leader.unhealthy_since == math.inf, "handed over to a preferred pod that is unhealthy"
+
+    def roll_out(self, _):
+        """Replace the pods from the highest ordinal down, until one does not become Ready."""
+        update = self.broken.add if self.random.random() < 0.3 else self.broken.discard
+        for pod in reversed(self.cluster.pods):
+            pod.terminating, self.outage_s = True, 0
+            self.drain(pod)
+            self.wait(3)
+            self.kill(pod)
+            pod.revision, self.outage_s = pod.revision + 1, 0
+            update(pod)
+            self.wait(self.cluster.period_s)
+            if not pod.ready:
+                return
+
+    def wait(self, seconds):
+        for _ in range(seconds):
+            self._note_working_leader()
+            self.cluster.run(1, lambda pod, age_s: pod not in self.broken)
+            self._note_working_leader()
+            self._judge()
+
+    def _note_working_leader(self):
+        cluster, leader = self.cluster, self.cluster.leader
+        if (leader.ready or leader.seems_ready) and leader.unhealthy_since > cluster.now:
+            self.worked_as_leader = leader, cluster.elected_at
+
+    def _judge(self):
+        cluster, endpoint = self.cluster, self.cluster.labelled
+        for pod in cluster.pods:
+            if pod.seems_ready and not pod.leads and cluster.now - max(pod.led_until, pod.started_at) > ROLE_CHANGE_S:
+                self.was_ready_as_follower.add(pod)
+        works = endpoint is not None and endpoint.ready and cluster.now - endpoint.unhealthy_since < UNHEALTHY_AFTER_S
+        if works or not any(map(is_fit, cluster.pods)) or self._is_excused():
+            self.outage_s, self.limit_s = 0, PROMISED_S
+            return
+        self.outage_s += 1
+        if not cluster.leader.has_api:
+            self.limit_s = PROMISED_WITHOUT_API_S
+        assert self.outage_s <= self.limit_s - ROUTING_S, f"no endpoint beside a fit member: {cluster.decision}"
+
+    def _is_excused(self):
+        cluster, leader = self.cluster, self.cluster.leader
+        if leader.drained:
+            return False
+        if cluster.paused:
+            return True
+        broke_while_leading = self.worked_as_leader == (leader, cluster.elected_at)
+        if cluster.decision == KeepLeadership("back-off"):
+            return broke_while_leading and leader.has_api
+        all_led_recently = all(cluster.now - pod.led_until < ROLE_CHANGE_S for pod in filter(is_fit, cluster.pods))
+        return cluster.now - leader.started_at < STARTUP_S or (all_led_recently and not self.was_ready_as_follower)
+
+
+def is_fit(pod):
+    return pod.may_lead and not pod.refuses_transfers and pod.ready and pod.unhealthy_since == math.inf and pod.has_api
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        range(50),
+        pytest.param(range(50, 1000), marks=pytest.mark.slow),
+        pytest.param(range(1000, 20_000), marks=pytest.mark.long),
+    ],
+    ids=str,
+)
+def test_service_has_an_endpoint_whenever_a_member_is_fit(seeds):
+    for seed in seeds:
+        with naming(seed):
+            Scenario(seed).play()
+
+
+@contextlib.contextmanager
+def naming(seed):
+    try:
+        yield
+    except AssertionError as error:
+        error.add_note(f"seed {seed}")
+        raise
+
+
+@settings(max_examples=30, deadline=None)
+@given(clusters())
+def test_leader_without_the_api_hands_over_before_kubernetes_marks_its_node(cluster):
+    cluster.run(20, healthy)
+    cluster.leader.api_lost_at = cluster.now
+    for _ in range(60):
+        cluster.run(1, healthy)
+        assert cluster.labelled.ready
+    assert len(cluster.handovers) == 1
+
+
+def check_outage_of_the_whole_api(seed):
+    """The members lose the API together, and the leader regains it up to a second after the others."""
+    rng = random.Random(seed)
+    cluster = Cluster([SimulatedPod(f"raftq-{n}", rng.randrange(10)) for n in range(3)], 1, 1)
+    cluster.api_is_frozen = rng.random() < 0.5
+    cluster.run(20, healthy)
+    for pod in cluster.pods:
+        pod.api_lost_at = cluster.now
+    cluster.run(rng.randrange(1, 28), healthy)
+    for pod in cluster.pods[1:]:
+        pod.api_lost_at = math.inf
+    cluster.run(not cluster.api_is_frozen, healthy)
+    cluster.leader.api_lost_at = math.inf
+    cluster.run(20, healthy)
+    assert cluster.handovers == [], "handed over although all members had lost the API"
+
+
+@given(st.integers())
+def test_outage_of_the_whole_api_moves_nothing(seed):
+    check_outage_of_the_whole_api(seed)
+
+
+def ignoring(**facts):
+    """Return a `choose_successor` that assumes these facts about every peer."""
+    return lambda peers, cause: transfer_target.choose_successor(
+        [msgspec.structs.replace(peer, **facts) for peer in peers], cause
+    )
+
+
+def without(cause, find_causes=handover.find_causes):
+    return lambda leader: [each for each in find_causes(leader) if each is not cause]
+
+
+MISSING_RULES = {
+    "lost API": ("find_causes", without(TransferCause.API_UNREACHABLE)),
+    "drained leader": ("find_causes", without(TransferCause.SHUTDOWN)),
+    "nofailover": ("choose_successor", ignoring(may_lead=True)),
+    "failed attempts": ("choose_successor", ignoring(since_attempt_s=math.inf)),
+    "successor's API": ("choose_successor", ignoring(reaches_api=True)),
+    "successor's health": ("choose_successor", ignoring(application_healthy=True)),
+    "trust": ("_may_become_ready_by_leading", lambda leader, peers: leader.was_elected_unready),
+    "exemptions": ("_needs_back_off", lambda cause, leader, successor: not leader.was_elected_unready),
+}
+
+
+def search():
+    for seed in range(1000):
+        check_outage_of_the_whole_api(seed)
+        Scenario(seed).play()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", MISSING_RULES)
+def test_model_finds_a_missing_rule(monkeypatch, rule):
+    monkeypatch.setattr(handover, *MISSING_RULES[rule])
+    with pytest.raises(AssertionError, match=r"handed|no endpoint"):
+        search()
+
+
+@pytest.mark.slow
+def test_model_finds_that_an_idle_member_is_taken_to_reach_the_api(monkeypatch):
+    monkeypatch.setattr(health_history.ApiContact, "reaches_api", lambda contact, now: not contact.is_failing)
+    with pytest.raises(AssertionError, match="all members had lost"):
+        search()
