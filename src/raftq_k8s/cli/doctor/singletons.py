@@ -24,12 +24,10 @@ from raftq_k8s.cli.doctor.workloads import check_feature
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.termination import Unproven, check_isolation
-from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, full_name
+from raftq_k8s.programs.election_status import FIRST_PROTECTED, ElectionList, ElectionStatus, full_name
 from raftq_k8s.programs.trials import revision_of
 
 SINGLETONS: Final = "singletons"
-_FIRST_PROTECTED: Final = "0.3.0"
-"""First version whose wrappers and agents exchange the cluster's identity."""
 _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"
 _READ_TIMEOUT_S: Final = 5.0
 _STUCK: Final = "no standby starts until you make sure that the program has stopped and run raftq elections release"
@@ -96,26 +94,21 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
 
 
 def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | None) -> Iterator[Finding]:
-    """Warn about the pods whose candidates run an older version of raftq than the Raft leader.
-
-    Only wrappers before `_FIRST_PROTECTED` risk joining another raftq cluster. The agents cannot tell a wrapper from
-    `Client.lead`, so if the leader has a later version, the warning also lists pods that are not at risk.
-    """
-    pods = sorted({full_name(each.namespace, pod) for each in elections for pod in each.earlier_wrappers})
+    """Warn about the pods whose wrappers are so old that they could join another raftq cluster."""
+    pods = {
+        full_name(each.namespace, pod)
+        for each in elections
+        # A leader of that version does not report `unprotected_wrappers`, but all earlier wrappers are unprotected.
+        for pod in (each.earlier_wrappers if leader_version == FIRST_PROTECTED else each.unprotected_wrappers)
+    }
     if not pods:
         return
-    risk = (
-        "is not protected against joining another raftq cluster that has taken over an agent's IP address, so two "
-        "instances of the program could run"
+    found = (
+        f"raftq run has version 0.2.0 in these pods: {', '.join(sorted(pods))}. That version is not protected against "
+        "joining another raftq cluster that has taken over an agent's IP address, so two instances of the program "
+        "could run"
     )
-    if leader_version == _FIRST_PROTECTED:
-        found = f"raftq run has version 0.2.0 in these pods: {', '.join(pods)}. That version {risk}"
-    else:
-        found = (
-            f"in these pods, raftq run or the Python client is older than the agents: {', '.join(pods)}. Pods that use "
-            f"Client.lead need no update, but version 0.2.0 of raftq run {risk}"
-        )
-    advice = f"update raftq run to version {_FIRST_PROTECTED} or later: follow docs/upgrade.md#update-the-singletons"
+    advice = f"update raftq run to version {FIRST_PROTECTED} or later: follow docs/upgrade.md#update-the-singletons"
     yield Finding.warning(SINGLETONS, found, advice)
 
 
@@ -145,7 +138,7 @@ def check_keep(
             SINGLETONS,
             "the agents have not reported whether they may watch pods. They need that permission for these singletons "
             f"with --on-outage keep: {', '.join(unknown)}",
-            f"try again in a minute. Agents before version {_FIRST_PROTECTED} do not watch pods",
+            f"try again in a minute. Agents before version {FIRST_PROTECTED} do not watch pods",
         )
     for each in keeping:
         if (pod := pods.get((each.namespace, each.holder or ""))) is not None:

@@ -27,11 +27,17 @@ def pod(*options, container=None, beside=(), **spec):
     return {"metadata": metadata, "spec": {"containers": [wrapped, *beside], **spec}}
 
 
-@pytest.mark.parametrize(("leader_version", "is_certain"), [("0.3.0", True), ("0.4.0", False), (None, False)])
-def test_earlier_wrappers_are_called_unprotected_only_where_that_is_certain(leader_version, is_certain):
-    [finding] = check_wrappers([replace(JOBS, earlier_wrappers=("jobs-b",))], leader_version)
+@pytest.mark.parametrize(
+    ("leader_version", "field"), [("0.3.0", "earlier_wrappers"), ("0.4.0", "unprotected_wrappers")]
+)
+def test_unprotected_wrappers_are_named(leader_version, field):
+    [finding] = check_wrappers([replace(JOBS, **{field: ("jobs-b",)})], leader_version)
     assert (finding.state, "shop/jobs-b" in finding.found, "jobs-a" in finding.found) == (Severity.WARNING, True, False)
-    assert ("has version 0.2.0" in finding.found, "#update-the-singletons" in finding.advice) == (is_certain, True)
+    assert "#update-the-singletons" in finding.advice
+
+
+def test_earlier_wrappers_that_are_protected_cause_no_warning():
+    assert not [*check_wrappers([replace(JOBS, earlier_wrappers=("jobs-b",))], "0.4.0")]
 
 
 @pytest.mark.parametrize(
@@ -96,7 +102,7 @@ def test_hooks_and_proxies_matter_only_where_the_pods_status_is_no_proof(options
 
 def test_doctor_lists_an_earlier_wrapper_and_still_succeeds(raftq, monkeypatch):
     async def elections(self):
-        return ElectionList((replace(JOBS, earlier_wrappers=("jobs-b",)),))
+        return ElectionList((replace(JOBS, earlier_wrappers=("jobs-b",), unprotected_wrappers=("jobs-b",)),))
 
     monkeypatch.setattr(Client, "elections", elections)
     code, out, _ = raftq("doctor", "--json")
