@@ -56,7 +56,11 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
             "cluster", "no cluster ID was found, so the agents may not have formed a cluster yet", _READ_LOGS
         )
     found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
-    return Finding.error("cluster", found, "start any missing members, or fix the problem that is described above")
+    advice = (
+        "a new cluster needs all of its members to run and to reach each other, which a firewall or a NetworkPolicy "
+        "can prevent; see docs/troubleshooting.md#no-leader-appears"
+    )
+    return Finding.error("cluster", found, advice)
 
 
 def _advise_on_failure(error: ClientError) -> str:

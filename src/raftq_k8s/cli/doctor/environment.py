@@ -148,7 +148,9 @@ async def check_dns(planned: ResolvedConfig) -> list[Finding]:
         try:
             missing = sorted(set(planned.bootstrap_rule.expected) - {peer.member for peer in await dns.discover()})
         except DiscoveryFailed as error:
-            return [Finding.error("DNS", str(error), "check /etc/resolv.conf and the cluster's DNS")]
+            return [
+                Finding.error("DNS", str(error), "check your NetworkPolicies, /etc/resolv.conf and the cluster's DNS")
+            ]
         advice = (
             f"check that these pods exist, and that the Service {settings.service} is headless and sets "
             "publishNotReadyAddresses; ignore any pod that you have removed by scaling down"

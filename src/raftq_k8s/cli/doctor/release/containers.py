@@ -139,7 +139,12 @@ _CAUSES = (
         "Role, or bind an equivalent Role to the agents' service account",
         ("rbac.create=true",),
     ),
-    (log_markers.DISCOVERY_FAILED, "DNS", "check the DNS pods in kube-system, and the Helm value clusterDomain", ()),
+    (
+        log_markers.DISCOVERY_FAILED,
+        "DNS",
+        "check the NetworkPolicies' rules for DNS, the DNS pods in kube-system, and the Helm value clusterDomain",
+        (),
+    ),
     (r"exec format error", "image", "build the image for the CPU architecture of your nodes", ()),
 )
 """Known failures that can be recognized in a container's log.

@@ -22,8 +22,9 @@ from raftq_k8s.cli.doctor.release.issue import (
     PodFinding,
     with_commands,
 )
+from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_missing_rules
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_scheduling
-from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot, runs_agent
+from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
@@ -31,7 +32,9 @@ _MAX_NAMES = 5
 
 class Diagnosis(NamedTuple):
     findings: tuple[Finding, ...]
-    """The problems that were found. Empty if all pods are ready and no Helm operation has failed."""
+    """The problems that were found. Empty if all pods are ready, no Helm operation has failed and no rule of a
+    NetworkPolicy is missing.
+    """
     has_agents: bool
     """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
@@ -48,6 +51,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
     findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
+    findings[:0] = (found for each in seen.releases for found in _check_policies(each, place))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
         findings.append(check_record(record, place, is_running=is_running))
@@ -101,6 +105,31 @@ def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | 
         )
         advice = with_commands(remedy, [command])
     return Finding(Severity.ERROR, "release", found, advice)
+
+
+def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Finding]:
+    """Report missing rules. They are only warnings while the agents are ready, because open connections may last."""
+    if release.network is None:
+        if release.has_waiting_agent:
+            found = (
+                "a NetworkPolicy may keep the agents from each other, from DNS or from the Kubernetes API, but your "
+                "account is not allowed to list networkpolicies"
+            )
+            yield Finding.warning("network", found, f"ask an administrator to compare the policies with {GUIDE}")
+        return
+    for missing in find_missing_rules(release.network):
+        advice = f"allow these connections in a NetworkPolicy (see {GUIDE})"
+        if missing.direction == "egress" and _has_top_level_values(release):
+            if f"{release.name}-egress" in missing.policies:
+                advice += ", or correct the Helm values under networkPolicy.egress"
+            else:
+                command = place.upgrade(release.helm_release, [EGRESS_VALUE])
+                advice = with_commands(f"{advice}, or let the chart allow them. {CHART_HINT}:", [command])
+        if release.has_waiting_agent:
+            yield Finding.error("network", str(missing), advice)
+        else:
+            found = f"{missing}. If your network plugin enforces these policies, new connections fail"
+            yield Finding.warning("network", found, advice)
 
 
 def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodFinding]:
@@ -173,7 +202,11 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
         events = release.events.of(pod.metadata)
         for container in pod.unready_containers:
             log = release.logs.get((pod.metadata.name, container.name), "")
-            yield check_image(container, events) or check_container(container, events, log)
+            issue = check_image(container, events) or check_container(container, events, log)
+            is_waiting = container.name == AGENT and container.state.running and issue.check in (WAITS, "DNS")
+            if is_waiting and release.network and any(find_missing_rules(release.network)):
+                issue = issue._replace(check=WAITS, advice="first allow the connections that are listed above")
+            yield issue
 
 
 def _has_top_level_values(release: ReleaseObjects) -> bool:

@@ -11,11 +11,22 @@ from typing import TypeVar
 import msgspec
 
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
+from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import ObjectMeta, Pod, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.resources import EVENTS, PODS, SECRETS, STATEFUL_SETS, STORAGE_CLASSES, VOLUME_CLAIMS, Resource
+from raftq_k8s.kube.resources import (
+    ENDPOINT_SLICES,
+    EVENTS,
+    NETWORK_POLICIES,
+    PODS,
+    SECRETS,
+    STATEFUL_SETS,
+    STORAGE_CLASSES,
+    VOLUME_CLAIMS,
+    Resource,
+)
 
 _RELEASE = "app.kubernetes.io/instance"
 _LOG_LINES = 50
@@ -46,6 +57,7 @@ class ReleaseReader:
                 name=name,
                 statefulset=next((each for each in sets if _release_of(each.metadata) == name), None),
                 pods=tuple(each for each in pods if _release_of(each.metadata) == name),
+                network=await self._read_network(selector, name),
             )
             for name in sorted(names)
         ]
@@ -75,6 +87,21 @@ class ReleaseReader:
             )
             for release in releases
         ]
+
+    async def _read_network(self, selector: str, release: str) -> Network | None:
+        """Read the NetworkPolicies and what they apply to. Return `None` if the user lacks the permission."""
+        try:
+            if not (policies := await self._api.list(NETWORK_POLICIES)):
+                return Network()
+            pods = await self._api.list(PODS.raw, labels=f"{selector},{_RELEASE}={release}")
+        except KubeForbidden:
+            return None
+        try:
+            return Network(
+                policies, pods, await self._api.in_namespace("default").get(ENDPOINT_SLICES.raw, "kubernetes")
+            )
+        except KubeError:
+            return Network(policies, pods)
 
     async def _list(self, resource: Resource[T], selector: str = "") -> tuple[T, ...]:
         """List the objects of one kind in the namespace.

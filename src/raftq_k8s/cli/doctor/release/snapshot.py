@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord
+from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.kube.objects import Event, ObjectMeta, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
 
 AGENT = "agent"
@@ -41,6 +42,8 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """The StorageClasses of the Kubernetes cluster. `None` if they were not needed, or the user may not list them."""
     logs: Mapping[tuple[str, str], str] = {}
     """The last log lines of the containers that have started but are not ready, by pod name and container name."""
+    network: Network | None = Network()
+    """`None` if the user may not list NetworkPolicies."""
 
     @property
     def helm_release(self) -> str:
@@ -60,6 +63,11 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     def missing_pods(self) -> list[str]:
         present = {pod.metadata.name for pod in self.pods}
         return [name for name in self.wanted_pods if name not in present]
+
+    @property
+    def has_waiting_agent(self) -> bool:
+        """Whether an agent is running but not ready."""
+        return any(each.name == AGENT and each.state.running for pod in self.pods for each in pod.unready_containers)
 
     @property
     def is_ready(self) -> bool:

@@ -7,6 +7,7 @@ import msgspec
 from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.verbs import KubeApi
+from tests.support.cli.listed_neighbors import policy
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
     LABELS,
@@ -57,10 +58,10 @@ def read(api, release=None):
     return asyncio.run(ReleaseReader(api, release).read())
 
 
-def test_healthy_release_costs_three_requests_and_needs_only_the_pods():
+def test_healthy_release_costs_four_requests_and_needs_only_the_pods():
     api = StoredObjects(pods=[ready_pod(0)])
     seen = read(api)
-    assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 3)
+    assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 4)
 
 
 def test_stuck_release_is_read_with_all_that_belongs_to_it():
@@ -89,6 +90,16 @@ def test_rights_that_are_missing_are_named_once():
     seen = read(StoredObjects(pods=[CRASHED, pod(1, container(BACK_OFF, last_state=terminated(2)))]))
     assert seen.denied == (*("list statefulsets", "list persistentvolumeclaims", "list events"), "get pods/log")
     assert [each.metadata.name for each in seen.releases[0].pods] == ["raftq-0", "raftq-1"]
+
+
+def test_policies_are_read_without_the_permission_for_the_api_servers_endpoints():
+    network = read(StoredObjects(pods=[ready_pod(0)], networkpolicies=[policy()])).releases[0].network
+    assert network == ((policy(),), (ready_pod(0),), None)
+
+
+def test_forbidden_policies_differ_from_no_policies():
+    assert read(StoredObjects(pods=[CRASHED])).releases[0].network is None
+    assert read(StoredObjects(pods=[CRASHED], networkpolicies=[])).releases[0].network.policies == ()
 
 
 def test_log_of_a_lost_node_is_no_error():

@@ -1,0 +1,91 @@
+"""Finds the rules that a namespace's NetworkPolicies lack for the agents to reach each other, DNS and the API server.
+
+A rule counts as missing only if no existing rule could match. The connection may work nevertheless, because a network
+plugin may ignore NetworkPolicies, or have policies of its own.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from raftq_k8s.cli.network_policies import DNS_PORTS, Direction, HostPeer, PodPeer, Policy, PolicyPort, Restriction
+
+GUIDE = "docs/network-policies.md"
+EGRESS_VALUE = "networkPolicy.egress.enabled=true"
+
+_MEMBER_PORTS = {"RAFTQ_RAFT_PORT": 7400, "RAFTQ_HTTP_PORT": 7480}
+_USUAL_API_PORTS = (443, 6443, 8443, 16443)
+
+
+class Network(NamedTuple):
+    """The manifests that decide which connections the agents can open."""
+
+    policies: Sequence[Policy] = ()
+    pods: Sequence[Mapping[str, Any]] = ()
+    api_server: Mapping[str, Any] | None = None
+    """The EndpointSlice `default/kubernetes`, or `None` if it could not be read."""
+
+
+class MissingRules(NamedTuple):
+    direction: Direction
+    policies: Sequence[str]
+    connections: Sequence[str]
+
+    def __str__(self) -> str:
+        return (
+            f"the agents' {self.direction} is restricted (NetworkPolicy {', '.join(self.policies)}), and no rule "
+            f"allows {', or '.join(self.connections)}"
+        )
+
+
+def find_missing_rules(network: Network) -> Iterator[MissingRules]:
+    """Yield what the policies lack, at most once for each direction."""
+    pods = [each for each in network.pods if not each["spec"].get("hostNetwork")]  # most plugins exempt the others
+    directions: tuple[Direction, ...] = ("egress", "ingress")
+    for direction in directions:
+        policies: set[str] = set()
+        connections: list[str] = []
+        for pod in pods:
+            restriction = Restriction(network.policies, _as_peer(pod), direction)
+            blocked = [*_blocked_members(restriction, direction, [each for each in pods if each is not pod])]
+            if direction == "egress":
+                blocked += _blocked_servers(restriction, network.api_server or {})
+            if blocked:
+                policies.update(restriction.names)
+                connections += blocked
+        if connections:
+            yield MissingRules(direction, sorted(policies), list(dict.fromkeys(connections)))
+
+
+def _blocked_members(
+    restriction: Restriction, direction: Direction, others: Iterable[Mapping[str, Any]]
+) -> Iterator[str]:
+    for other in others:
+        if ports := [str(each.number) for each in _ports_of(other) if not restriction.allows(_as_peer(other), each)]:
+            yield f"TCP {' and '.join(ports)} {'to' if direction == 'egress' else 'from'} the other members"
+
+
+def _blocked_servers(egress: Restriction, api_server: Mapping[str, Any]) -> Iterator[str]:
+    if not any(egress.allows(PodPeer(namespace), port) for namespace, port in DNS_PORTS.items()):
+        yield "UDP 53 to DNS"
+    addresses = [address for each in api_server.get("endpoints") or () for address in each["addresses"]]
+    if addresses and api_server.get("ports"):
+        port = PolicyPort(api_server["ports"][0]["port"])
+        if blocked := [each for each in addresses if not egress.allows(HostPeer(each), port)]:
+            yield f"TCP {port.number} to the Kubernetes API at {' and '.join(blocked)}"
+    elif not any(egress.allows(HostPeer(), PolicyPort(each)) for each in _USUAL_API_PORTS):
+        yield "TCP to the usual ports of the Kubernetes API, such as 443 and 6443"
+
+
+def _as_peer(pod: Mapping[str, Any]) -> PodPeer:
+    metadata, address = pod["metadata"], pod.get("status", {}).get("podIP", "")
+    return PodPeer(metadata["namespace"], metadata["labels"], has_more_labels=False, address=address)
+
+
+def _ports_of(pod: Mapping[str, Any]) -> Iterator[PolicyPort]:
+    """Yield the Raft port and the HTTP port of a pod's agent."""
+    containers = [*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ())]
+    names = {port["containerPort"]: port.get("name", "") for each in containers for port in each.get("ports") or ()}
+    settings = {entry["name"]: entry.get("value", "") for each in containers for entry in each.get("env") or ()}
+    for variable, default in _MEMBER_PORTS.items():
+        number = int(settings[variable]) if settings.get(variable, "").isdecimal() else default
+        yield PolicyPort(number, names.get(number, ""))

@@ -1,0 +1,113 @@
+"""`raftq doctor` names the NetworkPolicies that block the agents, and the rules that are missing."""
+
+import re
+
+import pytest
+from msgspec.structs import replace
+
+from raftq_k8s import log_markers
+from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor.release.diagnosis import diagnose
+from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, Network, find_missing_rules
+from tests.support.cli.stuck_objects import LABELS, RUNNING, SHOP, container, pod, ready_pod, seen
+
+WAITING = [pod(number, container(RUNNING)) for number in range(3)]
+API_SERVER = {"endpoints": [{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}], "ports": [{"port": 6443}]}
+OWN_PODS = [{"podSelector": {"matchLabels": LABELS}}]
+MEMBERS = {"to": OWN_PODS}
+DNS = {"ports": [{"port": 53, "protocol": "UDP"}]}
+API = {"ports": [{"port": 6443}]}
+
+
+def policy(*rules, name="deny", kind="Egress", labels=None):
+    spec = {"podSelector": {"matchLabels": labels}, "policyTypes": [kind], kind.lower(): rules}
+    return {"metadata": {"name": name}, "spec": spec}
+
+
+def to_block(cidr, *excepted):
+    return {"to": [{"ipBlock": {"cidr": cidr, "except": excepted}}]}
+
+
+def to_namespace(name):
+    return {"to": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}}}]}
+
+
+def missing(*policies, pods=WAITING, api_server=API_SERVER):
+    """Return the ports and addresses that the missing rules name."""
+    found = find_missing_rules(Network(policies, pods, api_server))
+    return " ".join(number for each in found for number in re.findall(r"\d[\d.]*", str(each)))
+
+
+def diagnosed(network, pods=WAITING, **others):
+    snapshot = seen(pods, **others)
+    return diagnose(replace(snapshot, releases=(replace(snapshot.releases[0], network=network),)), SHOP).findings
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [
+        ([], "7400 7480 53 6443 192.0.2.1 192.0.2.2"),
+        ([MEMBERS, DNS, API], ""),
+        ([DNS, API], "7400 7480"),
+        ([MEMBERS | {"ports": [{"port": 7400}]}, DNS, API], "7480"),
+        ([{"to": [{"podSelector": {"matchLabels": {"app": "database"}}}]}, DNS, API], "7400 7480"),
+        ([MEMBERS, {"ports": [{"port": 53}]}, API], "53"),
+        ([MEMBERS, to_namespace("mail"), API], "53"),
+        ([MEMBERS, to_namespace("kube-system"), API], ""),
+        ([MEMBERS, DNS, {"ports": [{"port": 443}]}], "6443 192.0.2.1 192.0.2.2"),
+        ([MEMBERS, DNS, to_namespace("default")], "6443 192.0.2.1 192.0.2.2"),
+        ([MEMBERS, DNS, to_block("::/0")], "6443 192.0.2.1 192.0.2.2"),
+        ([MEMBERS, DNS, to_block("192.0.2.0/24", "192.0.2.2/32")], "6443 192.0.2.2"),
+        ([to_block("0.0.0.0/0")], ""),
+    ],
+)
+def test_only_the_missing_egress_rules_are_named(rules, expected):
+    assert missing(policy(*rules)) == expected
+
+
+def test_rules_of_several_policies_add_up():
+    deny = policy(kind="Ingress")
+    assert (missing(deny), missing(deny, policy({"from": OWN_PODS}, kind="Ingress"))) == ("7400 7480", "")
+
+
+def test_policy_of_other_pods_is_not_blamed():
+    [found] = find_missing_rules(Network([policy(), policy({}, name="mail", labels={"app": "mail"})], WAITING))
+    assert found.policies == ["deny"]
+
+
+def test_single_member_needs_no_rule_for_other_members():
+    assert missing(policy(DNS, API), pods=WAITING[:1]) == ""
+
+
+def test_usual_ports_stand_in_for_an_unknown_api_server():
+    assert missing(policy(MEMBERS, DNS, API), api_server=None) == ""
+    assert missing(policy(MEMBERS, DNS), api_server=None) == "443 6443"
+
+
+def test_numbers_and_names_of_the_ports_come_from_the_pods():
+    agent = {"env": [{"name": "RAFTQ_RAFT_PORT", "value": "9400"}], "ports": [{"containerPort": 7480, "name": "api"}]}
+    pods = [each | {"spec": {"containers": [agent]}} for each in WAITING]
+    assert missing(policy(DNS, API, {"ports": [{"port": "api"}]}), pods=pods) == "9400"
+
+
+def test_policy_is_blamed_instead_of_dns():
+    logs = {f"raftq-{number}": log_markers.DISCOVERY_FAILED for number in range(3)}
+    cause, symptom = diagnosed(Network([policy()], WAITING), logs=logs)
+    assert (cause.state, cause.check, symptom.check) == (Severity.ERROR, "network", "ready")
+    assert "NetworkPolicy deny" in cause.found
+    assert EGRESS_VALUE in cause.advice
+    assert "clusterDomain" not in symptom.advice
+
+
+def test_missing_rule_hides_no_other_cause():
+    found = diagnosed(Network([policy()], WAITING), logs={"raftq-0": log_markers.ROLE_MISSING})
+    assert [each.check for each in found] == ["network", "rights"]
+
+
+def test_missing_rule_is_a_warning_while_the_agents_are_ready():
+    pods = [ready_pod(0)]
+    assert [each.state for each in diagnosed(Network([policy()], pods), pods)] == [Severity.WARNING]
+
+
+def test_unreadable_policies_are_a_possible_cause_only_while_an_agent_waits():
+    assert (diagnosed(None)[0].check, diagnosed(None, [ready_pod(0)])) == ("network", ())
