@@ -466,7 +466,10 @@ def internals() -> list[Section]:
 def fleet() -> list[Section]:
     by_release = "by (namespace, cluster)"
     tolerance = f"min {by_release} (raftq_tolerable_failures)"
-    endpoints = f"min {by_release} (raftq_leader_endpoints {_ON_LEADER})"
+    endpoints = (
+        f"(min {by_release} (raftq_leader_endpoints {_ON_LEADER})"
+        f" or min {by_release} (raftq_leader_endpoints and on (namespace, cluster) raftq_is_leader == 1))"
+    )
     seen = f"max {by_release} ({_SEEN}) * 0"
     columns = [
         Column("Namespace", label="namespace"),

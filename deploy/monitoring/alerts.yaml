@@ -203,6 +203,7 @@ groups:
         < max by (namespace, cluster) (raftq_members{namespace="raftq",cluster="raftq",kind="connected"}) + 1
       or
       absent(raftq_term{namespace="raftq",cluster="raftq"})
+        unless on () kube_statefulset_replicas{namespace="raftq",statefulset="raftq"} == 0
     for: 10m
     labels:
       severity: warning
@@ -227,28 +228,63 @@ groups:
       min by (namespace, cluster) (raftq_leaderless_seconds{namespace="raftq",cluster="raftq"}) > 10
       or
       absent(raftq_leaderless_seconds{namespace="raftq",cluster="raftq"})
+        unless on () kube_statefulset_replicas{namespace="raftq",statefulset="raftq"} == 0
     for: 30s
     labels:
       severity: critical
   - alert: RaftqNoLeaderEndpoint
     annotations:
-      description: The pod with the leader label was not Ready for more than 1 of the last 3 minutes. New connections
-        to Services that select the label fail.
+      description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. New connections to
+        Services that select the label fail.
       runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md
       summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have
-        no endpoint
+        no Ready endpoint
     expr: |
       count_over_time(
-        max by (namespace, cluster) (
-          raftq_leader_endpoints{namespace="raftq",cluster="raftq"} == 0
-          and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq"} == 1
-          and on (namespace, pod) raftq_labelled_leaders{namespace="raftq",cluster="raftq"} == 1
-          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+        (
+          (
+            min by (namespace, cluster) (
+              raftq_leader_endpoints{namespace="raftq",cluster="raftq"}
+              and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq"} == 1
+              and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+            ) == 0
+            or
+            max by (namespace, cluster) (
+              raftq_leader_endpoints{namespace="raftq",cluster="raftq"}
+              and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq"} == 0
+              and on (namespace, pod) raftq_leaderless_seconds{namespace="raftq",cluster="raftq"} == 0
+              and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+            ) == 0
+          )
           and on (namespace, cluster) last_over_time(raftq_term{namespace="raftq",cluster="raftq"}[10m] offset 5m)
+          unless on (namespace, cluster) (
+            raftq_labelled_leaders{namespace="raftq",cluster="raftq"} != 1
+            and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq"} == 1
+            and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+          )
         )[3m:15s]
       ) > 4
     labels:
       severity: critical
+  - alert: RaftqNoReadyStandby
+    annotations:
+      description: For 10 minutes, no follower that may lead has had a Ready pod and a healthy application. If the
+        leader's pod fails or is evicted, Services that select the leader label have no working endpoint.
+      runbook_url: docs/runbooks/RaftqNoReadyStandby.md
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no Ready standby pod
+    expr: |
+      max by (namespace, cluster) (
+        (
+          raftq_application_healthy{namespace="raftq",cluster="raftq"} == 0
+          or
+          raftq_pod_ready{namespace="raftq",cluster="raftq"}
+          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+        )
+        and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq",pod!~""} == 0
+      ) == 0
+    for: 10m
+    labels:
+      severity: warning
   - alert: RaftqPausedTooLong
     annotations:
       description: While the cluster is paused, it does not automatically promote or remove members, and does not

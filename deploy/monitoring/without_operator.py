@@ -37,22 +37,27 @@ def render(release: str, namespace: str, values: Sequence[Path] = ()) -> dict[st
         raise SystemExit(done.returncode)  # Helm has printed the reason
     rendered = done.stdout
     objects = {each["kind"]: each for each in yaml.safe_load_all(rendered)}
+    monitor = objects["PodMonitor"]
+    jobs = [scrape_config(monitor, index) for index in range(len(monitor["spec"]["podMetricsEndpoints"]))]
     return {
         "alerts.yaml": objects["PrometheusRule"]["spec"],
-        "prometheus.yaml": {"rule_files": ["alerts.yaml"], "scrape_configs": [scrape_config(objects["PodMonitor"])]},
+        "prometheus.yaml": {"rule_files": ["alerts.yaml"], "scrape_configs": jobs},
     }
 
 
-def scrape_config(pod_monitor: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the chart's PodMonitor to a scrape configuration, as the Prometheus Operator would."""
+def scrape_config(pod_monitor: Mapping[str, Any], index: int = 0) -> dict[str, Any]:
+    """Convert an endpoint of the chart's PodMonitor to a scrape configuration, as the Prometheus Operator would.
+
+    The first endpoint is that of the agents, and the second is that of the proxies, if they are enabled.
+    """
     metadata, spec = pod_monitor["metadata"], pod_monitor["spec"]
-    [endpoint] = spec["podMetricsEndpoints"]
+    endpoint = spec["podMetricsEndpoints"][index]
     config = {
-        "job_name": f"{metadata['namespace']}/{metadata['name']}",
+        "job_name": f"{metadata['namespace']}/{metadata['name']}" + (f"/{endpoint['port']}" if index else ""),
         "scrape_interval": endpoint.get("interval"),
         "scrape_timeout": endpoint.get("scrapeTimeout"),
         "metrics_path": endpoint["path"],
-        "scheme": endpoint["scheme"],
+        "scheme": endpoint.get("scheme"),
         "tls_config": _with_files(endpoint.get("tlsConfig", {})) or None,
         "authorization": _with_files(endpoint.get("authorization", {})) or None,
         "kubernetes_sd_configs": [{"role": "pod", "namespaces": {"names": [metadata["namespace"]]}}],

@@ -149,7 +149,7 @@ async def application_starts_nowhere(watched, repair):
     await watched.change_leader()
 
 
-@fires("RaftqLeaderPodNotReady", "RaftqNoLeaderEndpoint")
+@fires("RaftqLeaderPodNotReady", "RaftqNoLeaderEndpoint", "RaftqNoReadyStandby")
 async def no_pod_is_ready(watched, repair):
     for agent in watched.cluster.agents:
         watched.kube.set_ready(agent.name, False)

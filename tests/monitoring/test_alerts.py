@@ -44,6 +44,7 @@ def pod(name: str, *, leads: str, ready: str, new: bool = False, **others: str) 
     """
     series = {
         "raftq_is_leader": leads,
+        "raftq_leaderless_seconds": "0x80",
         "raftq_pod_ready": ready,
         "raftq_leader_endpoints": ready,
         "raftq_labelled_leaders": "1x80",
@@ -54,6 +55,25 @@ def pod(name: str, *, leads: str, ready: str, new: bool = False, **others: str) 
     return {f'{metric}{{pod="{name}"}}': values for metric, values in series.items()}
 
 
+def follower(name: str, *, ready: str = "1x80", endpoints: str = "1x80", **others: str) -> dict[str, str]:
+    return pod(name, leads="0x80", ready=ready, raftq_leader_endpoints=endpoints, **others)
+
+
+NO_API = {"raftq_api_last_success_timestamp_seconds": "240x80"}
+HEALTHY_LEADER = pod("0", leads="1x80", ready="1x80")
+LEADERS_WITHOUT_API = {
+    "reports nothing": pod("0", leads="1x80", ready="_x80", **NO_API),
+    "exports old values": pod("0", leads="1x80", ready="1x80", **NO_API),
+    "cannot label its pod": pod("0", leads="1x80", ready="_x80", raftq_labelled_leaders="0x80", **NO_API),
+    "is not scraped": {},
+}
+ONE_UNREADY_STANDBY = HEALTHY_LEADER | follower("1", ready="0x80")
+UNFIT_STANDBYS = {
+    "is unready too": follower("2", ready="0x80"),
+    "fails its health check": follower("2", raftq_application_healthy="0x80"),
+    "exports old values": follower("2", **NO_API),
+    "is down": {},
+}
 ROUTING_ALERTS = ("RaftqLeaderPodNotReady", "RaftqNoLeaderEndpoint")
 UNREADY_LEADER = pod("0", leads="1x80", ready="1x3 0x76") | pod("1", leads="0x80", ready="1x80")
 UNREADY_IN_TURN = pod("0", leads="1x3 0x3 1x7 0x15 1x48", ready="1 0x2 1x3 1 0x6 1x15 1x1 0x46") | pod(
@@ -66,18 +86,23 @@ FAILING_HEALTH_CHECK = pod("0", leads="1x80", ready="1x80", raftq_application_he
 LABEL_ON_UNREADY_FOLLOWER = pod("0", leads="1x80", ready="1x80", raftq_leader_endpoints="0x80")
 HARMLESS = {
     "during an install whose application needs four minutes": pod("0", leads="1x80", ready="0x16 1x63", new=True),
-    "during a handover from an unready pod": pod("0", leads="1x4 0x75", ready="1x3 0x76")
+    "during a handover from an unready pod": pod(
+        "0", leads="1x4 0x75", ready="1x3 0x76", raftq_leader_endpoints="1x3 0 0 1x74"
+    )
     | pod("1", leads="0x4 1x75", ready="1x80", raftq_leader_endpoints="1x3 0 0 1x74"),
     "during a rollout in which each failover is scraped": pod(
         "0", leads="1x3 0x3 1x72", ready="1x2 0x3 1x73", raftq_leader_endpoints="1x2 0 0 1 1 0 0 1x71"
     )
     | pod("1", leads="0x3 1x3 0x72", ready="1x6 0x8 1x64", raftq_leader_endpoints="1x2 0 0 1 1 0 0 1x71"),
     "while only a follower is unready": pod("0", leads="1x80", ready="1x80")
-    | pod("1", leads="0x80", ready="0x80", raftq_application_healthy="0x80"),
+    | pod("1", leads="0x80", ready="0x80", raftq_application_healthy="0x80", raftq_leader_endpoints="1x80"),
+    "while only one follower's watch lags": HEALTHY_LEADER | follower("1", endpoints="0x80") | follower("2"),
+    "while a follower without the API exports old values": HEALTHY_LEADER | follower("1", endpoints="0x80", **NO_API),
+    "while the leader has lost the API but is still Ready": LEADERS_WITHOUT_API["reports nothing"] | follower("1"),
     "while the last known values are outdated": pod(
         "0", leads="1x80", ready="0x80", raftq_api_last_success_timestamp_seconds="0x80"
     ),
-    "while RaftqNoLeader pages": pod("0", leads="0x80", ready="0x80"),
+    "while RaftqNoLeader pages": pod("0", leads="0x80", ready="0x80", raftq_leaderless_seconds="15+15x80"),
 }
 
 CASES = [
@@ -92,7 +117,26 @@ CASES = [
     *(fires(alert, "when all pods have just been replaced", "7m", UNREADY_AFTER_ROLLOUT) for alert in ROUTING_ALERTS),
     quiet(
         *("RaftqNoLeaderEndpoint", "while RaftqLabelledLeadersNotOne pages", "20m"),
-        pod("0", leads="1x80", ready="1x80", raftq_leader_endpoints="0x80", raftq_labelled_leaders="0x80"),
+        pod("0", leads="1x80", ready="1x80", raftq_leader_endpoints="0x80", raftq_labelled_leaders="0x80")
+        | follower("1", endpoints="0x80"),
+    ),
+    *(
+        fires(
+            *("RaftqNoLeaderEndpoint", f"when the followers see none, and a leader without the API {does}", "6m15s"),
+            leader | follower("1", endpoints="0x80") | follower("2", endpoints="0x80"),
+        )
+        for does, leader in LEADERS_WITHOUT_API.items()
+    ),
+    *(
+        fires("RaftqNoReadyStandby", f"when one is unready and the other {does}", "15m", ONE_UNREADY_STANDBY | other)
+        for does, other in UNFIT_STANDBYS.items()
+    ),
+    quiet("RaftqNoReadyStandby", "while one standby is Ready", "20m", ONE_UNREADY_STANDBY | follower("2")),
+    quiet("RaftqNoReadyStandby", "with a single member", "20m", HEALTHY_LEADER),
+    quiet("RaftqNoReadyStandby", "during a slow start", "20m", HEALTHY_LEADER | follower("1", ready="0x36 1x43")),
+    quiet(
+        *("RaftqNoReadyStandby", "while the readiness is unknown or outdated", "20m"),
+        HEALTHY_LEADER | follower("1", ready="_x80", **NO_API) | follower("2", ready="0x80", **NO_API),
     ),
     fires(
         *("RaftqNoLeader", "when no member knows a leader", "2m"),
@@ -518,6 +562,23 @@ def test_unready_leader_raises_one_critical_alert(series: dict[str, str], tmp_pa
     query = 'count by (alertname) (max_over_time(ALERTS{severity="critical",alertstate="firing"}[15m]))'
     expected = {'alertname="RaftqNoLeaderEndpoint"': 1}
     check_query(tmp_path, series | known_leader, query, "15m", expected, list(RULES.values()))
+
+
+@pytest.mark.parametrize(
+    ("stopped", "running", "alerts"),
+    [("raftq", "other", ()), ("other", "raftq", ("RaftqNoLeader", "RaftqMetricsAbsent"))],
+)
+def test_missing_pods_raise_alerts_unless_their_statefulset_was_scaled_to_zero(
+    stopped: str, running: str, alerts: tuple[str, ...], tmp_path: Path
+) -> None:
+    series = {
+        'raftq_term{pod="0"}': "1x3 stale",
+        'raftq_leaderless_seconds{pod="0"}': "0x3 stale",
+        f'kube_statefulset_replicas{{statefulset="{stopped}"}}': "3x5 0x60",  # it is scraped 30 s later
+        f'kube_statefulset_replicas{{statefulset="{running}"}}': "3x65",
+    }
+    query = 'count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[15m]))'
+    check_query(tmp_path, series, query, "15m", {f'alertname="{each}"': 1 for each in alerts}, list(RULES.values()))
 
 
 @pytest.mark.parametrize("metric", ["certificate", "http_certificate"])

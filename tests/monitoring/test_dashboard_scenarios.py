@@ -107,6 +107,7 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
         (cluster("leader", raftq_leader_endpoints=1, raftq_tolerable_failures=1), "healthy"),
         (cluster("leader", raftq_tolerable_failures=0), "no failure tolerance"),
         (UNREADY_LEADER, "no leader endpoint"),
+        (agent(0, "leader") | agent(1, "follower", raftq_leader_endpoints=0), "no leader endpoint"),
         (cluster("candidate", raftq_leader_endpoints=0), "no leader"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",

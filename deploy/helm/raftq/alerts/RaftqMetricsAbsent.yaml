@@ -1,10 +1,12 @@
 alert: RaftqMetricsAbsent
 # Fires if the members see more voters than Prometheus scrapes, or if Prometheus scrapes no member at all.
+# kube-state-metrics, if it is installed, shows that the cluster was stopped on purpose.
 expr: |
   count by (namespace, cluster) (raftq_term{$release})
     < max by (namespace, cluster) (raftq_members{$release,kind="connected"}) + 1
   or
   absent(raftq_term{$release})
+    unless on () kube_statefulset_replicas{$statefulset} == 0
 for: 10m
 labels:
   severity: warning

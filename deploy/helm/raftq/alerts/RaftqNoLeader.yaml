@@ -1,10 +1,12 @@
 alert: RaftqNoLeader
 # Uses the minimum over all members, because a single isolated member also reports that it has no leader. `absent`
 # covers the case that no pod is scraped, which includes the time before the first scrape of a new installation.
+# kube-state-metrics, if it is installed, shows that the cluster was stopped on purpose.
 expr: |
   min by (namespace, cluster) (raftq_leaderless_seconds{$release}) > 10
   or
   absent(raftq_leaderless_seconds{$release})
+    unless on () kube_statefulset_replicas{$statefulset} == 0
 for: 30s
 labels:
   severity: critical

@@ -1,23 +1,40 @@
 alert: RaftqNoLeaderEndpoint
+# Either the leader sees no endpoint, or none of its followers sees one. Only members that reach the Kubernetes API
+# count, because agents before 0.4.0 keep exporting their last known value. RaftqNoLeader and RaftqLabelledLeadersNotOne
+# cover a missing leader or label, so that an outage pages only once.
+#
 # Counts samples instead of using `for`, because a new leader that is briefly Ready would reset the `for` timer and page
-# again. RaftqNoLeader and RaftqLabelledLeadersNotOne cover a missing leader or label, so that an outage pages only
-# once. The metric is ignored while the Kubernetes API is unavailable, because it is then out of date. The `offset`
-# gives a new installation 5 minutes to become Ready.
+# again. The `offset` gives a new installation 5 minutes to become Ready.
 expr: |
   count_over_time(
-    max by (namespace, cluster) (
-      raftq_leader_endpoints{$release} == 0
-      and on (namespace, pod) raftq_is_leader{$release} == 1
-      and on (namespace, pod) raftq_labelled_leaders{$release} == 1
-      and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+    (
+      (
+        min by (namespace, cluster) (
+          raftq_leader_endpoints{$release}
+          and on (namespace, pod) raftq_is_leader{$release} == 1
+          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+        ) == 0
+        or
+        max by (namespace, cluster) (
+          raftq_leader_endpoints{$release}
+          and on (namespace, pod) raftq_is_leader{$release} == 0
+          and on (namespace, pod) raftq_leaderless_seconds{$release} == 0
+          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+        ) == 0
+      )
       and on (namespace, cluster) last_over_time(raftq_term{$release}[10m] offset 5m)
+      unless on (namespace, cluster) (
+        raftq_labelled_leaders{$release} != 1
+        and on (namespace, pod) raftq_is_leader{$release} == 1
+        and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+      )
     )[3m:15s]
   ) > 4
 labels:
   severity: critical
 annotations:
   summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have no
-    endpoint
-  description: The pod with the leader label was not Ready for more than 1 of the last 3 minutes. New connections to
-    Services that select the label fail.
+    Ready endpoint
+  description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. New connections to Services
+    that select the label fail.
   runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md

@@ -4,6 +4,17 @@
 {{- if .enabled -}}
 {{- $release := printf "namespace=%q,cluster=%q" $.Release.Namespace (include "raftq.instance" $) -}}
 {{- $excluded := .excludeRules | default list -}}
+{{- $statefulSet := printf "namespace=%q,statefulset=%q" $.Release.Namespace (include "raftq.name" $) -}}
+{{- $nofailover := list -}}
+{{- range $.Values.nofailover }}{{ $nofailover = append $nofailover (printf "%s-%d" (include "raftq.name" $) (int .)) }}{{ end -}}
+{{- /* If leadership does not follow readiness, the standbys may be unready by design. */ -}}
+{{- $follows := get (dict "true" "on" "false" "off") (toString $.Values.followPodReadiness) | default "auto" -}}
+{{- $follows = include "raftq.setting" (list $ "follow_pod_readiness" $follows) | lower -}}
+{{- if or (eq $follows "off") (and (eq $follows "auto") (include "raftq.agentStartsApplication" $)) -}}
+{{- $excluded = append $excluded "RaftqNoReadyStandby" -}}
+{{- end -}}
+{{- /* With externalScaling, the pods return without an upgrade that would restore the rules. */ -}}
+{{- $isStopped := not (or (int $.Values.replicaCount) $.Values.externalScaling) -}}
 {{- $alerts := list -}}
 # The rules from the chart's folder alerts/, restricted to the metrics of this Helm release.
 apiVersion: monitoring.coreos.com/v1
@@ -18,7 +29,11 @@ spec:
     - name: {{ printf "raftq/%s/%s" $.Release.Namespace (include "raftq.name" $) | quote }}
       rules:
         {{- range $path, $_ := $.Files.Glob "alerts/*.yaml" }}
-        {{- $rule := $.Files.Get $path | replace "$release" $release | fromYaml }}
+        {{- $rule := $.Files.Get $path | replace "$release" $release | replace "$statefulset" $statefulSet | replace "$nofailover" (join "|" $nofailover) | fromYaml }}
+        {{- if $isStopped }}
+        {{- /* A rule that tests for absent metrics does so in its last alternative. */}}
+        {{- $_ := set $rule "expr" (splitList "or\nabsent(" $rule.expr | first) }}
+        {{- end }}
         {{- $alerts = append $alerts $rule.alert }}
         {{- if not (has $rule.alert $excluded) }}
         {{- $_ := mergeOverwrite $rule.labels ($.Values.monitoring.prometheusRule.additionalLabels | default dict) }}
