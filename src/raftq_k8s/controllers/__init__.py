@@ -69,7 +69,7 @@ CONTROLLERS: Final = (
     ),
     ControllerInfo(
         "auth_secret",
-        watches="The mounted Secret, on a timer",
+        watches="The mounted Secret on a timer, and the loss of the bootstrap record",
         writes="The Secret `NAME-auth`, and its copy on the volume",
         permissions="get, patch secrets; list pods",
     ),

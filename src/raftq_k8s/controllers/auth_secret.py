@@ -15,7 +15,8 @@ values in one write, so these tokens are missing on their own when they have jus
 
 The Secret is also mounted in the pod. The kubelet updates the mount within a minute or two, which is too slow for the
 first start but needs no requests from the agents. The agents therefore query the Kubernetes API only while a value is
-missing from the mount.
+missing from the mount, and when the leader finds the bootstrap ConfigMap empty: Helm replaces the Secret just before
+that ConfigMap.
 """
 
 import asyncio
@@ -32,6 +33,7 @@ import msgspec
 from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, PodSet
 from raftq_k8s.kube.client import KubeClient
@@ -90,6 +92,7 @@ def setup(context: Context) -> None:
     if (mount := settings.auth_secret) is not None:
         secret = AuthSecret(context.client, settings.pods, mount, settings.data, token_files=settings.token_files)
         context.manager.add("auth-secret", secret)
+        context.manager.get(BootstrapController).on_record_missing = secret.request_check
 
 
 class AuthSecret(Reconciler):
@@ -128,6 +131,7 @@ class AuthSecret(Reconciler):
         They last until the Secret is complete, whereas a reconciliation also succeeds if no attempt is due.
         """
         self._next_attempt_at = 0.0
+        self._is_check_requested = False
         self._saved: Values | None = None
         """The values on the volume, or `None` before the first reconciliation."""
         self._may_generate_at = float("inf")
@@ -159,11 +163,19 @@ class AuthSecret(Reconciler):
             delay_s = self._attempts.retry_delay(self._timings.retry, self._timings.poll)
             await asyncio.sleep(max(requested_s, delay_s))
 
+    def request_check(self) -> None:
+        """Make one attempt to refill the Secret now, without waiting for the mount to show that it was emptied."""
+        self._is_check_requested = True
+        self.enqueue()
+
     async def reconcile(self) -> Result:
         if self._saved is None:
             self._saved = await asyncio.to_thread(self._copied)
             self._next_attempt_at = loop_time() + self._timings.check
         try:
+            if self._is_check_requested:
+                self._is_check_requested = False
+                await self._fill()
             if self._is_complete(values := await self._read_or_refill()):
                 if values != self._saved:
                     await asyncio.to_thread(self._save, values)

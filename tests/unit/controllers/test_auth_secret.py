@@ -260,3 +260,17 @@ async def test_agent_that_does_not_use_the_tokens_leaves_them_alone(api: FakeKub
     api.create_secret(NAME, **values)
     assert await member.obtain() == {"secret": "s", "token": "t"}
     assert written(api) == values
+
+
+@pytest.mark.parametrize("status", [None, 403])
+async def test_requested_check_reads_once_and_keeps_values_that_are_newer_than_the_mount(
+    api: FakeKubeApi, member: Member, status: int | None
+) -> None:
+    member.mounted(secret="s", token="t")
+    await member.obtain()
+    api.create_secret(NAME, secret="s", token="new")
+    api.refuse = lambda request: status
+    member.secret.request_check()
+    with member.running():
+        await api.until(lambda: member.secret.metrics.count > 3)
+    assert (len(api.requests), written(api)["token"]) == (1, "new")

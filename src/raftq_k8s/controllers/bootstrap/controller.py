@@ -5,7 +5,8 @@ The module `record` contains the rules.
 While the local node belongs to no cluster, the controller reads the ConfigMap every 2 seconds and passes the contents
 to the node. It also does so as soon as the node proposes a new cluster. A cluster cannot be bootstrapped unless the
 ConfigMap can be read and written. Once the cluster exists, the leader updates the record after each election and checks
-it every 10 minutes. Raft never waits for these updates.
+it every 15 seconds, because `helm upgrade --force-replace` empties the ConfigMap, and an empty record would not prevent
+a second cluster. The leader polls, because the agents' Role allows no watch. Raft never waits for these updates.
 
 This controller is not a `Reconciler`. It must keep polling the local node while its requests back off or obey
 `Retry-After`, and its warning about a record of another cluster must outlast the successful request that found it. In
@@ -74,7 +75,7 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     """
     lookup: float = 2.0
     """Interval between reads of the ConfigMap while the node belongs to no cluster."""
-    check: float = 600.0
+    check: float = 15.0
     """Interval at which the leader checks the bootstrap record."""
     leaderless_check: float = 60.0
     """Seconds between reads of the bootstrap ConfigMap while the cluster has no leader.
@@ -132,6 +133,8 @@ class BootstrapController:
         self._next_request_at = float("-inf")
         """The earliest event loop time for the next Kubernetes API request, according to the last `Retry-After` header.
         """
+        self.on_record_missing: Callable[[], None] = lambda: None
+        """Called when this node belongs to a cluster, and finds that the ConfigMap records none."""
 
     async def run(self) -> None:
         """Help the local Raft node to create or find its cluster.
@@ -276,7 +279,10 @@ class BootstrapController:
 
     async def _update(self, node: ClusterNode) -> None:
         for _ in range(_MAX_ATTEMPTS):
-            match decide_upkeep(await self._read(), node):
+            found = await self._read()
+            if found.record is None:
+                self.on_record_missing()
+            match decide_upkeep(found, node):
                 case RecordWrite() as write:
                     if self._cluster_node() != node:
                         return  # the node's state has changed since the decision, so the next check decides again

@@ -5,11 +5,13 @@ import contextlib
 import json
 import math
 from collections.abc import AsyncIterator, Callable
+from pathlib import Path
 from typing import Any, cast
 
 import msgspec
 import pytest
 
+from raftq_k8s.controllers import auth_secret
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
 from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
@@ -24,6 +26,7 @@ from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Mem
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
+from tests.support.kube.operators import context_for
 from tests.support.kube.overload import Overload
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
@@ -501,6 +504,32 @@ async def test_leader_fills_a_config_map_that_was_created_again(api: FakeKubeApi
     await api.until(lambda: data(api).get("cluster") == "mine")
     api.create_config_map(CONFIG_MAP)
     await api.until(lambda: data(api).get("cluster") == "mine")
+
+
+async def test_leader_restores_the_record_and_the_secret_15_seconds_after_helm_has_replaced_them(
+    api: FakeKubeApi, create: Create, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The mounted Secret keeps its values, because the kubelet needs a minute or two to update it."""
+    now = 0.0
+    monkeypatch.setattr(f"raftq_k8s.{LOGGER}.loop_time", lambda: now)
+    credentials = {"secret": "s", "token": "t"}
+    api.create_secret("raftq-auth", **credentials)
+    for key, value in credentials.items():
+        (tmp_path / key).write_text(value)
+    member = leader(create, timings=BootstrapTimings(poll=0.002, upkeep=0.002))
+    async with context_for(api, tmp_path, auth_secret=str(tmp_path)) as context:
+        context.manager.add("bootstrap", member.controller)
+        auth_secret.setup(context)
+        await context.manager.get(auth_secret.AuthSecret).obtain()
+        member.task = asyncio.create_task(context.manager.run())
+        await api.until(lambda: member.metrics.count)
+        before = dict(data(api)), dict(api.secrets["raftq-auth"]["data"])
+
+        api.create_secret("raftq-auth")
+        api.create_config_map(CONFIG_MAP)
+        now += 15
+        await api.until(lambda: (data(api), api.secrets["raftq-auth"].get("data")) == before)
+        await member.stop()
 
 
 @pytest.mark.parametrize("status", [403, 404, 500])
