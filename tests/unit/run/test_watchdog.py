@@ -287,7 +287,6 @@ def test_resize_of_a_terminal_is_not_the_stop_signal_sigwinch(run):
 @pytest.fixture
 def run_in_pod(run, tmp_path):
     """Provide a function that starts a `Run` as PID 1 of a container, and also returns its process ID on the node."""
-    USER_NAMESPACES.require()
 
     def start(*command):
         watched = run(*command, prefix=prefix(tmp_path), rules={"candidacy": "pod"})
