@@ -10,10 +10,12 @@ import sys
 import pytest
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
+from raftq_k8s.client import Client
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
 from tests.support.agents.agent_process import running_command
+from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.waiting import until
 
@@ -45,6 +47,75 @@ async def test_proxy_forwards_to_each_new_leader(tmp_path):
             assert (await proxy.ended()).code == 0
     for each in forwards:
         each.close()
+
+
+async def test_sidecar_of_hardened_agents_leaves_its_frozen_leader_and_drains_on_sigterm(tmp_path):
+    certificate, token = HttpCertificate(tmp_path / "tls"), tmp_path / "token"
+    token.write_text("t" * 32)
+    hardening = (*certificate.arguments(only=True), "--token-file", str(token), "--auth-reads", "on")
+    cluster = PatientCluster(tmp_path, arguments=("--profile", "steady", *hardening))
+    hosts = {agent.name: f"127.0.0.{number}" for number, agent in enumerate(cluster.agents, start=11)}
+    first, second, metrics = free_ports(3)
+    async with contextlib.AsyncExitStack() as stack:
+        stack.callback((await asyncio.start_server(tell_address, list(hosts.values()), first)).close)
+        stack.callback((await asyncio.start_server(tell_address, list(hosts.values()), second)).close)
+        for agent in cluster.agents:
+            stack.callback((await forward(hosts[agent.name], agent.http_port, agent.http_port)).close)
+            agent.arguments += ["--advertise-http", f"{hosts[agent.name]}:{agent.http_port}"]
+        await stack.enter_async_context(cluster)
+        await cluster.all_ready()
+        urls = {agent.name: f"https://{HOST}:{agent.http_port}" for agent in cluster.agents}
+        async with Client([*urls.values()], token=token, ca_file=certificate.ca, server_name=SERVER_NAME) as client:
+            leader = (await client.leader()).id
+        sidecar = running_command(
+            *("proxy", "--json", "--close-after=3600", "--wait=60", f"--metrics-listen={HOST}:{metrics}"),
+            *(f"--listen={HOST}:0", f"--port={first}", f"--listen={HOST}:0", f"--port={second}"),
+            RAFTQ_SERVER=urls[leader],
+            RAFTQ_TOKEN_FILE=str(token),
+            RAFTQ_CA_FILE=str(certificate.ca),
+            RAFTQ_HTTP_TLS_SERVER_NAME=SERVER_NAME,
+        )
+        proxy = await stack.enter_async_context(sidecar)
+        entries = [json.loads(await proxy.output.readline())["port"] for _ in range(2)]
+        kept = await asyncio.open_connection(HOST, entries[0])
+        reached = await ask_address(*kept)
+        assert reached[1] == first
+        assert f'raftq_proxy_connections{{port="{first}"}} 1'.encode() in (await get(metrics, "/metrics")).body
+
+        async def reaches_successor():
+            reader, writer = await asyncio.open_connection(HOST, entries[1])
+            with contextlib.closing(writer):
+                host, port = await ask_address(reader, writer)
+            return host != hosts[leader] and port == second
+
+        next(each for each in cluster.agents if each.name == leader).process.send_signal(signal.SIGSTOP)
+        await cluster.until(reaches_successor, "the successor through the proxy")
+
+        async def stopped_listening():
+            return await get(metrics, "/readyz") is None
+
+        proxy.process.terminate()
+        await until(stopped_listening)
+        assert await ask_address(*kept) == reached
+        kept[1].close()
+        assert (await proxy.ended()).code == 0
+
+
+async def tell_address(reader, writer):
+    with contextlib.closing(writer):
+        while await reader.readline():
+            writer.write(json.dumps(writer.get_extra_info("sockname")).encode() + b"\n")
+
+
+async def ask_address(reader, writer):
+    writer.write(b"\n")
+    return json.loads(await reader.readline())
+
+
+async def get(port, path):
+    async with HttpTransport() as http:
+        with contextlib.suppress(RequestNotSent, NoResponse):
+            return await http.send(f"http://{HOST}:{port}", HttpRequest("GET", path), 30.0)
 
 
 class Agent:
@@ -141,13 +212,13 @@ async def pipe(source, sink):
 
 
 @contextlib.asynccontextmanager
-async def running_proxy():
+async def running_proxy(*options):
     """Proxy with JSON output whose server rejects it."""
     rejecting = await asyncio.start_server(reject, HOST, 0)
     server = f"http://{HOST}:{rejecting.sockets[0].getsockname()[1]}"
     proxy = await processes.create_subprocess_exec(
         *(sys.executable, "-m", "raftq_k8s.cli.main", "proxy", "--listen", f"{HOST}:0", "--port", "80", "--json"),
-        *("--server", server, "--wait", "0"),
+        *("--server", server, "--wait", "0", *options),
         stdout=asyncio.subprocess.PIPE,
         preexec_fn=die_with_parent(os.getpid()),
     )
@@ -166,13 +237,16 @@ async def reject(reader, writer):
     writer.close()
 
 
-async def test_json_output_names_the_listening_port():
-    async with running_proxy() as proxy:
+async def test_proxy_without_a_leader_names_its_port_and_is_ready():
+    (metrics,) = free_ports(1)
+    async with running_proxy(f"--metrics-listen={HOST}:{metrics}") as proxy:
         listening = json.loads(await proxy.stdout.readline())
         assert (listening["event"], listening["host"], listening["to_port"]) == ("listening", HOST, 80)
         reader, _ = await asyncio.open_connection(HOST, listening["port"])
         assert await reader.read() == b""
         assert json.loads(await proxy.stdout.readline())["event"] == "leader-unknown"
+        assert [(await get(metrics, path)).status for path in ("/readyz", "/livez", "/")] == [200, 200, 404]
+        assert b"raftq_proxy_leader_known 0\n" in (await get(metrics, "/metrics")).body
         proxy.terminate()
         assert await proxy.wait() == 0
 

@@ -35,7 +35,7 @@ _COMMANDS = {
     "data": ["data"],
     "doctor.command": ["doctor"],
     "report": ["report"],
-    "proxy": ["proxy"],
+    "proxy.command": ["proxy"],
     "demo.command": ["demo"],
     "bench": ["bench"],
     "storage": ["snapshot", "storage"],
@@ -204,7 +204,8 @@ def _global_options(
         typer.Option(
             metavar="NAME",
             help="Installation to use, if the namespace has more than one. Give the value of its pods' label "
-            "app.kubernetes.io/instance, which is usually the name of the Helm release.",
+            "app.kubernetes.io/instance, which is usually the name of the Helm release. For agents in your own "
+            "StatefulSet, give the name of the StatefulSet.",
             rich_help_panel=_PANEL,
         ),
     ] = None,

@@ -1,0 +1,80 @@
+"""Decides from the reports of several agents where the proxy forwards to. This module reads no clock and does no I/O.
+
+1. A Raft term has at most one leader, so one report is enough, and the leader with the highest term wins.
+2. That leader is confirmed while some agent's latest report names it and is recent. An agent that knows no leader
+   withdraws only its own confirmation, even in a higher term, because it may be cut off from a healthy cluster.
+3. A lower term wins only after `FORGET_TERM_S` without a confirmation. An agent that wakes up from a freeze therefore
+   cannot bring back a former leader, but a reinstalled cluster, whose terms start again, is followed.
+4. Only the agents given with `--server` define the members. Any other agent may name only one of these members, because
+   the address of a deleted pod can pass to an agent of another cluster.
+"""
+
+import math
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+FORGET_TERM_S = 5.0
+
+
+class ListedMember(msgspec.Struct, frozen=True):
+    """The fields that the proxy needs of a member in `/v1/members`."""
+
+    name: str
+    http_address: str | None = None
+    pod_ip: str | None = None
+
+
+class LeaderChoice:
+    """Members are identified by the `host:port` of their HTTP API, and so is every agent that is not in `servers`."""
+
+    def __init__(self, servers: Collection[str], max_age_s: float) -> None:
+        """Start without a leader. A report confirms a leader for `max_age_s` seconds."""
+        self._servers = servers
+        self._max_age_s = max_age_s
+        self.leader: str | None = None
+        """The last known leader, whether it is still confirmed or not."""
+        self.members: dict[str, str] = {}
+        """The address of each member, by name."""
+        self._term = 0
+        self._term_expires = -math.inf
+        self._confirmations: dict[str, float] = {}
+        self._pod_ips: dict[str, dict[str | None, str]] = {}
+
+    def is_confirmed(self, now: float) -> bool:
+        return any(now - at < self._max_age_s for at in self._confirmations.values())
+
+    def pod_ip(self, member: str) -> str | None:
+        """Return the IP address of a member's pod, if an agent reports it. The member's own report takes precedence."""
+        reports = self._pod_ips.get(member, {}), *self._pod_ips.values()
+        return next((each[member] for each in reports if member in each), None)
+
+    def leader_reported(self, agent: str, leader: str | None, term: int, now: float) -> None:
+        """Record that `agent` is in `term`, and follows `leader` or knows no leader."""
+        self._keep_term(now)
+        if term < self._term and now < self._term_expires:
+            return
+        if leader is None or not (agent in self._servers or leader in self.members.values()):
+            self._confirmations.pop(agent, None)
+            return
+        if (leader, term) != (self.leader, self._term):
+            self.leader, self._term, self._confirmations = leader, term, {}
+        self._confirmations[agent] = now
+        self._keep_term(now)
+
+    def members_reported(self, agent: str, members: Sequence[ListedMember]) -> None:
+        self._pod_ips[agent] = {each.http_address: each.pod_ip for each in members if each.pod_ip}
+        # An agent that has just restarted lists no members at first, and then lists them without their addresses.
+        if agent in self._servers and members:
+            addresses = {each.name: each.http_address or self.members.get(each.name) for each in members}
+            self.members = {name: address for name, address in addresses.items() if address}
+
+    def agent_lost(self, agent: str, now: float) -> None:
+        """Discard the reports of an agent that no longer responds."""
+        self._keep_term(now)
+        self._confirmations.pop(agent, None)
+        self._pod_ips.pop(agent, None)
+
+    def _keep_term(self, now: float) -> None:
+        if self.is_confirmed(now):
+            self._term_expires = now + FORGET_TERM_S

@@ -1,0 +1,217 @@
+"""Follows several agents at once, passes their reports to `LeaderChoice`, and publishes the resulting destination.
+
+Each agent's event stream announces a new leader without delay. A frozen agent's stream is merely silent, so a proxy
+that needs confirmations also polls `/v1/members`. The responses name the other agents to follow, and the IP addresses
+of their pods, which are correct even while a DNS cache still has the address of a replaced pod.
+"""
+
+import asyncio
+import itertools
+import logging
+import math
+import socket
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import aclosing, suppress
+from time import monotonic
+from typing import Any, TypeAlias
+
+import msgspec
+
+from raftq_k8s.cli.common.client_options import chosen_cluster
+from raftq_k8s.cli.proxy.events import LeaderUnknown, Report
+from raftq_k8s.cli.proxy.forwarder import Destination
+from raftq_k8s.cli.proxy.leader_choice import LeaderChoice, ListedMember
+from raftq_k8s.client import ClientError, Unreachable, http
+from raftq_k8s.client.models import decode
+from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S, parse_problem
+
+POLL_INTERVAL_S = 1.0
+POLL_TIMEOUT_S = 2.0
+RETRY_DELAY_S = 0.5
+LOOKUP_INTERVAL_S = 5.0
+_WARNING_INTERVAL_S = 2.0
+
+_Job: TypeAlias = tuple[Callable[[str], Coroutine[Any, Any, None]], str]
+"""A method that runs in the background, and the agent for which it runs."""
+
+log = logging.getLogger(__name__)
+
+
+class _AnnouncedLeader(msgspec.Struct):
+    term: int
+    address: str | None = None
+
+
+class _PolledMembers(msgspec.Struct):
+    term: int
+    leader: str | None
+    members: list[ListedMember]
+
+
+class LeaderWatch:
+    def __init__(
+        self, transport: http.HttpTransport, servers: Sequence[str], report: Report, *, needs_confirmation: bool
+    ) -> None:
+        """Prepare to follow the URLs in `servers`, and with `needs_confirmation` also the other members' agents."""
+        self._transport = transport
+        self._servers = servers
+        self._scheme = "https" if any(each.startswith("https:") for each in servers) else "http"
+        self._report = report
+        self._needs_confirmation = needs_confirmation
+        self._choice = LeaderChoice(servers, POLL_INTERVAL_S + POLL_TIMEOUT_S if needs_confirmation else math.inf)
+        self._resolved: dict[str, tuple[str, ...]] = {}
+        self._errors: dict[str, str] = {}
+        self._changed = asyncio.Event()
+        self._next_warning = -math.inf
+
+    async def run(self, publish: Callable[[Destination | None], None]) -> None:
+        """Call `publish` whenever the destination may have changed. This runs until it is cancelled."""
+        tasks: dict[_Job, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                jobs = self._jobs()
+                for job in tasks.keys() - jobs:
+                    tasks.pop(job).cancel()
+                for work, agent in jobs - tasks.keys():
+                    tasks[work, agent] = group.create_task(work(agent))
+                publish(self._destination())
+                self._warn_if_unconfirmed()
+                await _wait_and_clear(self._changed, POLL_INTERVAL_S)
+
+    def _jobs(self) -> set[_Job]:
+        members = self._choice.members.values()
+        others = [each for each in members if f"{self._scheme}://{each}" not in self._servers]
+        jobs: set[_Job] = {(self._follow, each) for each in (*self._servers, *others)}
+        if chosen_cluster() is None:
+            jobs |= {(self._resolve, each) for each in (*members, self._choice.leader) if each}
+        return jobs
+
+    def _destination(self) -> Destination | None:
+        leader = self._choice.leader
+        if leader is None or (self._needs_confirmation and not self._choice.is_confirmed(monotonic())):
+            return None
+        return Destination(_host_of(leader), self._addresses(leader))
+
+    def _warn_if_unconfirmed(self) -> None:
+        now = monotonic()
+        errors = [self._errors[each] for each in self._servers if each in self._errors]
+        is_lost = len(errors) == len(self._servers) or (self._needs_confirmation and self._choice.leader)
+        if is_lost and not self._choice.is_confirmed(now) and now >= self._next_warning:
+            self._next_warning = now + _WARNING_INTERVAL_S
+            self._report(LeaderUnknown("; ".join(errors) or "no agent knows a leader"))
+
+    def _addresses(self, member: str) -> tuple[str, ...]:
+        if chosen_cluster() is not None:  # ports are forwarded through the Kubernetes API, by the pod's name
+            return (_host_of(member),)
+        pod_ip = self._choice.pod_ip(member)
+        return (pod_ip,) if pod_ip else self._resolved.get(member, ())
+
+    async def _resolve(self, member: str) -> None:
+        """Keep a member's addresses up to date, for when no agent reports them. They survive an outage of DNS."""
+        loop, has_failed = asyncio.get_running_loop(), False
+        try:
+            while True:
+                try:
+                    host = self._choice.pod_ip(member) or _host_of(member)
+                    found = await loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+                    self._resolved[member], has_failed = tuple(str(each[4][0]) for each in found), False
+                    self._changed.set()
+                except (OSError, UnicodeError) as error:
+                    if not has_failed:
+                        log.warning("cannot resolve %s: %s; retrying", host, error)
+                    has_failed = True
+                await asyncio.sleep(RETRY_DELAY_S if has_failed or member in self._errors else LOOKUP_INTERVAL_S)
+        finally:
+            self._resolved.pop(member, None)
+
+    async def _follow(self, agent: str) -> None:
+        for attempt in itertools.count():
+            try:
+                if url := self._url(agent, attempt):
+                    announced = asyncio.Event()
+                    if self._needs_confirmation:
+                        await self._poll(agent, url, announced)  # learn the addresses before forwarding to any
+                        await run_until_first_ends(
+                            self._read_stream(agent, url, announced), self._keep_polling(agent, url, announced)
+                        )
+                    else:
+                        await self._read_stream(agent, url, announced)
+            except (ClientError, http.RequestNotSent, http.NoResponse) as error:
+                if agent not in self._errors:
+                    log.warning("cannot follow an agent: %s; retrying", error)
+                self._errors[agent] = str(error)
+            finally:
+                self._choice.agent_lost(agent, monotonic())
+                self._changed.set()
+            await asyncio.sleep(RETRY_DELAY_S)
+
+    def _url(self, agent: str, attempt: int) -> str | None:
+        if agent in self._servers:
+            return agent
+        if not (addresses := self._addresses(agent)):
+            return None
+        host, port = addresses[attempt % len(addresses)], agent.rpartition(":")[2]
+        return f"{self._scheme}://[{host}]:{port}" if ":" in host else f"{self._scheme}://{host}:{port}"
+
+    async def _read_stream(self, agent: str, url: str, announced: asyncio.Event) -> None:
+        decoder, request = http.EventStreamDecoder(), http.HttpRequest("GET", "/v1/leader/events")
+        async with aclosing(self._transport.stream(url, request, STREAM_IDLE_TIMEOUT_S)) as stream:
+            async for part in stream:
+                for event in decoder.feed(part if isinstance(part, bytes) else _body_of(part)):
+                    if event.name == "leader":
+                        leader = decode(event.data, _AnnouncedLeader)
+                        self._leader_reported(agent, leader.address, leader.term)
+                        announced.set()
+        raise Unreachable(f"{url} closed the event stream")
+
+    async def _keep_polling(self, agent: str, url: str, announced: asyncio.Event) -> None:
+        """Poll regularly, and also after each event, because a new leader may have a new IP address."""
+        while True:
+            await _wait_and_clear(announced, POLL_INTERVAL_S)
+            await self._poll(agent, url, announced)
+
+    async def _poll(self, agent: str, url: str, announced: asyncio.Event) -> None:
+        response = await self._transport.send(url, http.HttpRequest("GET", "/v1/members"), POLL_TIMEOUT_S)
+        polled = decode(_body_of(response), _PolledMembers)
+        self._choice.members_reported(agent, polled.members)
+        if not announced.is_set():  # otherwise the response may be older than the event
+            leader = next((each.http_address for each in polled.members if each.name == polled.leader), None)
+            self._leader_reported(agent, leader, polled.term)
+
+    def _leader_reported(self, agent: str, leader: str | None, term: int) -> None:
+        if self._errors.pop(agent, None):
+            log.info("following the agent %s", agent)
+        self._choice.leader_reported(agent, leader, term, monotonic())
+        self._changed.set()
+
+
+def _host_of(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")
+
+
+def _body_of(response: http.HttpResponse) -> bytes:
+    """Return the body of a successful response. Raises `Unreachable` with the agent's explanation otherwise."""
+    if response.status != 200:
+        problem = parse_problem(response)
+        raise Unreachable(f"{response.server}: {problem.detail or problem.title}")
+    return response.body
+
+
+async def _wait_and_clear(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    event.clear()
+
+
+async def run_until_first_ends(*work: Coroutine[Any, Any, object]) -> None:
+    """Run coroutines until one of them returns or raises. Cancel the others, and pass on the exception, if any."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,93 @@
+"""How the proxy follows mock agents: discovery, addresses, silence and the API token."""
+
+import asyncio
+import json
+import socket
+from types import SimpleNamespace
+
+import pytest
+from aiohttp import web
+
+from raftq_k8s.cli.proxy import leader_watch
+from raftq_k8s.cli.proxy.forwarder import Destination
+from raftq_k8s.client.http import BearerToken, HttpTransport
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+A, B, NEW_B = HOSTS = "127.0.0.11", "127.0.0.12", "127.0.0.13"
+
+
+@pytest.fixture
+async def world(monkeypatch, tmp_path):
+    """The agents a and b, of which the proxy is given a. Their streams are silent, so every report comes by polling."""
+    world = SimpleNamespace(leader="a", term=1, pod_ips={}, dns={"a": A, "b": B}, frozen=set(), failed_lookups=0)
+    world.destination, world.events, world.token, world.token_file, port = None, [], "first", tmp_path / "token", 0
+    world.token_file.write_text(world.token)
+    for name in ("POLL_INTERVAL_S", "RETRY_DELAY_S", "LOOKUP_INTERVAL_S"):
+        monkeypatch.setattr(leader_watch, name, 0.02)
+    monkeypatch.setattr(leader_watch, "POLL_TIMEOUT_S", 0.5)
+
+    async def respond(request):
+        if request.headers["Authorization"] != f"Bearer {world.token}":
+            return web.Response(status=401)
+        if request.url.host in world.frozen or request.path != "/v1/members":
+            await asyncio.Event().wait()
+        members = [{"name": each, "http_address": f"{each}:{port}", "pod_ip": world.pod_ips.get(each)} for each in "ab"]
+        return web.Response(text=json.dumps({"term": world.term, "leader": world.leader, "members": members}))
+
+    async def look_up(host, *_, **__):
+        if host not in (*HOSTS, *world.dns):
+            world.failed_lookups += 1
+            raise socket.gaierror
+        return [(0, 0, 0, "", (world.dns.get(host, host), 0))]
+
+    runner = web.ServerRunner(web.Server(respond, handler_cancellation=True))
+    await runner.setup()
+    for host in HOSTS:
+        await web.TCPSite(runner, host, port).start()
+        port = runner.addresses[0][1]
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+    async with HttpTransport(BearerToken(world.token_file)) as http:
+        watch = leader_watch.LeaderWatch(http, [f"http://{A}:{port}"], world.events.append, needs_confirmation=True)
+        running = asyncio.create_task(watch.run(lambda found: setattr(world, "destination", found)))
+        await forwards_to(world, "a", A)
+        yield world
+        assert running.cancel()
+        await asyncio.wait([running])
+    await runner.cleanup()
+
+
+async def forwards_to(world, name, address):
+    await until(lambda: world.destination == Destination(name, (address,)), f"the destination {address}")
+
+
+async def test_other_agent_is_followed_while_the_given_one_is_frozen_and_dns_is_down(world):
+    world.frozen, world.dns = {A}, {}
+    await until(lambda: world.failed_lookups > 4)
+    world.leader, world.term = "b", 2
+    await forwards_to(world, "b", B)
+
+
+async def test_leader_is_unknown_while_all_agents_are_frozen(world):
+    world.frozen = {A, B}
+    await until(lambda: world.destination is None and world.events)
+    world.frozen = {A}
+    await forwards_to(world, "a", A)
+
+
+@pytest.mark.parametrize("source", ["pod_ips", "dns"])
+async def test_replaced_pod_is_reached_and_followed_at_its_new_address(world, source):
+    getattr(world, source)["b"] = NEW_B
+    world.leader, world.term, world.frozen = "b", 2, {B}
+    await forwards_to(world, "b", NEW_B)
+    world.leader, world.term, world.frozen = "a", 3, {A, B}
+    await forwards_to(world, "a", A)
+
+
+async def test_rotated_token_is_used_once_its_file_appears(world):
+    world.token = "second"
+    world.token_file.unlink()
+    await until(lambda: world.destination is None)
+    world.token_file.write_text("second\nfirst\n")
+    await forwards_to(world, "a", A)
