@@ -22,7 +22,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help demo deploy check test test-all test-extended tools soak lint unit coverage format docs lock e2e \
-    e2e-full soak-cluster soak-programs soak-lead soak-services soak-leases bench image manifests release clean
+    e2e-full soak-cluster soak-routing soak-agents soak-programs soak-lead soak-services soak-leases bench image \
+    manifests release clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -80,7 +81,15 @@ e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBE
 e2e-full: .venv/dev.stamp ## run all end-to-end tests, including the long ones, on the cluster of KUBECONFIG
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e --long $(ARGS)
 
-soak-cluster: .venv/dev.stamp ## test the agents under random faults on the fault-injecting cluster (MINUTES=10)
+# The two parts must not run at the same time, because each injects faults into the whole cluster.
+soak-cluster: ## run soak-routing (with ROUTING_ARGS), and then soak-agents (with MINUTES and ARGS) (35 minutes)
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going soak-routing soak-agents ROUTING_ARGS='$(ROUTING_ARGS)'
+
+soak-routing: ROUTING_ARGS ?= $(ARGS)
+soak-routing: .venv/dev.stamp ## test the web example's Service under 200 faults on the fault-injecting cluster (22 minutes)
+	.venv/bin/python -m tests.soak.soak_routing $(ROUTING_ARGS)
+
+soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault-injecting cluster (MINUTES=10)
 	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)

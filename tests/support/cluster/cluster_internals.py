@@ -31,6 +31,22 @@ class Internals(Faults):
         finally:
             self._module.fault_node(node, "heal")
 
+    @contextmanager
+    def without_api(self, side: str) -> Iterator[None]:
+        """Partition a node or NAMESPACE/POD from the API server. Unlike `partitioned`, this heals no other fault."""
+        cluster, fault = self._module, f"partition {side} and api"
+        (from_side, to_side), (from_api, to_api) = cluster.endpoint(side), cluster.endpoint("api")
+        removals = [f"-D {cluster.CHAIN} {rule} -j DROP" for rule in (f"{from_side} {to_api}", f"{from_api} {to_side}")]
+        try:
+            self._fault("partition", side, "api")
+            yield
+        finally:
+            with cluster.lock("fault.lock"):
+                if fault in cluster.active_faults():
+                    for node in cluster.node_names():
+                        cluster.iptables(node, *removals)
+                    cluster.note_fault(fault, False)
+
     def assign_next(self, node: str, address: str) -> None:
         """Give a free address to the next pod on this node.
 

@@ -139,9 +139,9 @@ class Release:
         except CommandFailed as error:
             raise AssertionError(f"{error}\n{self.evidence()}") from None
 
-    def upgrade(self, image: Image, *values: str) -> None:
+    def upgrade(self, image: Image, *values: str, chart: Path = CHART) -> None:
         """With the values of the installation, and these."""
-        helm("upgrade", NAME, CHART, "--namespace", self.namespace, *image.settings, *self._values, *values)
+        helm("upgrade", NAME, chart, "--namespace", self.namespace, *image.settings, *self._values, *values)
         self._forget_objects()
 
     def roll_back(self, revision: int) -> None:

@@ -5,10 +5,12 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import pairwise
+from pathlib import Path
 from typing import NamedTuple, Self
 
 from tests.support import timeouts
-from tests.support.cluster.cluster_access import Access, Image, Place
+from tests.support.cluster.cluster_access import CHART, Access, Image, Place
 from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.cluster.route_history import Changed
 from tests.support.paths import REPOSITORY
@@ -22,12 +24,12 @@ PORT = 8080
 class WebExample:
     """A release that is installed as the guide "Route traffic to the leader" describes."""
 
-    def __init__(self, release: Release, image: Image, *values: str) -> None:
+    def __init__(self, release: Release, image: Image, *values: str, chart: Path = CHART) -> None:
         self.release = release
         release.kubectl("create", "configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
         release.kubectl("apply", "--filename", str(EXAMPLE / "service.yaml"))
         example = ("--values", str(EXAMPLE / "values.yaml"), "--set-string", f"extraContainers[0].image={image.name}")
-        release.install(image, *example, *values)
+        release.install(image, *example, *values, chart=chart)
         self.service = release.services["web"]
 
     def answering_pod(self) -> str:
@@ -48,14 +50,13 @@ class WebExample:
         command = ("rm", "-f") if ready else ("touch",)
         self.release.kubectl("exec", pod, "--container", CONTAINER, "--", *command, "/tmp/unready")
 
+    def marked_unready_at(self, pod: str, since: float) -> float | None:
+        """Return the time at which the watch first showed the pod as not Ready, if it did."""
+        changes = (each for each in self.release.watch.pods.history if isinstance(each, Changed))
+        return next((at for at, shown in changes if at >= since and shown.name == pod and not shown.ready), None)
+
     def wait_marked_unready(self, pod: str, since: float) -> float:
-        """Return the time at which the watch first showed the pod as not Ready."""
-
-        def marked_at() -> float | None:
-            changes = (each for each in self.release.watch.pods.history if isinstance(each, Changed))
-            return next((at for at, shown in changes if at >= since and shown.name == pod and not shown.ready), None)
-
-        return eventually(marked_at, f"{pod} to become unready")
+        return eventually(lambda: self.marked_unready_at(pod, since), f"{pod} to become unready")
 
     def replace(self, pod: str) -> None:
         """Replace a pod, which resets its restart back-off and makes the cluster forget its handovers."""
@@ -81,7 +82,7 @@ class Visitors:
     """Opens a new connection at a fixed interval, whether or not the earlier ones have been answered."""
 
     INTERVAL_S = 0.02
-    _TIMEOUT_S = 0.9
+    TIMEOUT_S = 0.9
     """Shorter than the second after which TCP repeats a connection attempt, which would hide a failure."""
 
     def __init__(self, access: Access, place: Place) -> None:
@@ -100,9 +101,18 @@ class Visitors:
         self._thread.join()
 
     @property
+    def attempts(self) -> list[Attempt]:
+        return [each.result() for each in self._visits]
+
+    @property
+    def failed_s(self) -> float:
+        """Total time in which new connections failed."""
+        return sum(later.started_at - each.started_at for each, later in pairwise(self.attempts) if each.pod is None)
+
+    @property
     def failed_at(self) -> list[float]:
         """When each of the failed connections was opened. Fails unless the visits outlasted the outage."""
-        attempts = [each.result() for each in self._visits]
+        attempts = self.attempts
         assert attempts, "no connection was opened"
         assert attempts[-1].pod is not None, "the last connection failed"
         return [each.started_at for each in attempts if each.pod is None]
@@ -115,7 +125,7 @@ class Visitors:
     def _visit(self) -> Attempt:
         started_at = time.monotonic()
         try:
-            answer = self._access.ask(self._place, "GET", "/", timeout_s=self._TIMEOUT_S)
+            answer = self._access.ask(self._place, "GET", "/", timeout_s=self.TIMEOUT_S)
             pod = answer.json()["pod"] if answer.status == 200 else None
         except Unanswered:
             pod = None

@@ -1,0 +1,96 @@
+"""The web example during long faults: the leadership moves if that helps the clients, and stays if it would not.
+
+This machine reaches Services through a kube-proxy of its own, which a partition of a node does not affect.
+"""
+
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from benchmarks.web import break_all
+from tests.support import timeouts
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.raftq_release import Release
+from tests.support.cluster.recovery import wait_recovered
+from tests.support.cluster.web_example import Visitors, WebExample
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.long
+
+MAX_FAILED_S = 5.0
+AFTER_MARK_S = 2 * MAX_FAILED_S
+"""Long enough for an outage that begins when Kubernetes marks the node to exceed the limit."""
+API_OUTAGE_S = 45.0
+API_RECOVERY_S = 30.0
+"""A leader that still considered the API lost would hand over within this time."""
+ALL_BROKEN_S = 600.0
+
+
+@pytest.fixture(scope="module")
+def example(access: Access, image: Image, own_namespace: str) -> Iterator[WebExample]:
+    with Release(access, own_namespace) as release:
+        yield WebExample(release, image)
+
+
+@pytest.fixture(scope="module")
+def installed(example: WebExample) -> Release:
+    return example.release
+
+
+@pytest.mark.parametrize("number", range(1, 6))
+def test_traffic_leaves_a_node_that_has_lost_the_api(
+    release: Release, example: WebExample, faults: Faults, figures: list[str], number: int
+) -> None:
+    old = release.pods[example.wait_routed()]
+    faults.has_disturbed_cluster = True
+    start = time.monotonic()
+    with Internals(faults.program).without_api(old.node), Visitors(release.access, example.service) as visitors:
+        eventually(lambda: not release.pods[old.name].ready, "Kubernetes to mark the node", timeouts.RECOVERY_S)
+        marked_s = time.monotonic() - start
+        time.sleep(AFTER_MARK_S)
+    moved = [each for each in visitors.attempts if each.pod not in (None, old.name)]
+    assert moved, f"no other pod answered, and connections failed for {visitors.failed_s:.2f} s"
+    figures.append(
+        f"leader's node without the API, round {number}: traffic moved after {moved[0].started_at - start:.1f} s, "
+        f"node marked after {marked_s:.1f} s, connections failed for {visitors.failed_s:.2f} s"
+    )
+    assert visitors.failed_s <= MAX_FAILED_S
+    assert visitors.attempts[-1] == moved[-1]
+
+
+@pytest.mark.parametrize("action", ["stop", "freeze"])
+def test_leader_stays_during_and_after_an_outage_of_the_whole_api(
+    release: Release, example: WebExample, image: Image, faults: Faults, figures: list[str], action: str
+) -> None:
+    example.wait_routed()
+    before, start = release.wait_settled(), time.monotonic()
+    with Visitors(release.access, example.service) as visitors:
+        with faults.control_plane("apiserver", action):
+            time.sleep(API_OUTAGE_S)
+            during = eventually(release.leading, "a leader")
+        time.sleep(API_RECOVERY_S)
+        wait_recovered(release.access, image)
+        after = release.wait_settled()
+    # Kubernetes may mark nodes whose heartbeats it has missed, so a failure needs this list to be understood.
+    marked = [pod for pod in release.members if example.marked_unready_at(pod, since=start)]
+    figures.append(
+        f"API {action} for {API_OUTAGE_S:g} s: {after.term - before.term} elections, connections failed for "
+        f"{visitors.failed_s:.2f} s, pods marked as not Ready: {', '.join(marked) or 'none'}"
+    )
+    assert before == during == after
+
+
+@pytest.mark.timeout(ALL_BROKEN_S + timeouts.LONG_CLUSTER_TEST_S)
+def test_all_applications_broken_cause_no_chain_of_elections(
+    release: Release, example: WebExample, figures: list[str]
+) -> None:
+    elections = break_all(example, ALL_BROKEN_S)
+    figures.append(f"elections in {ALL_BROKEN_S:g} s with all applications broken: {elections}")
+    assert not any(pod.ready for pod in release.pods.values())
+    assert elections <= 1  # the leader breaks first, and may hand over before Kubernetes has marked the followers
+    for pod in release.members:
+        example.set_ready(pod, True)
+    example.wait_routed()
