@@ -61,6 +61,7 @@ NEED_A_CLUSTER = (
     ("docs/leases.md", "kubectl"),
     ("docs/monitoring.md", "helm upgrade"),
     ("docs/monitoring.md", "kubectl"),
+    ("docs/network-policies.md", "kubectl"),
     ("docs/operations.md", ""),
     ("docs/recovery.md", "kubectl"),
     ("docs/releasing.md", "gh attestation"),
@@ -82,6 +83,7 @@ NEED_A_CLUSTER = (
 TESTED_ELSEWHERE = {
     ("README.md", ""): "e2e/test_first_steps.py",
     ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
+    ("docs/own-statefulset.md", ""): "e2e/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",
     ("docs/releasing.md", "make release"): "unit/deploy/release/test_main.py",
     ("docs/cli.md", "python3 -m venv"): "integration/test_installation.py",
