@@ -17,12 +17,18 @@ def identity(name):
     return {"name": name, "namespace": "shop", "uid": f"uid-of-{name}", "resourceVersion": "1"}
 
 
+def is_selected(manifest, selector):
+    """Evaluate a label selector whose terms have the form KEY or KEY=VALUE."""
+    labels = manifest["metadata"]["labels"]
+    return set(selector.split(",")) <= {*labels, *map("=".join, labels.items())}
+
+
 def pod(name, role="follower", release="raftq", ready=True, env=None):
     variables = [{"name": name, "value": value} for name, value in (env or {}).items()]
     return {
         "metadata": {
             **identity(name),
-            "labels": {"app.kubernetes.io/instance": release, "role": role},
+            "labels": {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": release, "role": role},
             "annotations": {"raftq.io/term": "7", "raftq.io/cluster": "c1"},
         },
         "spec": {
@@ -106,11 +112,7 @@ class FakePodsApi:
         self.bearers.add(request.headers.get("Authorization"))
         if self.bearers == {None}:
             return web.json_response({"message": "Unauthorized"}, status=401)
-        wanted = dict(each.split("=") for each in request.query["labelSelector"].split(","))
-        release = wanted.get("app.kubernetes.io/instance")
-        found = [
-            each for each in self.pods if release in (None, each["metadata"]["labels"]["app.kubernetes.io/instance"])
-        ]
+        found = [each for each in self.pods if is_selected(each, request.query["labelSelector"])]
         return web.json_response({"items": found or None})  # as Go may write an empty list
 
     async def _list_others(self, request):

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.installations import list_installed
 from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, with_commands
 from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
@@ -88,7 +89,7 @@ async def read_selecting_services(
     labels of each agent pod. Raises `KubeError`.
     """
     services, slices, pods = await asyncio.gather(
-        api.list(SERVICES), api.list(ENDPOINT_SLICES), api.list(PODS, labels=f"{_NAME}=raftq")
+        api.list(SERVICES), api.list(ENDPOINT_SLICES), list_installed(api, PODS)
     )
     in_use = [each.metadata.labels for each in pods]
     # A release that is scaled to 0 has no pods, but still has its headless Service.

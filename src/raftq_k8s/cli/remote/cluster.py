@@ -24,6 +24,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
 from raftq_k8s.cli.common.agent_access import AgentAccess
+from raftq_k8s.cli.common.installations import installation_of, list_installed
 from raftq_k8s.cli.common.output import fail
 from raftq_k8s.cli.remote import port_forward
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_release_tls
@@ -43,8 +44,6 @@ if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
     from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
 
-_NAME = "app.kubernetes.io/name"
-_RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
 
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
@@ -137,29 +136,24 @@ class RemoteCluster(AbstractResolver):
         self.servers = [f"{self._scheme}://{name}:{port_forward.HTTP_PORT}" for name in self._names]
 
     async def _pods(self) -> list[Pod]:
-        pods = await self._list_pods(self._release)
-        releases = {pod.metadata.labels[_RELEASE] for pod in pods}
+        pods = list(await list_installed(self._api, PODS, self._release))
+        releases = {installation_of(pod.metadata) for pod in pods}
         if not releases:
             selection = f" for --release {self._release}" if self._release else ""
             advice = (
                 "put the namespace of the agents before the subcommand (raftq --namespace AGENTS_NAMESPACE …), or run "
                 "raftq doctor with the same connection options"
             )
-            if self._release and (others := await self._list_pods(None)):
-                found = ", ".join(sorted({pod.metadata.labels[_RELEASE] for pod in others}))
+            if self._release and (others := await list_installed(self._api, PODS)):
+                found = ", ".join(sorted({installation_of(pod.metadata) for pod in others}))
                 advice = f"use --release to select one of: {found}"
             raise NoPods(f"found no raftq pods{selection} in the namespace {self._namespace}; {advice}")
         if len(releases) > 1:
             found = ", ".join(sorted(releases))
             raise KubeError(
-                f"the namespace has several Helm releases of raftq; use --release to select one of: {found}"
+                f"the namespace has several installations of raftq; use --release to select one of: {found}"
             )
         return pods
-
-    async def _list_pods(self, release: str | None) -> list[Pod]:
-        """List the agent pods of a Helm release, or of all Helm releases in the namespace if `release` is `None`."""
-        selector = f"{_NAME}=raftq" + (f",{_RELEASE}={release}" if release else "")
-        return list(await self._api.list(PODS, labels=selector))
 
     async def _pods_if_any(self) -> list[Pod]:
         try:

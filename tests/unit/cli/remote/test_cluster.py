@@ -192,6 +192,26 @@ def test_one_of_several_releases_must_be_chosen(api, capsys):
     assert run(["-n", "shop", "--release", "raftq", "status"]) == 0
 
 
+def sidecar_pod(name):
+    found = pod(name)
+    found["metadata"]["labels"] = {"raftq.io/sidecar": "store", "app.kubernetes.io/instance": "of-the-application"}
+    return found
+
+
+def test_agents_in_a_users_statefulset_are_found(api):
+    api.pods[:] = [sidecar_pod("store-0")]
+    assert run(["-n", "shop", "status"]) == 0
+    assert api.connections[0] == ("portforward", "store-0")
+
+
+def test_users_statefulset_beside_a_release_is_chosen_by_its_name(api, capsys):
+    api.pods.append(sidecar_pod("store-0"))
+    assert run(["-n", "shop", "status"]) == 3
+    assert re.search("--release.*raftq, store", capsys.readouterr().err)
+    assert run(["-n", "shop", "--release", "store", "status"]) == 0
+    assert set(api.connections) == {("portforward", "store-0")}
+
+
 def test_missing_credentials_are_named(api, capsys, snapshot):
     api.kubeconfig.write_text(kubeconfig(api.port, {}))
     assert run(["-n", "shop", "status"]) == 3

@@ -28,6 +28,7 @@ from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, Release
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
+_SIDECAR_GUIDE = "docs/own-statefulset.md"
 
 
 class Diagnosis(NamedTuple):
@@ -118,7 +119,7 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
             yield Finding.warning("network", found, f"ask an administrator to compare the policies with {GUIDE}")
         return
     for missing in find_missing_rules(release.network):
-        advice = f"allow these connections in a NetworkPolicy (see {GUIDE})"
+        advice = f"allow these connections in a NetworkPolicy (see {_SIDECAR_GUIDE if release.is_sidecar else GUIDE})"
         if missing.direction == "egress" and _has_top_level_values(release):
             if f"{release.name}-egress" in missing.policies:
                 advice += ", or correct the Helm values under networkPolicy.egress"
@@ -142,6 +143,8 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
             remedy = trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0])
+            if release.is_sidecar and trouble.check != WAITS:
+                remedy += f". These agents are sidecars, so patches take the place of Helm values ({_SIDECAR_GUIDE})"
             if trouble.replaces_claim:
                 commands = [*_replace_claims(release, place, names)]
                 if not _has_top_level_values(release):
@@ -175,7 +178,11 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
             yield from ((pod.metadata.name, trouble) for trouble in _check_pod(release, pod))
     if release.statefulset is not None:
         for name in release.missing_pods:
-            yield name, check_creation(release.events.of(release.statefulset.metadata))
+            trouble = check_creation(release.events.of(release.statefulset.metadata))
+            if release.is_sidecar and trouble == check_creation(()):  # no Event shows a failure
+                advice = f"check the rollout: kubectl rollout status statefulset {release.name}"
+                trouble = Issue(WAITS, "the pod does not exist, or has no agent yet", advice)
+            yield name, trouble
         if not release.wanted_pods:
             name = release.statefulset.metadata.name
             advice = (

@@ -10,11 +10,12 @@ from typing import TypeVar
 
 import msgspec
 
+from raftq_k8s.cli.common.installations import installation_of, list_installed
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
-from raftq_k8s.kube.objects import ObjectMeta, Pod, StorageClass
+from raftq_k8s.kube.objects import Pod, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
     ENDPOINT_SLICES,
@@ -28,14 +29,9 @@ from raftq_k8s.kube.resources import (
     Resource,
 )
 
-_RELEASE = "app.kubernetes.io/instance"
 _LOG_LINES = 50
 
 T = TypeVar("T")
-
-
-def _release_of(metadata: ObjectMeta) -> str:
-    return metadata.labels.get(_RELEASE, "")
 
 
 class ReleaseReader:
@@ -47,40 +43,37 @@ class ReleaseReader:
 
     async def read(self) -> ReleaseSnapshot:
         """Read the objects that the diagnosis needs. Raises `KubeError` if the Kubernetes API is unavailable."""
-        selector = "app.kubernetes.io/name=raftq" + (f",{_RELEASE}={self._release}" if self._release else "")
-        sets, pods, helm = await asyncio.gather(
-            self._list(STATEFUL_SETS, selector), self._list(PODS, selector), self._read_helm_records()
-        )
-        names = {_release_of(each.metadata) for each in sets} | {_release_of(each.metadata) for each in pods}
+        sets, pods, helm = await asyncio.gather(self._list(STATEFUL_SETS), self._list(PODS), self._read_helm_records())
+        names = {installation_of(each.metadata) for each in sets} | {installation_of(each.metadata) for each in pods}
         releases = [
             ReleaseObjects(
                 name=name,
-                statefulset=next((each for each in sets if _release_of(each.metadata) == name), None),
-                pods=tuple(each for each in pods if _release_of(each.metadata) == name),
-                network=await self._read_network(selector, name),
+                statefulset=next((each for each in sets if installation_of(each.metadata) == name), None),
+                pods=tuple(each for each in pods if installation_of(each.metadata) == name),
+                network=await self._read_network(name),
             )
             for name in sorted(names)
         ]
         elsewhere: tuple[str, ...] = ()
         if not releases:
-            elsewhere = await self._find_elsewhere(selector)
+            elsewhere = await self._find_elsewhere()
         elif not all(release.is_ready for release in releases):
-            releases = await self._look_closer(releases, selector)
+            releases = await self._look_closer(releases)
         else:
             self._denied.clear()  # all pods are ready, so missing permissions do not matter
         return ReleaseSnapshot(
             releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied))
         )
 
-    async def _look_closer(self, releases: list[ReleaseObjects], selector: str) -> list[ReleaseObjects]:
+    async def _look_closer(self, releases: list[ReleaseObjects]) -> list[ReleaseObjects]:
         """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""
         claims, events, classes = await asyncio.gather(
-            self._list(VOLUME_CLAIMS, selector), self._list(EVENTS), self._list_storage_classes()
+            self._list(VOLUME_CLAIMS), self._list(EVENTS, everything=True), self._list_storage_classes()
         )
         return [
             msgspec.structs.replace(
                 release,
-                claims=tuple(each for each in claims if _release_of(each.metadata) == release.name),
+                claims=tuple(each for each in claims if installation_of(each.metadata) == release.name),
                 events=Events(events),
                 storage_classes=classes,
                 logs=await self._read_logs(release.pods),
@@ -88,12 +81,12 @@ class ReleaseReader:
             for release in releases
         ]
 
-    async def _read_network(self, selector: str, release: str) -> Network | None:
+    async def _read_network(self, release: str) -> Network | None:
         """Read the NetworkPolicies and what they apply to. Return `None` if the user lacks the permission."""
         try:
             if not (policies := await self._api.list(NETWORK_POLICIES)):
                 return Network()
-            pods = await self._api.list(PODS.raw, labels=f"{selector},{_RELEASE}={release}")
+            pods = await list_installed(self._api, PODS.raw, release)
         except KubeForbidden:
             return None
         try:
@@ -103,13 +96,15 @@ class ReleaseReader:
         except KubeError:
             return Network(policies, pods)
 
-    async def _list(self, resource: Resource[T], selector: str = "") -> tuple[T, ...]:
-        """List the objects of one kind in the namespace.
+    async def _list(self, resource: Resource[T], *, everything: bool = False) -> tuple[T, ...]:
+        """List raftq's objects of one kind in the namespace, or with `everything`, all objects of that kind.
 
         If the user lacks the permission, return `()` and remember the missing permission for the diagnosis.
         """
         try:
-            return await self._api.list(resource, labels=selector)
+            return await (
+                self._api.list(resource) if everything else list_installed(self._api, resource, self._release)
+            )
         except KubeForbidden:
             self._denied.append(f"list {resource.plural}")
             return ()
@@ -156,8 +151,8 @@ class ReleaseReader:
                     records.append(decode_record(data.get("release", b"")))
         return tuple(records)
 
-    async def _find_elsewhere(self, selector: str) -> tuple[str, ...]:
+    async def _find_elsewhere(self) -> tuple[str, ...]:
         with suppress(KubeForbidden):
-            found = await self._api.in_namespace("").list(STATEFUL_SETS, labels=selector)
+            found = await list_installed(self._api.in_namespace(""), STATEFUL_SETS, self._release)
             return tuple(sorted({each.metadata.namespace for each in found}))
         return ()

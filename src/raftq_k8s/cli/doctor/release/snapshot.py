@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.kube.objects import Event, ObjectMeta, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
@@ -33,7 +34,7 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """The StatefulSet, pods, PVCs and Events of one Helm release. Lists that were not read are empty."""
 
     name: str
-    """Value of the label `app.kubernetes.io/instance` that the objects of the Helm release share."""
+    """The name with which `--release` selects these objects."""
     statefulset: StatefulSet | None = None
     pods: tuple[Pod, ...] = ()
     claims: tuple[PersistentVolumeClaim, ...] = ()
@@ -46,9 +47,16 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """`None` if the user may not list NetworkPolicies."""
 
     @property
+    def is_sidecar(self) -> bool:
+        """Whether the agents were added to a user's StatefulSet, to which the chart's values do not apply."""
+        return self.statefulset is not None and SIDECAR_LABEL in self.statefulset.metadata.labels
+
+    @property
     def helm_release(self) -> str:
-        """The name of the Helm release that owns the StatefulSet, or an empty string if there is none."""
-        return "" if self.statefulset is None else self.statefulset.metadata.annotations.get(_HELM_RELEASE, "")
+        """The name of the Helm release that has installed the raftq chart, or an empty string if there is none."""
+        if self.statefulset is None or self.is_sidecar:
+            return ""
+        return self.statefulset.metadata.annotations.get(_HELM_RELEASE, "")
 
     @property
     def wanted_pods(self) -> list[str]:

@@ -2,10 +2,14 @@
 
 import re
 
+from msgspec.structs import replace
+
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record
 from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.objects import StatefulSet
 from tests.support.cli.stuck_objects import (
     IMAGE,
     RUNNING,
@@ -18,6 +22,7 @@ from tests.support.cli.stuck_objects import (
     pod,
     ready_pod,
     seen,
+    statefulset,
     unscheduled_pod,
     waiting,
 )
@@ -54,6 +59,25 @@ def test_commands_replace_the_pods_that_never_ran_in_the_chosen_cluster():
         "--set image.repository=REPOSITORY,image.tag=TAG",
         "  kubectl --context test --namespace shop delete --ignore-not-found pod/raftq-0 pod/raftq-1",
     ]
+
+
+def sidecar_findings(pods):
+    """Diagnose a StatefulSet of three pods that belongs to the Helm release of a user's application."""
+    owner = statefulset()
+    owner["metadata"]["labels"] = {"raftq.io/sidecar": "raftq"}
+    release = replace(seen(pods).releases[0], statefulset=go_json.convert(owner, StatefulSet))
+    return diagnose(ReleaseSnapshot(releases=(release,)), SHOP).findings
+
+
+def test_helm_release_of_a_users_statefulset_is_not_upgraded_with_the_raftq_chart():
+    [finding] = sidecar_findings([pod(2, NOT_FOUND)])
+    assert finding.check == "image"
+    assert "docs/own-statefulset.md" in finding.advice
+    assert "CHART" not in finding.advice
+
+
+def test_pods_without_a_sidecar_lead_to_the_rollout():
+    assert re.match("ready: raftq-0, raftq-1: .*rollout status", only(sidecar_findings([ready_pod(2)])))
 
 
 def test_commands_also_replace_a_pod_that_has_not_tried_the_image_yet():

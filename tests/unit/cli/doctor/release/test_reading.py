@@ -58,10 +58,10 @@ def read(api, release=None):
     return asyncio.run(ReleaseReader(api, release).read())
 
 
-def test_healthy_release_costs_four_requests_and_needs_only_the_pods():
+def test_healthy_release_costs_five_requests_and_needs_only_the_pods():
     api = StoredObjects(pods=[ready_pod(0)])
     seen = read(api)
-    assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 4)
+    assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 5)
 
 
 def test_stuck_release_is_read_with_all_that_belongs_to_it():

@@ -1,0 +1,30 @@
+"""Finds the objects of raftq installations by their labels.
+
+An installation is either a release of the chart, or a user's StatefulSet to which `deploy/sidecar` has added the agent.
+The labels `app.kubernetes.io/*` of such a StatefulSet belong to its application, so it has a label of its own.
+"""
+
+from typing import Final, TypeVar
+
+from raftq_k8s.kube.objects import ObjectMeta
+from raftq_k8s.kube.resources import Resource
+from raftq_k8s.kube.verbs import KubeApi
+
+SIDECAR_LABEL: Final = "raftq.io/sidecar"
+"""Label of a user's StatefulSet and its pods. Its value is the StatefulSet's name."""
+_CHART: Final = "app.kubernetes.io/name=raftq"
+_RELEASE_LABEL: Final = "app.kubernetes.io/instance"
+
+T = TypeVar("T")
+
+
+def installation_of(metadata: ObjectMeta) -> str:
+    """Return the name with which `--release` selects the installation that an object belongs to."""
+    return metadata.labels.get(SIDECAR_LABEL) or metadata.labels.get(_RELEASE_LABEL, "")
+
+
+async def list_installed(api: KubeApi, resource: Resource[T], name: str | None = None) -> tuple[T, ...]:
+    """List the objects of the installation `name`, or of all installations if it is `None`. Raises `KubeError`."""
+    of_chart = await api.list(resource, labels=f"{_CHART},{_RELEASE_LABEL}={name}" if name else _CHART)
+    of_sidecar = await api.list(resource, labels=f"{SIDECAR_LABEL}={name}" if name else SIDECAR_LABEL)
+    return (*of_chart, *(each for each in of_sidecar if each not in of_chart))
