@@ -158,9 +158,7 @@ class HandoverController:
         if cause is TransferCause.POD_NOT_READY:  # the watch may be behind, and without the API no label could move
             await self._pods.refresh()
         elif cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
-            with contextlib.suppress(KubeError, TimeoutError):
-                async with asyncio.timeout(LONG_WAIT_S):
-                    await self._pods.refresh()
+            await self._pods.test_contact()
 
     def _leads(self) -> bool:
         status = self._node.status()

@@ -106,6 +106,7 @@ class Shutdown:
 
     async def _run_steps(self) -> None:
         self._redirect_clients()
+        first = self._node.status()
         self._keep_handing_over(True)
         await self._wait_for_quorum_of_others()
         self._keep_handing_over(False)
@@ -115,6 +116,8 @@ class Shutdown:
             except Exception:  # leadership must be transferred even if a hook fails
                 log.exception("unexpected error while stopping the application; continuing to shut down")
         successor = await self._transfer_leadership()
+        if successor is None and first.leader == first.member != self._node.status().leader:
+            successor = self._node.status().leader  # the handover controller has transferred the leadership
         self._keep_handing_over(True)
         if self._operator is not None:
             try:

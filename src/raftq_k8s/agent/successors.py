@@ -26,6 +26,7 @@ SHORT_WAIT_S: Final = 0.5
 """Seconds to wait for another agent or the Kubernetes API, if a successor can also be chosen without the answer."""
 LONG_WAIT_S: Final = 2.0
 """Seconds to wait for an answer on which the transfer depends."""
+_REREAD_INTERVAL_S: Final = 1.0
 
 Answers: TypeAlias = Mapping[MemberId, PeerHealth]
 
@@ -56,6 +57,7 @@ class Successors:
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._ask = ask
         self._clock = clock
+        self._reread_at = -math.inf
         self._attempts: dict[MemberId, tuple[Term, float]] = {}
         """The term and time of the last transfer to each member. It has failed if no other member has led since."""
         self.preference: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False)
@@ -127,7 +129,10 @@ class Successors:
 
         A rollout deletes the leader's pod as soon as the previous pod is Ready, and the watch may not show that yet.
         """
-        if self._pods is not None and any(peer.pod != READY for peer in self.peers({})):
+        if self._pods is None or self._clock() - self._reread_at < _REREAD_INTERVAL_S:
+            return
+        if any(peer.pod != READY for peer in self.peers({})):
+            self._reread_at = self._clock()
             with contextlib.suppress(KubeError, TimeoutError):
                 async with asyncio.timeout(SHORT_WAIT_S):
                     await self._pods.refresh()

@@ -23,7 +23,7 @@ from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.node.health_history import ApiContact
+from raftq_k8s.node.health_history import API_PROOF_S, ApiContact
 from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.raft.types import MemberId
 
@@ -124,16 +124,27 @@ class PodReadiness(Reconciler):
         started_at = self._clock()
         try:
             yield
-        except KubeBusy:  # an overloaded API server is no reason to move the leadership
+        except KubeBusy:
+            self._forget_stale_pods()
+            self._contact.throttled(self._clock())
             raise
         except KubeError:
             self._contact.failed(self._clock())
             self.request_list()
             self.on_change()
             raise
-        if self.has_lost_api:  # the stored states are too old to trust
-            self._pods = {name: pod for name, pod in self._pods.items() if name in self._changed}
+        self._forget_stale_pods()
         self._contact.succeeded(started_at)
+
+    def _forget_stale_pods(self) -> None:
+        if self.has_lost_api:
+            self._pods = {name: pod for name, pod in self._pods.items() if name in self._changed}
+
+    async def test_contact(self) -> None:
+        """Update `has_lost_api` with a new request. Unlike `refresh`, this does not wait for an earlier, hung list."""
+        with contextlib.suppress(KubeError, TimeoutError), self.recording_contact():
+            async with asyncio.timeout(API_PROOF_S):
+                await self._client.list(PODS, labels=self._pod_set.selector)
 
     async def refresh(self) -> None:
         """List the pods through the Kubernetes API, and update their stored state. Raises `KubeError`."""

@@ -33,6 +33,10 @@ class ApiContact:
     def failed(self, now: float) -> None:
         self._failing_since, self._failed_at = min(self._failing_since, now), now
 
+    def throttled(self, now: float) -> None:
+        """Record a response with status 429. The API is reachable, but too busy for moving the label to be wise."""
+        self._failing_since, self._failed_at = math.inf, now
+
     @property
     def is_failing(self) -> bool:
         return self._failing_since < math.inf

@@ -10,7 +10,7 @@ its health check, and has not lost the Kubernetes API. What the successor needs 
 
 The acceptable members are compared by these criteria, and the first difference decides:
 
- 1. Prefer a member that is fit, or comes closest.
+ 1. Prefer a member that is fit, or comes closest. One that has just failed to take over is worse than an unready one.
  2. Avoid a member that has failed to take over, and above all the one that failed last.
  3. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
  4. Avoid a member that does not answer, because it may have just failed.
@@ -33,6 +33,7 @@ MAX_SUCCESSOR_LAG: Final = 1000
 
 The limit is needed because writes wait during a leadership transfer until the voter has the whole log.
 """
+_JUST_FAILED_S: Final = 10.0
 
 
 class PodHealth(msgspec.Struct, frozen=True):
@@ -124,6 +125,7 @@ def _rank(peer: Peer, cause: TransferCause) -> tuple[object, ...]:
     is_application_at_fault = cause in (TransferCause.POD_NOT_READY, TransferCause.APPLICATION_UNHEALTHY)
     return (
         *_serving_defects(peer),
+        peer.since_attempt_s < _JUST_FAILED_S,
         *_routing_defects(peer),
         -peer.since_attempt_s,
         peer.outdated and cause is TransferCause.SHUTDOWN,

@@ -44,7 +44,9 @@ class FakeReadiness:
         if self.error is not None:
             raise self.error
         self.watched |= self.listed
-        self.has_lost_api = False
+
+    async def test_contact(self):
+        self.has_lost_api = self.error is not None
 
 
 class Leader:
@@ -265,6 +267,7 @@ async def test_transfer_without_a_target_prefers_a_ready_pod_and_needs_one_that_
     leader.answers["raftq-1"] = PeerHealth(may_lead=False)
     with pytest.raises(InvalidTransferTarget):
         await leader.controller.successor_on_request()
+    assert leader.pods.lists == 1
 
 
 async def test_shutdown_chooses_an_updated_pod_even_if_the_watch_still_shows_it_as_unready(leader):

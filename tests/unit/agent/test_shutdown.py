@@ -26,6 +26,7 @@ class FakeNode:
     def __init__(self, *outcomes, connected=("b", "c")):
         self.outcomes = list(outcomes)
         self.connected = connected
+        self.leader = None
         self.calls = []
         self.targets = []
         self.is_handing_over = False
@@ -34,7 +35,7 @@ class FakeNode:
         """Whether the Services route to the successor, at each question."""
 
     def status(self):
-        return seen_by_a(*self.connected)
+        return msgspec.structs.replace(seen_by_a(*self.connected), leader=self.leader)
 
     def set_eligible(self, eligible):
         self.calls.append(f"eligible: {eligible}")
@@ -175,6 +176,16 @@ async def test_shutdown_waits_while_the_others_have_no_quorum():
     node.connected = ("b", "c")
     await waiting
     assert node.calls[-2:] == ["routes released", "sleep 5"]
+
+
+async def test_leader_that_handed_over_during_the_wait_for_a_quorum_waits_for_the_routes():
+    node = FakeNode(NotLeader("b"), connected=("b",))
+    node.leader = "a"
+    steps = node.shutdown().begin("asked")
+    await until(lambda: node.is_handing_over, "the wait for a quorum", every_s=0)
+    node.leader, node.connected = "b", ("b", "c")
+    await steps
+    assert node.calls[-2:] == ["routed to b?", "sleep 5"]
 
 
 async def test_wait_for_a_quorum_is_limited():

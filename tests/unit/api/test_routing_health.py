@@ -52,3 +52,8 @@ def test_problem_names_the_pod_and_why_the_leadership_stays(reason):
     assert problem.handover_blocked == reason
     assert LEADER in problem.message
     assert reason.description in problem.message
+
+
+def test_follower_reports_the_missing_endpoint_if_the_leader_has_lost_the_api():
+    found = view(HealthReport(), HealthReport(True, None, ()))
+    assert [problem.code for problem in found.routing_problems] == ["no-leader-endpoint"]

@@ -107,6 +107,19 @@ async def test_readiness_is_unknown_while_the_api_is_lost(api, readiness, clock,
     assert (readiness.ready_leaders(), readiness.reaches_api) == (("raftq-0",), None)
 
 
+@pytest.mark.parametrize("status", [None, 429], ids=["working", "overloaded"])
+async def test_any_answer_ends_the_loss_of_the_api_even_while_a_list_hangs(api, readiness, clock, status):
+    await readiness.refresh()
+    api.refuse = lambda request: 503
+    await readiness.test_contact()
+    clock.now += 5
+    assert readiness.has_lost_api
+    api.refuse = lambda request: status
+    async with readiness._listing:
+        await readiness.test_contact()
+    assert (readiness.has_lost_api, readiness.reaches_api, readiness.health("raftq-0")) == (False, None, None)
+
+
 async def test_requested_list_proves_contact_with_the_api_for_a_short_time(api, readiness, clock):
     for _ in range(10):
         readiness.request_list()
