@@ -5,7 +5,7 @@ import contextlib
 import logging
 from itertools import groupby
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import msgspec
 import pytest
@@ -49,7 +49,7 @@ class Member:
             uid,
             discovery=SimpleNamespace(pods_listed=lambda names: self.listed.append(sorted(names))),
             members=Mock(),
-            readiness=Mock(),
+            readiness=MagicMock(),
             begin_shutdown=lambda reason: self.deletions.append(name),
         )
         self.controller = LabelController(
