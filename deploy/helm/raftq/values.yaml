@@ -35,10 +35,11 @@ image:
 imagePullSecrets: []
 
 # Number of members, from 0 to 64. Three members tolerate one failure, and five tolerate two. An even number tolerates
-# no more failures than the odd number below it. When you change this value, new pods join the raftq cluster, and
-# members whose pods are removed leave it. Before you scale down, repair failed pods and resume a paused cluster
-# (docs/operations.md#scale). New pods become voters only until there are five (the agent setting `max_voters`). With 0,
-# the raftq cluster stops but keeps its membership and volumes.
+# no more failures than the odd number below it, and two members are less available than one, because the loss of either
+# pod causes an outage. When you change this value, new pods join the raftq cluster, and members whose pods are removed
+# leave it. Before you scale down, repair failed pods and resume a paused cluster (docs/operations.md#scale). New pods
+# become voters only until there are five (the agent setting `max_voters`). With 0, the raftq cluster stops but keeps
+# its membership and volumes.
 replicaCount: 3
 # Set this to true if an autoscaler or `kubectl scale` controls the number of members. Helm upgrades then keep the
 # current number of pods, and `replicaCount` applies only to the installation.
@@ -76,8 +77,8 @@ log:
   level: info
 
 # Key of the pod label that the agents set to `leader` or `follower`. The Services NAME-leader and NAME-followers select
-# this label. Choose another key if your pods or selectors already use `role`. Do not change the key while the agents
-# are running.
+# this label. Choose another key if your pods or selectors already use `role`. The chart rejects a change of the key
+# while the agents are running.
 roleLabel: role
 
 # DNS domain of the Kubernetes cluster. By default, the agents read it from /etc/resolv.conf, and fall back to
@@ -92,6 +93,21 @@ directRoute:
   # default only a cluster administrator can grant. Set this to false to install without that permission. The Service
   # NAME-leader works either way.
   enabled: true
+
+# The proxy is a sidecar that forwards TCP connections to the application in the leader's pod, and closes them when the
+# leader changes, so that clients reconnect to the new leader (docs/proxy.md).
+proxy:
+  # Ports of the proxy, for example `[{name: web-proxy, port: 8081, targetPort: 8080}]`. The proxy listens on `port`,
+  # and forwards to the application's `targetPort`. To use the proxy, set the `targetPort` of your Service, or of an
+  # item in `service.extraPorts`, to `name`. If the list is empty, the pods have no proxy.
+  ports: []
+  # Port on which the proxy serves its metrics, over plain HTTP and without a token.
+  metricsPort: 7481
+  # Additional command-line options of the proxy. For example, `["--close-after=2"]` gives connections to a former
+  # leader 2 s to finish, instead of 1 s. Keep that time below `drainSeconds`.
+  extraArgs: []
+  # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply.
+  resources: {}
 
 # A leader Service is a Service with the label `raftq.io/leader-of`. The agents route it to one healthy pod of any
 # workload (docs/leader-services.md).
@@ -234,12 +250,29 @@ peers:
   # NAME-tls).
   issuerRef: {}
 
+# NetworkPolicies for the agents' pods (docs/network-policies.md).
 networkPolicy:
-  # Create a NetworkPolicy that lets only the agents' own pods connect to the Raft port 7400. Warning: This policy
-  # allows traffic from anywhere to every other port of these pods. NetworkPolicies are additive, so it defeats stricter
-  # policies of your own. If you have any, set this value to false and restrict port 7400 in your own policy
-  # (docs/security.md). Default: true, except after an upgrade from the first 0.1.0 release (docs/upgrade.md).
+  # Create the NetworkPolicy NAME, which lets only the agents' own pods connect to the Raft port 7400. Default: true,
+  # except after an upgrade from the first 0.1.0 release (docs/upgrade.md).
   enabled: null
+  # If true, the policy admits every client on all other ports, which defeats stricter policies of your own. If false,
+  # it admits only the members, and your own policies must admit the clients. Default: false if the installation finds
+  # other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this value yourself if
+  # you may not list NetworkPolicies, or if you render the chart without access to the cluster, as Argo CD does.
+  allowExternal: null
+  # Settings of the NetworkPolicy NAME-egress, for a namespace that restricts outgoing connections.
+  egress:
+    # Allow the pods to connect to each other, to DNS and to the Kubernetes API. Warning: An application in these pods
+    # loses all other egress, unless `extraRules` or a policy of your own allows it.
+    enabled: false
+    # Ports of the Kubernetes API server, as `kubectl get endpointslice kubernetes --namespace default` shows them. An
+    # empty list omits the rule for the API server.
+    apiServerPorts: [443, 6443, 8443]
+    # Addresses of the Kubernetes API server, for example `[10.0.0.0/28]`. If the list is empty, all containers of the
+    # pods may connect to `apiServerPorts` at any address.
+    apiServerCidrs: []
+    # Additional egress rules, for example `[{to: [{podSelector: {matchLabels: {app: db}}}], ports: [{port: 5432}]}]`.
+    extraRules: []
 
 # Integration with Prometheus and Grafana (docs/monitoring.md). All of it is disabled by default.
 monitoring:
@@ -349,13 +382,18 @@ podDisruptionBudget:
   # raftq cluster may lose its quorum.
   maxUnavailable: 1
   # Eviction policy for pods that are not Ready. With AlwaysAllow, such a pod never blocks the drain of its node. With
-  # IfHealthyBudget, it blocks the drain unless enough other pods are Ready.
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  # IfHealthyBudget, it blocks the drain unless enough other pods are Ready. Default: IfHealthyBudget if the pods have
+  # `extraContainers` or a native sidecar, because the quorum may need a pod whose application is unready, and
+  # AlwaysAllow otherwise.
+  unhealthyPodEvictionPolicy: null
 
 # Update strategy of the StatefulSet. RollingUpdate replaces the pods one at a time, and waits for each new pod to
 # become Ready. OnDelete replaces a pod only when you delete it.
 updateStrategy:
   type: RollingUpdate
+# Seconds for which a new pod must stay Ready before it counts as available. Some versions of Kubernetes do not wait for
+# this time before they replace the next pod (docs/upgrade.md#try-a-release-in-one-pod).
+minReadySeconds: 0
 
 # Seconds that a terminating pod has before it is killed. The default is the longest time that a graceful shutdown can
 # take with the configured timeouts, which is 56 s with the default values. A shutdown usually takes 4 s. The chart
@@ -364,10 +402,10 @@ updateStrategy:
 terminationGracePeriodSeconds: null
 
 # Seconds for which a terminating pod keeps serving, so that traffic can move to another pod. Set it to at least 2 s
-# more than kube-proxy's `minSyncPeriod`, which is 1 s by default. The drain time applies to the agent. On Kubernetes
+# more than kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and the proxy. On Kubernetes
 # 1.30 or later, it also applies to `extraContainers` and native sidecars: the chart adds a `preStop` sleep to those
-# that have no `preStop` hook, unless the agent starts the application. With 0, the chart adds no hook, and the agent
-# drains for its default of 3 s.
+# that have no `preStop` hook, unless the agent starts the application. With 0, the chart adds no hook to them, and the
+# agent and the proxy drain for 3 s.
 drainSeconds: 3
 
 # Security context of the pods. The default satisfies the `restricted` Pod Security Standard. OpenShift assigns user and

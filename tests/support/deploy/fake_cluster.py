@@ -21,6 +21,10 @@ def _base(api: str) -> str:
     return f"/api{'s' * ('/' in api)}/{api}"
 
 
+def _failure(reason: str, code: int) -> Object:
+    return {"kind": "Status", "status": "Failure", "reason": reason, "code": code}
+
+
 def _discovery(version: str) -> dict[str, Object]:
     major, minor, _ = version.split(".", 2)
     groups = [
@@ -49,14 +53,16 @@ class ServedCluster(NamedTuple):
 
 
 @contextmanager
-def fake_cluster(*objects: Object, version: str = "1.34.0") -> Iterator[ServedCluster]:
-    """Serve these objects of the namespace `here`."""
+def fake_cluster(*objects: Object, version: str = "1.34.0", unlistable: str = "") -> Iterator[ServedCluster]:
+    """Serve these objects of the namespace `here`. Listing objects of the kind `unlistable` is forbidden."""
     answers = _discovery(version)
     for api, kinds in KINDS.items():
         for kind in kinds:
             path = f"{_base(api)}/namespaces/here/{kind.lower()}s"
             items = [{"apiVersion": api, **each} for each in objects if each["kind"] == kind]
             answers[path] = {"apiVersion": api, "kind": f"{kind}List", "metadata": {}, "items": items}
+            if kind == unlistable:
+                answers[path] = _failure("Forbidden", 403)
             answers |= {f"{path}/{each['metadata']['name']}": each for each in items}
 
     class Handler(BaseHTTPRequestHandler):
@@ -64,9 +70,9 @@ def fake_cluster(*objects: Object, version: str = "1.34.0") -> Iterator[ServedCl
         disable_nagle_algorithm = True  # otherwise each body waits 40 ms for the acknowledgement of its headers
 
         def do_GET(self) -> None:
-            answer = answers.get(self.path.partition("?")[0])
-            body = json.dumps(answer or {"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404})
-            self.send_response(200 if answer else 404)
+            answer = answers.get(self.path.partition("?")[0]) or _failure("NotFound", 404)
+            body = json.dumps(answer)
+            self.send_response(answer.get("code", 200))
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()

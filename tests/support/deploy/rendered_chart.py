@@ -17,7 +17,12 @@ Object = dict[str, Any]
 
 
 class _AsKubernetes(yaml.CSafeLoader):
-    """Takes 1e3 for a number too, as Kubernetes' own reader does."""
+    """Takes 1e3 for a number too, as Kubernetes' own reader does. Rejects duplicate keys, as Kustomize does."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        mapping = super().construct_mapping(node, deep)
+        assert len(mapping) == len(node.value), f"duplicate key among {[key.value for key, _ in node.value]}"
+        return mapping
 
 
 _AsKubernetes.add_implicit_resolver(

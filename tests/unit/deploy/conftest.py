@@ -16,7 +16,7 @@ import pytest
 
 from tests.support import processes
 from tests.support.deploy.fake_cluster import ServedCluster
-from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, parse
+from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, copy_with_notes, parse
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM, KUBECTL, Prerequisite
 
@@ -45,6 +45,11 @@ def rendered(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "rendered"
     folder.mkdir(exist_ok=True)
     return folder
+
+
+@pytest.fixture(scope="session")
+def chart_with_notes(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return copy_with_notes(tmp_path_factory.mktemp("notes") / "chart")
 
 
 def identity(path: Path) -> object:

@@ -1,5 +1,6 @@
 """What the chart does for an application in the agents' pods: the preStop hook, the grace period and the settings."""
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -249,3 +250,61 @@ def test_notes_explain_the_hook_before_kubernetes_1_30(
 def test_notes_omit_the_hook_if_none_is_missing(deployment: Deployment, tmp_path: Path, values: dict[str, Any]) -> None:
     given: dict[str, Any] = {"kubernetes": "1.29.0", "extraContainers": [WEB]} | values
     assert "preStop" not in deployment.template(chart=copy_with_notes(tmp_path / "chart"), **given).notes()
+
+
+@pytest.mark.parametrize(
+    ("values", "policy", "warns"),
+    [
+        ({"extraInitContainers": [SETUP]}, "AlwaysAllow", False),
+        ({"extraInitContainers": [SIDECAR]}, "IfHealthyBudget", False),
+        ({"extraContainers": [WEB]}, "IfHealthyBudget", False),
+        ({"extraContainers": [WEB], "podDisruptionBudget": {"unhealthyPodEvictionPolicy": ""}}, None, False),
+        (
+            {"extraContainers": [WEB], "podDisruptionBudget": {"unhealthyPodEvictionPolicy": "AlwaysAllow"}},
+            "AlwaysAllow",
+            True,
+        ),
+    ],
+)
+def test_budget_protects_voters_with_an_unready_application_or_the_notes_warn(
+    deployment: Deployment, chart_with_notes: Path, values: Object, policy: str | None, warns: bool
+) -> None:
+    chart = deployment.template(chart=chart_with_notes, **values)
+    assert chart.one("PodDisruptionBudget")["spec"].get("unhealthyPodEvictionPolicy") == policy
+    assert ("unhealthyPodEvictionPolicy=IfHealthyBudget" in chart.notes()) == warns
+
+
+def test_notes_name_the_application_containers_that_can_write_to_the_raft_volume(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    def mounting(container: Object, **mount: object) -> Object:
+        return container | {"volumeMounts": [{"name": "data", "mountPath": f"/in-{container['name']}", **mount}]}
+
+    notes = deployment.template(
+        chart=chart_with_notes,
+        extraContainers=[
+            mounting(WEB),
+            mounting({"name": "reader"}, readOnly=True),
+            mounting({"name": "own"}, name="files"),
+        ],
+        extraInitContainers=[mounting(SETUP), mounting(SIDECAR)],
+    ).notes()
+    assert re.findall(r"WARNING.*/in-(\w+)", notes) == ["web", "sidecar"]
+
+
+@pytest.mark.parametrize("members", [1, 2, 4])
+def test_notes_warn_about_two_members(deployment: Deployment, chart_with_notes: Path, members: int) -> None:
+    assert ("WARNING" in deployment.template(chart=chart_with_notes, replicaCount=members).notes()) == (members == 2)
+
+
+def test_application_can_be_the_default_container(deployment: Deployment, chart_with_notes: Path) -> None:
+    annotations = {"kubectl.kubernetes.io/default-container": "web"}
+    chart = deployment.template(chart=chart_with_notes, extraContainers=[WEB], podAnnotations=annotations)
+    assert chart.pod()["metadata"]["annotations"] == annotations
+    assert "--container agent" in chart.notes()
+
+
+def test_min_ready_seconds_reaches_the_statefulset_and_restarts_no_pod(deployment: Deployment) -> None:
+    chart = deployment.template(minReadySeconds=30)
+    assert chart.one("StatefulSet")["spec"]["minReadySeconds"] == 30
+    assert chart.pod() == deployment.template().pod()

@@ -192,6 +192,7 @@ OPTIONAL = [
     *("externalScaling", "ordinalsStart", "leaseReads", "directRoute", "auth", "networkPolicy", "monitoring"),
     *("leaderServices", "releaseLeases", "enabled", "global", "drainSeconds", "followPodReadiness"),
     *("applicationHealthCheckToleranceSeconds", "extraVolumeClaimTemplates", "extraObjects", "tls", "limits"),
+    *("proxy", "minReadySeconds"),
 ]
 
 
@@ -242,7 +243,7 @@ def test_examples_name_settings_that_there_are(file: Path) -> None:
     assert set(re.findall(r"\bRAFTQ_\w+", text)) <= variables
     assert set(re.findall(r"(?<![-\w])--[a-z][-a-z]+(?==)", text)) <= {
         each.flag for each in all_settings().values()
-    } | {"--replicas"}
+    } | {"--replicas", "--close-after"}  # options of kubectl and of the proxy
 
 
 def test_all_members_start_at_once_and_keep_their_volumes(deployment: Deployment) -> None:

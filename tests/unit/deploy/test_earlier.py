@@ -294,3 +294,23 @@ def test_earlier_names_of_settings_count_for_the_grace_period(deployment: Deploy
         return found
 
     assert seconds("RAFTQ_MAXIMUM_ELECTION_MS") == seconds("RAFTQ_MAXIMUM_ELECTION_TIMEOUT_MS") > 56
+
+
+def test_upgrade_keeps_the_released_policy_in_a_namespace_that_denies_all_traffic(deployment: Deployment) -> None:
+    spec = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}
+    before = installed(deployment, "f6ff6902")
+    after = upgraded(
+        deployment, Objects([*before, {"kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": spec}])
+    )
+    assert after.one("NetworkPolicy")["spec"] == before.one("NetworkPolicy")["spec"]
+
+
+@pytest.mark.parametrize("main", releases(WITH_TODAYS_VALUES))
+def test_proxy_and_egress_can_be_added_to_reused_values(
+    deployment: Deployment, reusing: Callable[..., Path], main: str
+) -> None:
+    values = {
+        "proxy": {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]},
+        "networkPolicy": {"egress": {"enabled": True}},
+    }
+    assert deployment.template(chart=reusing(main), **values) == deployment.template(chart=reusing(), **values)

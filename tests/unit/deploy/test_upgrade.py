@@ -12,8 +12,24 @@ from tests.support.deploy.rendered_chart import Deployment, Object, Refused
 pytestmark = pytest.mark.slow
 
 
+def pod_status(state: str) -> Object:
+    """Return the status of a pod that is Ready (y), or that is not Ready for the reason that the letter gives.
+
+    The reasons are the agent (n), the application (a), a native sidecar (s), a readiness gate (g), a lost node (l), and
+    that the pod is still pending (p).
+    """
+    if state == "p":
+        return {"phase": "Pending"}
+    reason = {"reason": "ReadinessGatesNotReady"} if state == "g" else {}
+    return {
+        "conditions": [{"type": "Ready", "status": str(state == "y"), **reason}],
+        "containerStatuses": [{"name": "agent", "ready": state != "n"}, {"name": "web", "ready": state != "a"}],
+        "initContainerStatuses": [{"name": "sidecar", "ready": state != "s"}],
+    }
+
+
 def installed(deployment: Deployment, *, ready: str = "yyy", **values: Any) -> list[Object]:
-    """Return a StatefulSet and its pods as the API server would. `ready` has a y or n for each pod."""
+    """Return a StatefulSet and its pods as the API server would. `ready` has a `pod_status` letter for each pod."""
     statefulset = deployment.template(replicaCount=len(ready), **values).one("StatefulSet")
     statefulset["metadata"]["annotations"] = {
         "meta.helm.sh/release-name": "raftq",
@@ -24,9 +40,9 @@ def installed(deployment: Deployment, *, ready: str = "yyy", **values: Any) -> l
         {
             "kind": "Pod",
             "metadata": {"name": f"{statefulset['metadata']['name']}-{ordinal}", "namespace": "here"},
-            "status": {"conditions": [{"type": "Ready", "status": "True" if is_ready == "y" else "False"}]},
+            "status": pod_status(state),
         }
-        for ordinal, is_ready in enumerate(ready)
+        for ordinal, state in enumerate(ready)
     ]
     return [statefulset, *pods]
 
@@ -130,7 +146,8 @@ def test_another_release_may_have_another_name(deployment: Deployment) -> None:
 
 
 @pytest.mark.parametrize(
-    ("ready", "unready", "stopped"), [("nyy", 0, 2), ("yny", 1, 2), ("nnyyy", 0, 4), ("ynyyn", 1, 3)]
+    ("ready", "unready", "stopped"),
+    [("nyy", 0, 2), ("yny", 1, 2), ("nnyyy", 0, 4), ("ynyyn", 1, 3), ("naa", 0, 2), ("lyy", 0, 2), ("pyy", 0, 2)],
 )
 def test_upgrade_that_would_stop_one_of_a_bare_quorum_is_refused(
     deployment: Deployment, ready: str, unready: int, stopped: int
@@ -156,6 +173,17 @@ def test_upgrade_passes_only_where_the_rollout_waits_for_unready_pods(
 def test_upgrade_that_stops_no_member_of_a_quorum_passes(deployment: Deployment, ready: str) -> None:
     """The first case is the result of a mistyped image name, and the upgrade that corrects it must pass."""
     assert refusal(deployment, installed(deployment, ready=ready), replicaCount=len(ready)) == ""
+
+
+@pytest.mark.parametrize("ready", ["ayy", "syy", "gyy"])
+def test_ready_agent_in_an_unready_pod_counts_for_the_quorum(deployment: Deployment, ready: str) -> None:
+    assert refusal(deployment, installed(deployment, ready=ready)) == ""
+
+
+def test_role_label_can_change_only_while_no_agent_runs(deployment: Deployment) -> None:
+    assert "roleLabel=role." in refusal(deployment, installed(deployment), roleLabel="duty")
+    assert refusal(deployment, installed(deployment), roleLabel="duty", replicaCount=0) == ""
+    assert refusal(deployment, installed(deployment, ready=""), roleLabel="duty") == ""
 
 
 def test_upgrade_passes_if_a_person_stops_the_pods(deployment: Deployment) -> None:

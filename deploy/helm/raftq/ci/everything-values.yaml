@@ -72,6 +72,22 @@ peers:
   secretName: raftq-certificate
 networkPolicy:
   enabled: false
+  allowExternal: false
+  egress:
+    enabled: true
+    apiServerPorts: [6443]
+    apiServerCidrs: [10.0.0.0/28]
+    extraRules:
+      - ports: [{port: 5432}]
+proxy:
+  ports:
+    - {name: web-proxy, port: 8081, targetPort: 8080}
+  metricsPort: 9481
+  extraArgs: [--close-after=2]
+  resources:
+    requests:
+      cpu: 100m
+minReadySeconds: 10
 monitoring:
   podMonitor:
     enabled: true

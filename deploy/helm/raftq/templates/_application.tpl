@@ -101,3 +101,34 @@ If an image has no `sleep` command, make the application keep serving for {{ int
 against terminationGracePeriodSeconds, which is {{ include "raftq.gracePeriodSeconds" . }}.
 {{- end }}
 {{- end -}}
+
+{{/*
+Return the eviction policy for pods that are not Ready. If the pods contain an application, such a pod can still be a
+voter that the quorum needs.
+*/}}
+{{- define "raftq.evictionPolicy" -}}
+{{- $given := .Values.podDisruptionBudget.unhealthyPodEvictionPolicy -}}
+{{- $default := include "raftq.applicationContainers" . | fromJsonArray | empty | ternary "AlwaysAllow" "IfHealthyBudget" -}}
+{{- kindIs "invalid" $given | ternary $default $given -}}
+{{- end -}}
+
+{{/* Render the warnings in NOTES.txt about values with which the application endangers the raftq cluster. */}}
+{{- define "raftq.applicationNotes" -}}
+{{- $containers := include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- if and $containers .Values.podDisruptionBudget.enabled (eq "AlwaysAllow" (include "raftq.evictionPolicy" .)) (ge (include "raftq.replicas" . | int) 3) }}
+
+WARNING: The eviction policy is AlwaysAllow, so node drains can evict the quorum while the application is unready in
+some pods. `--reuse-values` keeps this default of earlier charts. To protect the quorum, set
+podDisruptionBudget.unhealthyPodEvictionPolicy=IfHealthyBudget (docs/operations.md#maintain-nodes).
+{{- end }}
+{{- range $container := $containers }}
+{{- range .volumeMounts }}
+{{- if and (eq .name "data") (not .readOnly) }}
+
+WARNING: The container {{ $container.name }} mounts the agent's volume `data` at {{ .mountPath }}. That volume holds the Raft log and the
+credentials, and the agent fails if the application fills or damages it. Give the application a volume with another name
+(docs/subchart.md#give-the-application-a-volume).
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}

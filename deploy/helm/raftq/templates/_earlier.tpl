@@ -13,6 +13,7 @@ because each lookup takes Helm about half a second.
 {{- if not (hasKey .Values "running") -}}
 {{- include "raftq.lookUp" . -}}
 {{- include "raftq.completeValues" . -}}
+{{- include "raftq.chooseIngress" . -}}
 {{- end -}}
 {{- end -}}
 
@@ -70,12 +71,13 @@ auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
 tls: {enabled: false, only: false}
 limits: {}
 rbac: {cli: {create: false}}
-networkPolicy: {}
+networkPolicy:
+  egress: {enabled: false, apiServerPorts: [443, 6443, 8443]}
+proxy: {ports: [], metricsPort: 7481}
 monitoring:
   podMonitor: {enabled: false, scheme: http}
   prometheusRule: {enabled: false}
   grafanaDashboard: {create: false, labels: {grafana_dashboard: "1"}}
-podDisruptionBudget: {unhealthyPodEvictionPolicy: AlwaysAllow}
 drainSeconds: 3
 {{- end -}}
 
@@ -188,7 +190,7 @@ migrate as follows (docs/upgrade.md):
 {{- end }}
 {{- if not .Values.networkPolicy.enabled }}
   - Set networkPolicy.enabled=true to let only members connect to port 7400. If you have your own NetworkPolicies for
-    these pods, set it to false instead: the chart's policy allows traffic to all other ports, which would defeat yours.
+    these pods, read docs/network-policies.md first.
 {{- end }}
 {{- if .Values.extraContainers }}
   - Mount the volume kubernetes-api in all extraContainers that use the Kubernetes API. After the migration, they no

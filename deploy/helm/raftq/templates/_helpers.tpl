@@ -31,6 +31,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
 {{- end -}}
 
+{{- define "raftq.podAnnotations" -}}
+{{- mergeOverwrite (dict "kubectl.kubernetes.io/default-container" "agent") (.Values.podAnnotations | default dict) | toYaml -}}
+{{- end -}}
+
 {{/*
 Render the pod security context. OpenShift assigns user and group IDs itself and rejects pods that specify others, so
 the default IDs are omitted there. The template has to do this, because `null` in the values of a parent chart does not
@@ -244,12 +248,13 @@ NAME=PORT/PROTOCOL. PORT is the container port.
 {{- $_ := set $named (.name | default "") .containerPort -}}
 {{- end -}}
 {{- end -}}
+{{- range .Values.proxy.ports }}{{ $_ := set $named .name .port }}{{ end -}}
 {{- $ports := list "http=7480" -}}
 {{- range .Values.service.extraPorts -}}
 {{- $target := .targetPort | default .port -}}
 {{- if kindIs "string" $target -}}
 {{- if not (hasKey $named $target) -}}
-{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers, or a port number" $target .name) -}}
+{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers or proxy.ports, or a port number" $target .name) -}}
 {{- end -}}
 {{- $target = get $named $target -}}
 {{- end -}}
@@ -283,6 +288,7 @@ NAME=PORT/PROTOCOL. PORT is the container port.
 {{- end -}}
 {{- include "raftq.validateAuth" . -}}
 {{- include "raftq.validateTls" . -}}
+{{- include "raftq.validateProxy" . -}}
 {{- range concat (.Values.extraVolumes | default list) (.Values.extraVolumeMounts | default list) -}}
 {{- if has .name (list "data" "peers" "token") -}}
 {{- fail (printf "extraVolumes or extraVolumeMounts uses the volume name %q, which is reserved for the chart; choose another name" .name) -}}
@@ -297,7 +303,7 @@ NAME=PORT/PROTOCOL. PORT is the container port.
 {{- end -}}
 {{- range $key := keys (.Values.podLabels | default dict) | sortAlpha -}}
 {{- if eq $key $.Values.roleLabel -}}
-{{- fail (printf "podLabels sets %q, which the agents use to label the leader: use another key, or change roleLabel" $key) -}}
+{{- fail (printf "podLabels sets %q, which the agents use to label the leader: use another key, or change roleLabel if the agents are not running yet" $key) -}}
 {{- end -}}
 {{- if has $key $taken -}}
 {{- fail (printf "podLabels sets %q, which the chart or Kubernetes sets: use another key" $key) -}}

@@ -10,6 +10,7 @@ remedy. If the chart is rendered without access to Kubernetes, `lookup` finds no
 {{- include "raftq.validateClaims" (list $ .) -}}
 {{- include "raftq.validateExtraClaims" (list $ .) -}}
 {{- include "raftq.validateReplicas" (list $ .) -}}
+{{- include "raftq.validateRoleLabel" (list $ .) -}}
 {{- include "raftq.validateQuorum" (list $ .) -}}
 {{- else -}}
 {{- include "raftq.validateSize" . -}}
@@ -37,6 +38,24 @@ context, running StatefulSet.
 {{- range (index . 1).metadata.managedFields -}}
 {{- if and (ne $wanted $running) (eq "scale" (dig "subresource" "" .)) (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") -}}
 {{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade with replicaCount set to the current number of pods. Before you scale down, read docs/operations.md#scale" $wanted $running $name $namespace) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Reject another roleLabel while the agents keep running. The Services would select the new key at once, but the leader
+sets the old key until its pod is replaced. Arguments: context, running StatefulSet.
+*/}}
+{{- define "raftq.validateRoleLabel" -}}
+{{- $root := index . 0 -}}
+{{- $spec := (index . 1).spec -}}
+{{- if and (int $spec.replicas) (include "raftq.replicas" $root | int) -}}
+{{- range $container := $spec.template.spec.containers -}}
+{{- range .env -}}
+{{- if and (eq $container.name "agent") (eq .name "RAFTQ_LABEL_KEY") (ne .value $root.Values.roleLabel) -}}
+{{- fail (printf "roleLabel is %q, but the running agents set the label %q, so the leader's Service would have no endpoint during the rollout. Set roleLabel=%[2]s. To change the key, first scale to 0 pods, and also change the selectors of your own Services (docs/operations.md#change-the-key-of-the-leader-label)" $root.Values.roleLabel .value) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -94,7 +113,7 @@ objects. Arguments: context, running StatefulSet.
 {{/*
 Reject an upgrade whose rollout would break the quorum. With podManagementPolicy Parallel, a rolling update begins at
 the highest ordinal and does not wait for unready pods with lower ordinals (kubernetes/kubernetes#96218). If exactly a
-quorum of pods is ready, the rollout would stop one of them.
+quorum of agents is ready, the rollout would stop one of them.
 
 Kubernetes 1.37 and later wait for the unready pods. Versions 1.35.0 to 1.35.3 also wait, but indefinitely, and 1.35.4
 does not wait, so the check applies to all versions before 1.37. Arguments: context, running StatefulSet.
@@ -104,26 +123,40 @@ does not wait, so the check applies to all versions before 1.37. Arguments: cont
 {{- $statefulset := index . 1 -}}
 {{- $members := int $statefulset.spec.replicas -}}
 {{- $start := dig "ordinals" "start" 0 $statefulset.spec | int -}}
-{{- $ready := dig "readyReplicas" 0 $statefulset.status | int -}}
 {{- $waits := or (semverCompare ">=1.37.0-0" $root.Capabilities.KubeVersion.Version) (eq "OnDelete" (dig "type" "" ($root.Values.updateStrategy | default dict))) -}}
-{{- if and (not $waits) (lt $ready $members) (eq $ready (add1 (div $members 2) | int)) -}}
+{{- if and (not $waits) (lt (dig "readyReplicas" 0 $statefulset.status | int) $members) -}}
+{{- $ready := 0 -}}
 {{- $unready := "" -}}
 {{- $stopped := "" -}}
 {{- range until $members -}}
 {{- $pod := printf "%s-%d" $statefulset.metadata.name (add $start .) -}}
-{{- $conditions := dig "status" "conditions" list (lookup "v1" "Pod" $root.Release.Namespace $pod) -}}
-{{- if has "Ready=True" (include "raftq.conditions" $conditions | splitList " ") -}}
+{{- if include "raftq.isAgentReady" (lookup "v1" "Pod" $root.Release.Namespace $pod) -}}
+{{- $ready = add1 $ready -}}
 {{- $stopped = and $unready $pod -}}
 {{- else -}}
 {{- $unready = $unready | default $pod -}}
 {{- end -}}
 {{- end -}}
-{{- if $stopped -}}
-{{- fail (printf "the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped $root.Release.Namespace) -}}
+{{- if and $stopped (eq $ready (add1 (div $members 2))) -}}
+{{- fail (printf "the agent in the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped $root.Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{- define "raftq.conditions" -}}
-{{- range . }}{{ .type }}={{ .status }} {{ end -}}
+{{/*
+Return "true" if the agent in a pod is ready, or else nothing. When a node is lost, Kubernetes clears only the condition
+Ready of its pods, and their containers still appear to be ready. The agent in an unready pod therefore counts only if
+another container or a readiness gate explains the condition.
+*/}}
+{{- define "raftq.isAgentReady" -}}
+{{- $status := .status | default dict -}}
+{{- $isReady := false -}}
+{{- $isCurrent := false -}}
+{{- range concat ($status.containerStatuses | default list) ($status.initContainerStatuses | default list) -}}
+{{- if eq .name "agent" }}{{ $isReady = .ready }}{{ else if not .ready }}{{ $isCurrent = true }}{{ end -}}
+{{- end -}}
+{{- range $status.conditions -}}
+{{- if and (eq .type "Ready") (or (eq .status "True") (eq (.reason | default "") "ReadinessGatesNotReady")) }}{{ $isCurrent = true }}{{ end -}}
+{{- end -}}
+{{- if and $isReady $isCurrent }}true{{ end -}}
 {{- end -}}

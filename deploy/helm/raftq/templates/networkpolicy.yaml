@@ -1,8 +1,13 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.networkPolicy.enabled -}}
+{{- $isOpen := .Values.networkPolicy.allowExternal -}}
+{{- if $isOpen -}}
 # Only members can connect to the Raft port 7400. A NetworkPolicy cannot deny a single port, so this one allows traffic
 # from anywhere to all other ports. NetworkPolicies are additive, so it defeats stricter policies for the same pods.
+{{- else -}}
+# Admits only the members. Other clients need a policy of their own. Upgrades read this choice from the annotation.
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -10,6 +15,10 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "raftq.labels" . | nindent 4 }}
+  {{- if not $isOpen }}
+  annotations:
+    raftq.io/ingress: members-only
+  {{- end }}
 spec:
   podSelector:
     matchLabels:
@@ -21,11 +30,21 @@ spec:
             matchLabels:
               {{- include "raftq.selector" . | nindent 14 }}
       ports:
+    {{- if not $isOpen }}
+        {{- include "raftq.memberPorts" . | nindent 8 }}
+    {{- else }}
         - port: 7400
     - ports:
         - port: 7480 # listed separately, because some network plugins ignore endPort
         {{- range .Values.service.extraPorts }}
         - port: {{ .targetPort | default .port }}
+        {{- end }}
+        {{- range .Values.proxy.ports }}
+        - port: {{ int .port }}
+        - port: {{ int .targetPort }}
+        {{- end }}
+        {{- if .Values.proxy.ports }}
+        - port: {{ int .Values.proxy.metricsPort }}
         {{- end }}
         - port: 1
           endPort: 7399
@@ -37,5 +56,6 @@ spec:
         - protocol: SCTP
           port: 1
           endPort: 65535
+    {{- end }}
 {{- end }}
 {{- end }}

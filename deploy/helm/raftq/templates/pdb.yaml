@@ -11,7 +11,7 @@ metadata:
     {{- include "raftq.labels" . | nindent 4 }}
 spec:
   maxUnavailable: {{ toYaml .Values.podDisruptionBudget.maxUnavailable }}
-  {{- with .Values.podDisruptionBudget.unhealthyPodEvictionPolicy }}
+  {{- with include "raftq.evictionPolicy" . }}
   unhealthyPodEvictionPolicy: {{ . }}
   {{- end }}
   selector:

@@ -11,8 +11,7 @@
 {{- end -}}
 {{- end -}}
 {{- range $key, $value := .tlsConfig }}{{ $_ := set $tlsConfig $key $value }}{{ end -}}
-# Only the agent's container has a port named `http`, so Prometheus scrapes each pod once, even if it has other
-# containers.
+# Only the agent's container has a port named `http`, so Prometheus scrapes each agent once.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -56,6 +55,22 @@ spec:
       metricRelabelings:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- if $.Values.proxy.ports }}
+    - port: proxy-metrics
+      path: /metrics
+      {{- range $key, $value := pick . "interval" "scrapeTimeout" "metricRelabelings" }}
+      {{- if $value }}
+      {{- dict $key $value | toYaml | nindent 6 }}
+      {{- end }}
+      {{- end }}
+      relabelings:
+        # A proxy does not get the label `cluster`, so that no alert or dashboard counts it as a member.
+        - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
+          targetLabel: proxy_cluster
+        {{- with .relabelings }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -17,6 +17,9 @@ spec:
   serviceName: {{ printf "%s-headless" (include "raftq.name" .) | quote }}
   # A new member becomes ready only when a quorum is running, so the pods must start without waiting for each other.
   podManagementPolicy: Parallel
+  {{- with int .Values.minReadySeconds }}
+  minReadySeconds: {{ . }}
+  {{- end }}
   {{- with .Values.updateStrategy }}
   updateStrategy:
     {{- toYaml . | nindent 4 }}
@@ -35,13 +38,10 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        kubectl.kubernetes.io/default-container: agent
+        {{- include "raftq.podAnnotations" . | nindent 8 }}
         {{- with .Values.nofailover }}
         # This annotation makes the pods restart when the value nofailover changes.
         raftq.io/nofailover: {{ join "," . | quote }}
-        {{- end }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
       serviceAccountName: {{ include "raftq.serviceAccount" . | quote }}
@@ -160,6 +160,9 @@ spec:
         {{- with .Values.extraContainers }}
         {{- include "raftq.containersWithDrainHook" (list $ .) | nindent 8 }}
         {{- end }}
+        {{- if .Values.proxy.ports }}
+        {{- include "raftq.proxyContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: {{ include "raftq.volume" (list . "kubernetes-api") }}
           projected:
@@ -190,6 +193,9 @@ spec:
         - name: {{ include "raftq.volume" (list . "members") }}
           configMap:
             name: {{ printf "%s-members" (include "raftq.name" .) | quote }}
+        {{- end }}
+        {{- with include "raftq.proxyVolume" . }}
+        {{- . | nindent 8 }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

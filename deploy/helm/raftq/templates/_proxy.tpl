@@ -1,0 +1,145 @@
+{{/* The sidecar `raftq proxy`, which the pods have if proxy.ports is not empty. */}}
+
+{{/* Render the proxy's container. */}}
+{{- define "raftq.proxyContainer" -}}
+{{- $proxy := .Values.proxy -}}
+{{- $files := include "raftq.proxyFiles" . | fromYaml -}}
+{{- $drain := div (include "raftq.drainMilliseconds" .) 1000 -}}
+- name: raftq-proxy
+  image: {{ include "raftq.image" . | quote }}
+  {{- with .Values.image.pullPolicy }}
+  imagePullPolicy: {{ . | quote }}
+  {{- end }}
+  args:
+    - proxy
+    {{- range $proxy.ports }}
+    - --listen=:{{ int .port }}
+    - --port={{ int .targetPort }}
+    {{- end }}
+    - --close-after=1
+    - --metrics-listen=:{{ int $proxy.metricsPort }}
+    {{- with $proxy.extraArgs }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  env:
+    - name: RAFTQ_SERVER
+      value: {{ include "raftq.scheme" . }}://127.0.0.1:7480
+    {{- if .Values.tls.enabled }}
+    - name: RAFTQ_HTTP_TLS_SERVER_NAME
+      value: {{ include "raftq.serverName" . | quote }}
+    {{- end }}
+    {{- range $variable, $file := $files }}
+    - name: {{ $variable }}
+      value: /etc/raftq/proxy/{{ $file.key }}
+    {{- end }}
+  ports:
+    {{- range $proxy.ports }}
+    - name: {{ .name | quote }}
+      containerPort: {{ int .port }}
+    {{- end }}
+    - name: proxy-metrics
+      containerPort: {{ int $proxy.metricsPort }}
+  readinessProbe:
+    httpGet:
+      path: /readyz
+      port: proxy-metrics
+    periodSeconds: 2
+    timeoutSeconds: 3
+  livenessProbe:
+    httpGet:
+      path: /livez
+      port: proxy-metrics
+    initialDelaySeconds: 10
+    timeoutSeconds: 5
+    failureThreshold: 6
+  # The proxy stops listening on SIGTERM, so it needs this hook even if the application does not.
+  lifecycle:
+    preStop:
+      {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
+      sleep:
+        seconds: {{ $drain }}
+      {{- else }}
+      exec:
+        command: [sleep, {{ quote $drain }}]
+      {{- end }}
+  {{- with $proxy.resources | default .Values.resources }}
+  resources:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with .Values.securityContext }}
+  securityContext:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- if $files }}
+  volumeMounts:
+    - name: {{ include "raftq.volume" (list . "proxy-credentials") }}
+      mountPath: /etc/raftq/proxy
+      readOnly: true
+  {{- end }}
+{{- end -}}
+
+{{/*
+Return a YAML map from an environment variable of the proxy to the Secret and key of the file that it names. The proxy
+faces the clients, so it gets neither a private key nor the members' shared secret.
+*/}}
+{{- define "raftq.proxyFiles" -}}
+{{- if and .Values.proxy.ports .Values.auth.reads }}
+RAFTQ_TOKEN_FILE: {secret: {{ include "raftq.tokenSecret" . | quote }}, key: token}
+{{- end }}
+{{- if and .Values.proxy.ports .Values.tls.enabled (not .Values.tls.publicName) }}
+RAFTQ_CA_FILE: {secret: {{ include "raftq.httpCertificateSecret" . | quote }}, key: ca.crt}
+{{- end }}
+{{- end -}}
+
+{{/* Render the volume with the proxy's files, if it needs any. */}}
+{{- define "raftq.proxyVolume" -}}
+{{- with include "raftq.proxyFiles" . | fromYaml -}}
+- name: {{ include "raftq.volume" (list $ "proxy-credentials") }}
+  projected:
+    defaultMode: 292 # 0444
+    sources:
+      {{- range . }}
+      - secret:
+          name: {{ .secret | quote }}
+          {{- if eq .key "token" }}
+          optional: true # the agents generate the token after the pod has started
+          {{- end }}
+          items:
+            - key: {{ .key }}
+              path: {{ .key }}
+      {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{/* Reject ports and names of the proxy that are already used in the pod. */}}
+{{- define "raftq.validateProxy" -}}
+{{- if .Values.proxy.ports -}}
+{{- $owners := dict "7400" "the agent" "7480" "the agent" "raft" "the agent" "http" "the agent" -}}
+{{- range .Values.proxy.ports -}}
+{{- /* Forwarding to the Raft port would also bypass the NetworkPolicy, which admits the proxies as members. */ -}}
+{{- if has (int .targetPort) (list 7400 7480) -}}
+{{- fail (printf "proxy.ports: the targetPort %v of %s belongs to the agent; use a port of your application" .targetPort .name) -}}
+{{- end -}}
+{{- $_ := set $owners (toString .targetPort) "the application" -}}
+{{- end -}}
+{{- range $container := include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- if eq .name "raftq-proxy" -}}
+{{- fail "proxy.ports adds the container raftq-proxy, but one of your containers has that name; rename or remove your container" -}}
+{{- end -}}
+{{- range .ports -}}
+{{- $owner := printf "the container %s" $container.name -}}
+{{- $_ := set $owners (.name | default "") $owner -}}
+{{- if eq "TCP" (.protocol | default "TCP") }}{{ $_ := set $owners (toString .containerPort) $owner }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- range prepend .Values.proxy.ports (dict "name" "proxy-metrics" "port" .Values.proxy.metricsPort) -}}
+{{- $owner := printf "the proxy's port %s" .name -}}
+{{- range list .name (toString .port) -}}
+{{- if hasKey $owners . -}}
+{{- fail (printf "%s cannot use %q, because %s uses it in the same pod; give each item of proxy.ports, and proxy.metricsPort, a name and a port of its own" $owner . (get $owners .)) -}}
+{{- end -}}
+{{- $_ := set $owners . $owner -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

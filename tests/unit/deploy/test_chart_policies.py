@@ -1,0 +1,136 @@
+"""The chart's NetworkPolicies never weaken those of the namespace, and an upgrade locks out no client."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused, allowed
+
+pytestmark = pytest.mark.slow
+
+MEMBER = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": "raftq"}
+PROXY = {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]}
+PORTS = {7400, 7480, 7481, 8080, 8081, 9000}
+
+
+def policy(name: str, direction: str = "Ingress", **selector: object) -> Object:
+    spec = {"podSelector": selector, "policyTypes": [direction]}
+    return {"kind": "NetworkPolicy", "metadata": {"name": name, "namespace": "here"}, "spec": spec}
+
+
+DENY = policy("deny")
+UNRELATED = policy("db", matchLabels={"app": "db"})
+
+
+def installed(deployment: Deployment, kind: str, **values: Any) -> Object:
+    found = deployment.template(**values).one(kind)
+    owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
+    found["metadata"].setdefault("annotations", {}).update(owner)
+    return found | {"status": {"readyReplicas": 3}} if kind == "StatefulSet" else found
+
+
+def beside(deployment: Deployment, *objects: Object, may_list: bool = True, **values: Any) -> Objects:
+    with fake_cluster(*objects, unlistable="" if may_list else "NetworkPolicy") as cluster:
+        return deployment.template(cluster=cluster, **values)
+
+
+def open_ports(chart: Objects, labels: dict[str, str] | None = None) -> set[int]:
+    return {port for port in PORTS if allowed(chart.one("NetworkPolicy", "raftq"), port, labels or {})}
+
+
+@pytest.mark.parametrize("other", [DENY, UNRELATED], ids=["deny", "unrelated"])
+def test_installation_beside_another_policy_admits_only_the_members(deployment: Deployment, other: Object) -> None:
+    chart = beside(deployment, other)
+    assert open_ports(chart) == set()
+    assert open_ports(chart, MEMBER) == {7400, 7480}
+
+
+def test_proxy_opens_the_application_only_to_the_members(deployment: Deployment, chart_with_notes: Path) -> None:
+    chart = beside(deployment, DENY, proxy=PROXY, chart=chart_with_notes)
+    assert open_ports(chart) == set()
+    assert open_ports(chart, MEMBER) == {7400, 7480, 8080}
+    assert all(f"- port {port} " in chart.notes() for port in (7480, 7481, 8081))
+
+
+def test_policy_of_another_raftq_release_does_not_count(deployment: Deployment) -> None:
+    other = deployment.template(release="other").one("NetworkPolicy")
+    assert open_ports(beside(deployment, other)) == PORTS - {7400}
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_upgrade_keeps_the_choice_unless_the_user_changes_it(deployment: Deployment, is_open: bool) -> None:
+    own = installed(deployment, "NetworkPolicy", networkPolicy={"allowExternal": is_open})
+    assert beside(deployment, own, may_list=False).one("NetworkPolicy")["spec"] == own["spec"]
+    changed = beside(deployment, own, networkPolicy={"allowExternal": not is_open})
+    assert open_ports(changed) == (set() if is_open else PORTS - {7400})
+
+
+def test_policy_that_is_added_to_running_pods_neither_admits_nor_excludes_a_client(deployment: Deployment) -> None:
+    running = installed(deployment, "StatefulSet")
+    assert open_ports(beside(deployment, running, DENY)) == set()
+    assert open_ports(beside(deployment, running, UNRELATED, policy("out", "Egress"))) == PORTS - {7400}
+
+
+def test_user_who_may_not_list_policies_is_told_the_value_with_which_to_install(deployment: Deployment) -> None:
+    with pytest.raises(Refused, match=r"networkPolicy\.allowExternal"):
+        beside(deployment, may_list=False)
+    assert open_ports(beside(deployment, may_list=False, networkPolicy={"allowExternal": True})) == PORTS - {7400}
+    assert ("StatefulSet", "raftq") in beside(deployment, may_list=False, networkPolicy={"enabled": False}).names()
+
+
+def test_notes_name_the_policies_that_restrict_the_agents_egress(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    def expression(name: str, operator: str, *values: str) -> Object:
+        term = {"key": "team", "operator": operator, **({"values": values} if values else {})}
+        return policy(name, "Egress", matchExpressions=[term])
+
+    policies = [
+        policy("hit-all", "Egress"),
+        policy("hit-leader", "Egress", matchLabels=MEMBER | {"role": "leader"}),
+        expression("hit-in", "In", "pay", "shop"),
+        expression("hit-not-in", "NotIn", "pay"),
+        expression("hit-exists", "Exists"),
+        policy("miss-ingress"),
+        policy("miss-labels", "Egress", matchLabels=MEMBER | {"app": "db"}),
+        expression("miss-not-in", "NotIn", "shop"),
+        expression("miss-absent", "DoesNotExist"),
+    ]
+    notes = beside(deployment, *policies, chart=chart_with_notes, podLabels={"team": "shop"}).notes()
+    assert (notes.count("hit-"), notes.count("miss-")) == (5, 0)
+    assert "networkPolicy.egress.enabled=true" in notes
+    repaired = beside(deployment, *policies, chart=chart_with_notes, networkPolicy={"egress": {"enabled": True}})
+    assert "WARNING" not in repaired.notes()
+
+
+def egress_rules(deployment: Deployment, **egress: object) -> list[Object]:
+    chart = deployment.template(proxy=PROXY, networkPolicy={"enabled": False, "egress": {"enabled": True, **egress}})
+    spec = chart.one("NetworkPolicy")["spec"]
+    assert (spec["policyTypes"], spec["podSelector"]) == (["Egress"], {"matchLabels": MEMBER})
+    return list(spec["egress"])
+
+
+def test_egress_value_allows_the_members_dns_and_the_api_server(deployment: Deployment) -> None:
+    assert egress_rules(deployment) == [
+        {"to": [{"podSelector": {"matchLabels": MEMBER}}], "ports": [{"port": 7400}, {"port": 7480}, {"port": 8080}]},
+        {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53}]},
+        {"ports": [{"port": 443}, {"port": 6443}, {"port": 8443}]},
+    ]
+
+
+def test_egress_can_be_narrowed_and_extended(deployment: Deployment) -> None:
+    own = {"ports": [{"port": 5432}]}
+    rules = egress_rules(deployment, apiServerPorts=[16443], apiServerCidrs=["10.0.0.1/32"], extraRules=[own])
+    assert rules[2:] == [{"to": [{"ipBlock": {"cidr": "10.0.0.1/32"}}], "ports": [{"port": 16443}]}, own]
+
+
+def test_empty_list_of_api_server_ports_does_not_allow_every_port(deployment: Deployment) -> None:
+    assert egress_rules(deployment, apiServerPorts=[]) == egress_rules(deployment)[:2]
+
+
+def test_egress_reaches_the_dns_pods_of_openshift(deployment: Deployment) -> None:
+    chart = deployment.template(apis=("security.openshift.io/v1",), networkPolicy={"egress": {"enabled": True}})
+    dns = chart.one("NetworkPolicy", "raftq-egress")["spec"]["egress"][1]
+    assert {"port": 5353, "protocol": "UDP"} in dns["ports"]
