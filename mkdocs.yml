@@ -38,6 +38,8 @@ nav:
       - without-kubernetes.md
   - Guides:
       - route-to-leader.md
+      - own-statefulset.md
+      - proxy.md
       - direct-route.md
       - application.md
       - singletons.md
@@ -54,6 +56,7 @@ nav:
       - backup.md
       - recovery.md
       - security.md
+      - network-policies.md
       - tls.md
       - hardening.md
       - troubleshooting.md
@@ -76,6 +79,7 @@ nav:
           - runbooks/RaftqNoFaultTolerance.md
           - runbooks/RaftqNoLeader.md
           - runbooks/RaftqNoLeaderEndpoint.md
+          - runbooks/RaftqNoReadyStandby.md
           - runbooks/RaftqPausedTooLong.md
           - runbooks/RaftqProgramNoSpare.md
           - runbooks/RaftqProgramNotRunning.md

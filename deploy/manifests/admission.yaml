@@ -18,15 +18,16 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
-    objectSelector:
-      matchLabels:
-        app.kubernetes.io/name: raftq
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [pods]
   matchConditions:
+    - name: pod-of-the-chart-or-with-the-sidecar
+      expression: >-
+        has(oldObject.metadata.labels) && oldObject.metadata.labels.exists(k,
+          k == 'raftq.io/sidecar' || k == 'app.kubernetes.io/name' && oldObject.metadata.labels[k] == 'raftq')
     - name: by-the-account-of-the-agents
       expression: >-
         request.userInfo.username ==

@@ -17,13 +17,13 @@ import pytest
 import yaml
 
 from tests.support import timeouts
-from tests.support.cluster.cluster_access import MANIFESTS, kubectl
+from tests.support.cluster.admission import POLICIES, admission_policies
+from tests.support.cluster.cluster_access import kubectl
 from tests.support.cluster.raftq_release import DIRECT, NAME, Release
 from tests.support.waiting import eventually
 
 VALUES = ("--set", "leaderServices.enabled=true")
 WRITER, PEER = f"{NAME}-1", f"{NAME}-2"
-POLICIES = MANIFESTS / "admission.yaml"
 
 # The validations of the policies, each as the name of its policy and its position there.
 Rule = tuple[str, int]
@@ -48,20 +48,8 @@ def violated_rule(response: str) -> Rule:
 @pytest.fixture(scope="module", autouse=True)
 def policies(own_namespace: str) -> Iterator[None]:
     """Before the release is installed, so that its agents do everything under them."""
-    text = POLICIES.read_text()
-    objects = [each for each in yaml.safe_load_all(text) if each]
-    for each in objects:
-        each["metadata"]["name"] += f".{own_namespace}"
-        if each["kind"] == "ValidatingAdmissionPolicyBinding":
-            each["spec"]["policyName"] += f".{own_namespace}"
-            labels = {"kubernetes.io/metadata.name": own_namespace}
-            each["spec"]["matchResources"] = {"namespaceSelector": {"matchLabels": labels}}
-    manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
-    kubectl("apply", "--filename", "-", feed=manifest)
-    try:
+    with admission_policies(own_namespace):
         yield
-    finally:
-        kubectl("delete", "--filename", "-", "--wait=false", feed=manifest)
 
 
 class AgentAccount:

@@ -32,14 +32,21 @@ def alert_rules() -> list[dict[str, Any]]:
 class PrometheusServer:
     """Async context manager."""
 
-    def __init__(self, program: str, folder: Path, ports: Mapping[str, int], rules: list[dict[str, Any]]) -> None:
+    def __init__(
+        self,
+        program: str,
+        folder: Path,
+        ports: Mapping[str, int],
+        rules: list[dict[str, Any]],
+        labels: Mapping[str, str] = RELEASE,
+    ) -> None:
         """`ports`: where it reaches the HTTP API of each pod."""
         self._program = program
         self._folder = folder
         self._targets = len(ports)
         self._address = f"{HOST}:{free_ports(1)[0]}"
         self._http = ClientSession(f"http://{self._address}")
-        targets = [{"targets": [f"{HOST}:{port}"], "labels": {**RELEASE, "pod": pod}} for pod, port in ports.items()]
+        targets = [{"targets": [f"{HOST}:{port}"], "labels": {**labels, "pod": pod}} for pod, port in ports.items()]
         configuration = {
             "global": dict.fromkeys(("scrape_interval", "scrape_timeout", "evaluation_interval"), SCRAPE_INTERVAL),
             "scrape_configs": [{"job_name": "raftq/raftq", "static_configs": targets}],

@@ -1,0 +1,300 @@
+"""Follows docs/own-statefulset.md with its own files and commands, in a namespace that denies all traffic.
+
+The policies also block this machine, so requests to the application start in pods.
+"""
+
+import asyncio
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deploy.monitoring.without_operator import scrape_config
+from tests.support import processes, timeouts
+from tests.support.cluster.admission import admission_policies
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image, kubectl, run
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import Release
+from tests.support.cluster.route_history import leaders
+from tests.support.deploy.dashboard_files import panel, with_variables
+from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch
+from tests.support.deploy.prometheus_server import PrometheusServer
+from tests.support.deploy.prometheus_targets import scraped
+from tests.support.deploy.rendered_chart import parse
+from tests.support.paths import REPOSITORY
+from tests.support.prerequisites import PROMETHEUS
+from tests.support.waiting import eventually, until
+
+PODS = ("store-0", "store-1", "store-2")
+PANELS = ("Leader", "Term", "Leader endpoints", "Failure tolerance", "Members", "Roles over time", "Leader routing")
+USERS_POLICIES = """
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: deny}
+spec: {podSelector: {}, policyTypes: [Ingress, Egress]}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: visitors}
+spec: {podSelector: {matchExpressions: [{key: run, operator: Exists}]}, policyTypes: [Egress], egress: [{}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: clients}
+spec:
+  podSelector: {matchLabels: {app.kubernetes.io/name: store}}
+  ingress: [{from: [{podSelector: {matchLabels: {run: client}}}], ports: [{port: 7000}, {port: 17000}]}]
+"""
+READ_OWNERS = """
+import sys, urllib.request
+for host in sys.argv[1:]:
+    print(urllib.request.urlopen(f"http://{host}/owner", timeout=5).read().decode())
+"""
+OPEN_PORTS = """
+import socket, sys
+socket.setdefaulttimeout(2)
+print(*(port for port in (7000, 7400, 7480, 17000) if not socket.socket().connect_ex((sys.argv[1], port))))
+"""
+
+
+class GuideReader:
+    """Saves the guide's files in a folder and runs its commands there, with the placeholders filled in."""
+
+    def __init__(self, release: Release, image: Image, folder: Path) -> None:
+        self.namespace, self.kubectl, self.get, self.watch = (
+            release.namespace,
+            release.kubectl,
+            release.get,
+            release.watch,
+        )
+        self.folder = folder
+        api = json.loads(kubectl("get", "endpointslice", "kubernetes", "--namespace=default", "--output=json"))
+        version = f"digest: '{image.digest}'" if image.digest else f"newTag: '{image.tag}'"
+        self._placeholders = {
+            r"\bshop\b": self.namespace,
+            "CLONE": str(REPOSITORY),
+            "PYTHON_IMAGE": image.name,
+            r"registry\.example\.org[^}]*": f"'{image.repository}', {version}",
+            "API_ADDRESS": api["endpoints"][0]["addresses"][0],
+            "API_PORT": str(api["ports"][0]["port"]),
+        }
+
+    def _filled_in(self, text: str) -> str:
+        for pattern, value in self._placeholders.items():
+            text = re.sub(pattern, value, text)
+        return text
+
+    def save(self, name: str, text: str = "") -> None:
+        (self.folder / name).write_text(self._filled_in(text or from_guide(f"# {name}")))
+
+    def edit(self, name: str, old: str, new: str) -> None:
+        text = (self.folder / name).read_text()
+        assert old in text
+        self.save(name, text.replace(old, new))
+
+    def shell(self, commands: str) -> str:
+        script = f'cd "$1"; PATH="$PATH:$2"\n{self._filled_in(commands)}'
+        return run("bash", "-ec", script, "guide", self.folder, Path(sys.executable).parent)
+
+    def follow(self, words: str) -> str:
+        return self.shell(from_guide(words))
+
+    def raftq(self, command: str) -> Any:
+        return json.loads(
+            eventually(lambda: self.shell(f"raftq --namespace shop {command} --json"), command, every_s=1.0)
+        )
+
+    def python(self, pod: str, script: str, *arguments: str) -> list[str]:
+        return self.kubectl("exec", pod, "--", "python3", "-c", script, *arguments).split()
+
+    def addresses(self) -> list[str]:
+        return [self.watch.pods.state[name].address for name in PODS]
+
+    def wait_routed(self) -> Any:
+        """Wait until all members are healthy and a client reads the leader's volume. Return the cluster's status."""
+
+        def routed() -> Any:
+            status = self.raftq("status")
+            labelled = [each.name for each in leaders(self.watch.pods.state)]
+            answered = self.python("client", READ_OWNERS, "store-leader:7000")
+            return status["tolerates"] == 1 and labelled == answered == [status["leader"]] and status
+
+        return eventually(routed, "an answer from the leader", timeouts.RECOVERY_S, every_s=1.0)
+
+    def describe_workload(self) -> dict[str, Any]:
+        """Return everything that must be the same again after the agent's removal."""
+        kinds = "serviceaccount,role,rolebinding,secret,configmap,networkpolicy,service,statefulset,pvc"
+        objects = json.loads(self.kubectl("get", kinds, "--output=json"))["items"]
+        files = "ls -A /var/lib/store; sha256sum /var/lib/store/*"
+        return {pod: self.kubectl("exec", pod, "--", "sh", "-c", files) for pod in PODS} | {
+            f"{each['kind']}/{meta['name']}": (meta["uid"], meta.get("labels"), each.get("spec"))
+            for each in objects
+            for meta in [each["metadata"]]
+        }
+
+
+@pytest.fixture
+def release(access: Access, own_namespace: str, faults: Faults) -> Iterator[Release]:
+    """Watch the namespace, and show the store's pods after a failure. The raftq chart is not installed."""
+    with faults.enforced_policies(), admission_policies(own_namespace), Release(access, own_namespace) as release:
+        release.members = PODS
+        yield release
+        release.watch.assert_never_two_leaders("store-leader")
+
+
+@pytest.fixture
+def user(release: Release, image: Image, tmp_path: Path) -> GuideReader:
+    """Start the store with data on its volumes, a client that may reach the store, and a stranger that may not."""
+    user = GuideReader(release, image, tmp_path)
+    user.kubectl("apply", "--filename=-", feed=USERS_POLICIES)
+    restricted = parse(STORE).pod()["spec"]
+    idle = {"name": "idle", "image": image.name, "command": ["sleep", "infinity"]}
+    idle |= {field: restricted["containers"][0][field] for field in ("securityContext", "resources")}
+    for name in ("client", "stranger"):
+        overrides = json.dumps({"spec": restricted | {"containers": [idle]}})
+        user.kubectl("run", name, f"--image={image.name}", f"--overrides={overrides}")
+    user.save("store.yaml", STORE)
+    user.shell("kubectl apply --filename store.yaml; kubectl --namespace shop rollout status statefulset store")
+    for pod in PODS:
+        fill = f"cd /var/lib/store; echo {pod} > owner; head -c 1000000 /dev/urandom > goods"
+        user.kubectl("exec", pod, "--", "sh", "-c", fill)
+    return user
+
+
+def add_agent(user: GuideReader) -> None:
+    assert user.follow("--ignore-not-found") == ""
+    user.follow("cp -R")
+    for name in ("kustomization.yaml", "ingress.yaml", "egress.yaml", "leader.yaml"):
+        user.save(name)
+    user.edit("kustomization.yaml", "[store.yaml]", "[store.yaml, ingress.yaml, egress.yaml]")
+    user.follow("apply --kustomize")
+    user.follow("apply --filename leader.yaml")
+
+
+def add_proxy(user: GuideReader) -> None:
+    user.save("kustomization.yaml", (user.folder / "kustomization.yaml").read_text() + proxy_patch())
+    for name in ("ingress.yaml", "egress.yaml"):
+        user.edit(name, "{port: 7480}", "{port: 7480}, {port: 7000}")
+    user.follow("apply --kustomize")
+    user.edit("leader.yaml", "targetPort: 7000", "targetPort: 17000")
+    user.follow("apply --filename leader.yaml")
+
+
+def assert_only_the_client_is_admitted(user: GuideReader, *ports: str) -> None:
+    for address in user.addresses():
+        assert user.python("client", OPEN_PORTS, address) == [*ports]
+        assert user.python("stranger", OPEN_PORTS, address) == []
+
+
+def assert_permissions_are_narrow(user: GuideReader) -> None:
+    assert "serviceaccount" not in user.kubectl("exec", PODS[0], "--", "cat", "/proc/mounts")
+    write = "from urllib.request import *; urlopen(Request('http://127.0.0.1:7480/v1/data/a', b'1', method='PUT'))"
+    with pytest.raises(CommandFailed, match="HTTP Error 401"):
+        user.python(PODS[0], write)
+    as_agent = ("--dry-run=server", f"--as=system:serviceaccount:{user.namespace}:store-raftq")
+    with pytest.raises(CommandFailed, match="cannot patch"):
+        user.kubectl("label", "pod", "client", "role=follower", *as_agent)
+    with pytest.raises(CommandFailed, match="ValidatingAdmissionPolicy 'raftq-pods"):
+        user.kubectl("label", "pod", PODS[0], "colour=blue", *as_agent)
+
+
+def assert_commands_work(user: GuideReader) -> None:
+    eventually(lambda: user.follow("shop history"), "status, doctor and history to succeed")
+    [routes] = [each for each in user.raftq("--release store doctor")["findings"] if each["check"] == "endpoints"]
+    assert routes["state"] == "ok"
+    assert "store-leader" in routes["found"]
+    assert user.raftq("history")["failovers"]
+    eventually(lambda: user.kubectl("exec", PODS[0], "--container=agent", "--", "raftq", "doctor"), "doctor in a pod")
+
+
+async def assert_monitoring_works(user: GuideReader, faults: Faults) -> None:
+    """Scrape the PodMonitor's targets through forwarded ports, and evaluate the guide's alerts without their delays."""
+    user.edit("kustomization.yaml", "[raftq-sidecar]", "[raftq-sidecar, raftq-sidecar/pod-monitor]")
+    monitor = parse(user.shell("kubectl kustomize")).one("PodMonitor")
+    pods = json.loads(user.kubectl("get", "pods", "--output=json"))["items"]
+    targets = eventually(lambda: scraped(scrape_config(monitor), pods, user.folder), "the targets")
+    assert sorted(each["pod"] for each in targets) == [*PODS]
+    labels = {name: targets[0][name] for name in ("namespace", "cluster")}
+    user.follow("helm template")
+    [group] = parse((user.folder / "monitoring.yaml").read_text()).one("PrometheusRule")["spec"]["groups"]
+    alerts = {rule["alert"]: rule["expr"] for rule in group["rules"]}
+    critical = [rule["alert"] for rule in group["rules"] if rule["labels"]["severity"] == "critical"]
+
+    with ExitStack() as forwards:
+        ports = {each["pod"]: forward(forwards, each) for each in targets}
+        async with PrometheusServer("prometheus", user.folder, ports, [], labels) as server:
+
+            async def is_quiet() -> bool:
+                firing = [
+                    name
+                    for name in (*critical, "RaftqMemberDown", "RaftqMetricsAbsent")
+                    if await server.now(alerts[name])
+                ]
+                return len(await server.now("raftq_term")) == len(PODS) and not firing
+
+            await until(is_quiet, "a healthy cluster without alerts", every_s=0.5)
+            for title in PANELS:
+                for each in panel(title)["targets"]:
+                    query = each["expr"].replace("$namespace", user.namespace).replace("$cluster", "store")
+                    query = with_variables(query, time_range="5m", interval="1s", rate_interval="10s")
+                    await until(partial(server.now, query), f"data for {query}", every_s=0.5)
+            follower = next(name for name in PODS if user.watch.pods.state[name].role == "follower")
+            with faults.frozen(user.namespace, follower):
+                await until(
+                    partial(server.now, alerts["RaftqMemberDown"]), "the alert for a frozen member", every_s=0.5
+                )
+
+
+def forward(stack: ExitStack, target: dict[str, str]) -> int:
+    """Forward a loopback port to a scrape target until `stack` closes, and return that port."""
+    port = target["__address__"].rpartition(":")[2]
+    command = ["kubectl", "--namespace", target["namespace"], "port-forward", target["pod"], f":{port}"]
+    process = stack.enter_context(
+        processes.Popen(command, stdout=subprocess.PIPE, text=True, timeout=timeouts.COMMAND_S)
+    )
+    stack.callback(process.terminate)
+    return int(re.search(r"127\.0\.0\.1:(\d+)", process.stdout.readline())[1])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * timeouts.LONG_CLUSTER_TEST_S)  # the pods start five times, one after the other
+@PROMETHEUS.mark
+def test_statefulset_gets_the_label_and_is_restored_with_its_data(user: GuideReader, faults: Faults) -> None:
+    original = user.describe_workload()
+
+    add_agent(user)
+    first = user.wait_routed()
+    assert user.get("configmap", "store-bootstrap")["data"]["cluster"] == first["cluster"]
+    assert_only_the_client_is_admitted(user, "7000")
+    assert_permissions_are_narrow(user)
+    user.raftq("data put shelves 12")
+
+    killed = user.wait_routed()
+    faults.kill(user.namespace, [killed["leader"]])
+    assert user.wait_routed()["term"] > killed["term"]
+    assert_commands_work(user)
+
+    user.kubectl("delete", "pods", *PODS)
+    user.kubectl("rollout", "status", "statefulset", "store")
+    assert user.wait_routed()["cluster"] == first["cluster"]
+    assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
+
+    add_proxy(user)
+    proxies = [f"{address}:17000" for address in user.addresses()]
+    eventually(
+        lambda: [user.wait_routed()["leader"]] * len(PODS) == user.python("client", READ_OWNERS, *proxies),
+        "every proxy to forward to the leader",
+    )
+    assert_only_the_client_is_admitted(user, "7000", "17000")
+    asyncio.run(assert_monitoring_works(user, faults))
+
+    user.follow("rm -r")
+    assert user.describe_workload() == original
+    assert [user.watch.pods.state[name].role for name in PODS] == [None] * len(PODS)

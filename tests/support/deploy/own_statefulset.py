@@ -1,0 +1,62 @@
+"""A user's StatefulSet without raftq, and the files with which docs/own-statefulset.md adds the agent to it."""
+
+from functools import cache
+from textwrap import indent
+
+from tests.support.documented_commands import Block, blocks
+
+STORE = """\
+apiVersion: v1
+kind: Service
+metadata: {name: store, namespace: shop}
+spec: {clusterIP: None, selector: {app.kubernetes.io/name: store}, ports: [{name: http, port: 7000}]}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: store, namespace: shop}
+spec:
+  replicas: 3
+  serviceName: store
+  selector: {matchLabels: {app.kubernetes.io/name: store}}
+  template:
+    metadata: {labels: {app.kubernetes.io/name: store, app.kubernetes.io/instance: shelves}}
+    spec:
+      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: server
+          image: PYTHON_IMAGE
+          workingDir: /var/lib/store
+          command:
+            - python3
+            - -c
+            - |
+              import http.server, os, signal, socketserver  # HTTPServer would wait for DNS, which a policy may block
+              signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+              socketserver.TCPServer.allow_reuse_address = True
+              socketserver.ThreadingTCPServer(("", 7000), http.server.SimpleHTTPRequestHandler).serve_forever()
+          resources: {requests: {cpu: 50m}}
+          ports: [{name: http, containerPort: 7000}]
+          readinessProbe: {tcpSocket: {port: http}, periodSeconds: 1, timeoutSeconds: 5}
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          volumeMounts: [{name: files, mountPath: /var/lib/store}]
+  volumeClaimTemplates:
+    - metadata: {name: files}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+"""
+"""A file server. Its pods start in order, and its user, labels and port name all differ from or clash with raftq's."""
+
+
+@cache
+def _guide() -> list[Block]:
+    return [each for each in blocks() if each.page == "docs/own-statefulset.md"]
+
+
+def from_guide(words: str) -> str:
+    """Return the only code block of the guide that contains `words`."""
+    [found] = [each.text for each in _guide() if words in each.text]
+    return found
+
+
+def proxy_patch() -> str:
+    """Return the lines that add the proxy when they are appended to the guide's kustomization.yaml."""
+    return indent(from_guide("name: proxy"), "  ")

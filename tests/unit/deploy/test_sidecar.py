@@ -1,0 +1,142 @@
+"""The Kustomize component deploy/sidecar, rendered with the files of its guide."""
+
+import json
+import shutil
+from pathlib import Path
+
+import kubernetes_validate
+import pytest
+
+from tests.support import processes
+from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch
+from tests.support.deploy.rendered_chart import Objects, Refused, parse
+from tests.support.paths import REPOSITORY
+from tests.support.prerequisites import HELM_3, KUBECTL
+
+pytestmark = [KUBECTL.mark, pytest.mark.xdist_group("sidecar")]
+
+KUSTOMIZATION = from_guide("# kustomization.yaml")
+ONLY_COMPONENTS = "{resources: [store.yaml], components: [raftq-sidecar, raftq-sidecar/pod-monitor]}"
+WITH_OWN_HOOK = STORE.replace(
+    "readinessProbe:", "lifecycle: {preStop: {exec: {command: [save]}}}\n          readinessProbe:"
+)
+
+
+def render(folder: Path, manifest: str = STORE, kustomization: str = KUSTOMIZATION) -> Objects:
+    shutil.copytree(REPOSITORY / "deploy/sidecar", folder / "raftq-sidecar")
+    (folder / "store.yaml").write_text(manifest)
+    (folder / "kustomization.yaml").write_text(kustomization)
+    done = processes.run(["kubectl", "kustomize", folder], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Refused(done.stderr)
+    return parse(done.stdout)
+
+
+def settings(objects: Objects) -> dict[str, object]:
+    return {each["name"]: each.get("value") or each["valueFrom"] for each in objects.agent()["env"]}
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Objects:
+    return render(tmp_path_factory.mktemp("store"))
+
+
+@pytest.fixture(scope="module")
+def chart() -> Objects:
+    return parse((REPOSITORY / "deploy/manifests/raftq.yaml").read_text())
+
+
+def test_only_the_pod_template_changes(store: Objects) -> None:
+    before, after = (each.one("StatefulSet")["spec"] | {"template": None} for each in (parse(STORE), store))
+    assert after == before
+
+
+def test_application_stays_first_and_gains_only_the_drain_hook(store: Objects) -> None:
+    before = parse(STORE).pod()
+    drained = before["spec"]["containers"][0] | {"lifecycle": {"preStop": {"sleep": {"seconds": 3}}}}
+    assert store.pod()["spec"]["containers"] == [drained, store.agent()]
+    assert store.pod()["spec"]["securityContext"] == before["spec"]["securityContext"]
+    assert store.pod()["spec"]["automountServiceAccountToken"] is False
+    assert store.pod()["metadata"]["labels"] == before["metadata"]["labels"] | {"raftq.io/sidecar": "store"}
+
+
+def test_agent_delays_neither_the_rollout_nor_its_handover(store: Objects) -> None:
+    assert not {"readinessProbe", "lifecycle"} & store.agent().keys()
+
+
+def test_no_policy_is_added_and_every_new_object_has_the_label_for_its_removal(store: Objects) -> None:
+    added = store.names() - parse(STORE).names()
+    rbac = {(kind, "store-raftq") for kind in ("ServiceAccount", "Role", "RoleBinding")}
+    assert added == {*rbac, ("Secret", "store-auth"), ("ConfigMap", "store-bootstrap")}
+    assert all(store.one(*each)["metadata"]["labels"] == {"raftq.io/sidecar": "store"} for each in added)
+
+
+def test_role_is_that_of_the_chart_for_nine_pods(store: Objects, chart: Objects) -> None:
+    rules = json.loads(json.dumps(chart.one("Role", "raftq")["rules"]).replace("raftq", "store"))
+    for rule in rules:
+        del rule.get("resourceNames", [])[9:]
+    assert store.one("Role")["rules"] == rules
+
+
+def test_agent_has_the_image_credentials_and_limits_of_the_chart(tmp_path: Path, chart: Objects) -> None:
+    plain = render(tmp_path, kustomization=ONLY_COMPONENTS)
+    for field in ("image", "resources"):
+        assert plain.agent()[field] == chart.agent()[field]
+    for name in ("AUTH_SECRET", "PEER_SECRET_FILE", "TOKEN_FILE", "KUBERNETES", "POD_UID"):
+        assert settings(plain)[f"RAFTQ_{name}"] == settings(chart)[f"RAFTQ_{name}"]
+    assert plain.agent()["securityContext"].items() >= chart.agent()["securityContext"].items()
+
+
+def test_names_come_from_the_statefulset(tmp_path: Path) -> None:
+    manifest = STORE.replace("serviceName: store", "serviceName: peers").replace("store", "my-big-db")
+    objects = render(tmp_path, manifest.replace("name: server", "name: log-agent"), ONLY_COMPONENTS)
+    assert settings(objects)["RAFTQ_SERVICE"] == "peers"
+    assert settings(objects)["RAFTQ_POD_SELECTOR"] == "raftq.io/sidecar=my-big-db"
+    assert objects.agent()["volumeMounts"][0] == {"name": "files", "mountPath": "/data", "subPath": "raftq"}
+    assert objects.one("PodMonitor")["spec"]["selector"]["matchLabels"] == {"raftq.io/sidecar": "my-big-db"}
+    assert objects.one("RoleBinding")["subjects"][0]["name"] == objects.pod()["spec"]["serviceAccountName"]
+    assert '"NAME' not in json.dumps(objects)
+
+
+def test_own_hook_is_not_replaced(tmp_path: Path) -> None:
+    patch = "            containers: [{name: server, lifecycle: {preStop: {sleep: null}}}]\n"
+    objects = render(tmp_path, WITH_OWN_HOOK, KUSTOMIZATION.replace("Seconds: 63\n", f"Seconds: 63\n{patch}"))
+    assert objects.pod()["spec"]["containers"][0]["lifecycle"] == {"preStop": {"exec": {"command": ["save"]}}}
+
+
+@pytest.mark.parametrize(
+    ("manifest", "cause"),
+    [
+        (f"{STORE}---\n{STORE.replace('store', 'other')}", "multiple matches"),
+        (STORE.partition("  volumeClaimTemplates")[0], "volumeClaimTemplates"),
+    ],
+    ids=["two StatefulSets", "no volume"],
+)
+def test_unsuitable_input_is_refused(tmp_path: Path, manifest: str, cause: str) -> None:
+    with pytest.raises(Refused, match=cause):
+        render(tmp_path, manifest)
+
+
+def test_pod_with_the_proxy_is_valid_and_uses_the_chosen_image(tmp_path: Path) -> None:
+    objects = render(tmp_path, kustomization=KUSTOMIZATION + proxy_patch())
+    kubernetes_validate.validate(objects.one("StatefulSet"), "1.30", strict=True)
+    _, agent, proxy = objects.pod()["spec"]["containers"]
+    assert agent["image"] == proxy["image"]
+    assert proxy["image"].startswith("registry.example.org/raftq:")
+
+
+@HELM_3.mark
+def test_post_renderer_adds_the_agent_to_a_chart(tmp_path: Path, store: Objects) -> None:
+    shutil.copytree(REPOSITORY / "deploy/sidecar", tmp_path / "raftq-sidecar")
+    (tmp_path / "chart/templates").mkdir(parents=True)
+    files = {
+        "chart/Chart.yaml": "{apiVersion: v2, name: files, version: 1.0.0}",
+        "chart/templates/all.yaml": STORE.replace("store", "{{ .Release.Name }}"),
+        "kustomization.yaml": KUSTOMIZATION,
+        "render": from_guide("# render"),
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    (tmp_path / "render").chmod(0o755)
+    command = ["helm3", "template", "store", "./chart", "--post-renderer", "./render"]
+    assert parse(processes.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout) == store
