@@ -31,7 +31,7 @@ from typer.main import get_command
 from deploy.grafana.dashboards import DASHBOARDS, dashboard_json
 from raftq_k8s.agent.config import SECTIONS
 from raftq_k8s.agent.config_loader import SettingInfo, all_settings
-from raftq_k8s.api.cluster import LeaderStatus
+from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
 from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
@@ -276,7 +276,7 @@ TABLES = (
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),
     Table(HERE / "http.md", "routes", route_table),
     Table(HERE / "http.md", "leader", field_table(LeaderStatus)),
-    Table(HERE / "http.md", "members", field_table(MemberStatus)),
+    Table(HERE / "http.md", "members", field_table(MemberStatus, MemberReport)),
     Table(HERE / "http.md", "cluster", field_table(ClusterView)),
     Table(HERE / "http.md", "cluster-members", field_table(MemberView)),
     Table(HERE / "http.md", "health", field_table(HealthReport)),

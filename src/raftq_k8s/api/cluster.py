@@ -84,6 +84,8 @@ class MemberReport(MemberStatus, frozen=True, kw_only=True):
         Milliseconds | None,
         msgspec.Meta(description="Deprecated: use `last_seen_ms` instead", extra_json_schema={"deprecated": True}),
     ]
+    pod_ip: str | None = None
+    """IP address of the member's pod. `None` outside of Kubernetes, and if the member is not connected."""
 
 
 class MemberList(msgspec.Struct, frozen=True):
@@ -112,6 +114,7 @@ class ClusterApi:
         needs_token: bool,
         handover: Handovers | None = None,
         tls: MemberTls | None = None,
+        pod_ip: Callable[[MemberId], str | None],
     ) -> None:
         """Create the handlers.
 
@@ -125,6 +128,7 @@ class ClusterApi:
         self._needs_token = needs_token
         self._handover = handover
         self._tls = tls
+        self._pod_ip = pod_ip
         self._view: asyncio.Task[ClusterView] | None = None
         self._transfer_requests = JsonReader(TransferRequest)
         self._pause_requests = JsonReader(PauseRequest)
@@ -170,7 +174,12 @@ class ClusterApi:
     async def get_members(self, request: web.BaseRequest) -> web.StreamResponse:
         leadership = self._raftq.leadership()
         members = tuple(
-            MemberReport(**asdict(member), heard_ms=member.last_seen_ms) for member in self._raftq.members.statuses()
+            MemberReport(
+                **asdict(member),
+                heard_ms=member.last_seen_ms,
+                pod_ip=self._pod_ip(member.name) if member.connected else None,
+            )
+            for member in self._raftq.members.statuses()
         )
         return json_response(MemberList(leadership.term, leadership.leader, members))
 

@@ -51,6 +51,7 @@ from raftq_k8s.api.workloads import WorkloadApi
 from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
+from raftq_k8s.raft.types import MemberId
 
 SHUTDOWN_GRACE_S = 3.0
 """Seconds that requests in progress get to finish when the server closes."""
@@ -132,8 +133,21 @@ class HttpApi:
         tokens = None if parts.pods is None else parts.pods.tokens
         status = StatusApi(raftq, identity, self._readiness, parts)
         reads_need_token = self._auth.needs_token(Access.READ)
+
+        def pod_ip(member: MemberId) -> str | None:
+            if parts.pods is None or parts.transport is None:
+                return None
+            return identity.address if member == raftq.status().member else parts.transport.remote_host(member)
+
         cluster = ClusterApi(
-            raftq, application, timeout_s, status.answer, needs_token=reads_need_token, handover=parts.handover, tls=tls
+            raftq,
+            application,
+            timeout_s,
+            status.answer,
+            needs_token=reads_need_token,
+            handover=parts.handover,
+            tls=tls,
+            pod_ip=pod_ip,
         )
         metrics = Metrics(raftq, identity.version, self._requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)

@@ -1,11 +1,14 @@
 """Leader, members, leadership transfer, pause, history and snapshots over HTTP."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import ClientSession
 
 from raftq_k8s.api import cluster
+from raftq_k8s.api.agent import AgentIdentity
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.errors import NotLeader, OutcomeUnknown, TransferFailed
@@ -14,7 +17,7 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PutKey
-from tests.support.api.fake_raftq import ME, OTHER, FakeApplicationController, FakeRaftq
+from tests.support.api.fake_raftq import ME, OTHER, FakeApplicationController, FakeLeaderServices, FakeRaftq, fake_pods
 
 READS = ["/livez", "/startupz", "/readyz", "/metrics", "/leader", "/v1/leader", "/v1/status", "/v1/data", "/v1/data/a"]
 
@@ -36,7 +39,22 @@ async def test_members_are_listed_with_their_state(http: ClientSession) -> None:
         "heard_ms": 21.0,
         "http_address": None,
         "volume_full": False,
+        "pod_ip": None,
     }
+
+
+@pytest.mark.parametrize("on_kubernetes", [True, False])
+async def test_pod_addresses_of_connected_members_are_listed(raftq: FakeRaftq, on_kubernetes: bool) -> None:
+    transport = SimpleNamespace(remote_host=lambda member: "10.0.0.2")
+    parts = AgentParts(transport=transport, pods=fake_pods(FakeLeaderServices()) if on_kubernetes else None)
+    api = HttpApi(raftq, "127.0.0.1", 0, identity=AgentIdentity(address="10.0.0.1"), parts=parts)
+    await api.start()
+    try:
+        async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/v1/members") as response:
+            addresses = [member["pod_ip"] for member in (await response.json())["members"]]
+    finally:
+        await api.close()
+    assert addresses == (["10.0.0.1", "10.0.0.2", None] if on_kubernetes else [None] * 3)
 
 
 @pytest.mark.parametrize("path", ["/v1/members/raftq-2", "/v1/members/raftq%2d2?incarnation=of-raftq-2"])
