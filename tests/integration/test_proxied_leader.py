@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -80,6 +81,7 @@ async def test_sidecar_of_hardened_agents_leaves_its_frozen_leader_and_drains_on
         kept = await asyncio.open_connection(HOST, entries[0])
         reached = await ask_address(*kept)
         assert reached[1] == first
+        assert "pydantic" not in Path(f"/proc/{proxy.process.pid}/maps").read_text()  # noqa: ASYNC240
         assert f'raftq_proxy_connections{{port="{first}"}} 1'.encode() in (await get(metrics, "/metrics")).body
 
         async def reaches_successor():

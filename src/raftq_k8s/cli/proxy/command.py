@@ -1,56 +1,22 @@
-"""The options of `raftq proxy`, its start and its shutdown.
+"""The options of `raftq proxy`."""
 
-The proxy never blocks on its own output, so it keeps forwarding even if that output is not being read.
-"""
-
-import asyncio
-import contextlib
-import errno
-import logging
 import math
 import os
-import signal
 import sys
-from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
+import msgspec
 import typer
 
-from raftq_k8s import nonblocking_output
 from raftq_k8s.cli.common import client_options
 from raftq_k8s.cli.common.client_options import AsJson, CaFile, Servers, TokenFile
-from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail
-from raftq_k8s.cli.proxy import metrics
-from raftq_k8s.cli.proxy.events import Listening, Report, log_event, print_event
-from raftq_k8s.cli.proxy.forwarder import ConnectionCount, Destination, Forwarder, ProxyClient
-from raftq_k8s.cli.proxy.leader_watch import LeaderWatch, run_until_first_ends
-from raftq_k8s.client.http import BearerToken, HttpTransport
-from raftq_k8s.client.tls import ServerTrust
+from raftq_k8s.cli.common.output import Panel
+from raftq_k8s.cli.proxy import process
 from raftq_k8s.transport.dialer import HostPort
 
-if sys.platform == "win32":
-    from asyncio import run as run_loop
-else:
-    import resource
-
-    from uvloop import run as run_loop
-
-MAX_CONNECTIONS = 4096
-_SPARE_FILES = 128
-"""Number of file descriptors that are reserved for the agents, the listeners and the probes."""
 _DEFAULT_LISTEN = "127.0.0.1:7490"
-_DRAIN_CHECK_S = 0.05
 
 commands = typer.Typer()
-
-
-class _ProxyOptions(NamedTuple):
-    ports: list[tuple[HostPort, int]]
-    metrics: HostPort | None
-    wait_s: float
-    close_after_s: float | None
-    report: Report
 
 
 def parse_listen(text: str, option: str = "--listen") -> HostPort:
@@ -119,90 +85,21 @@ def proxy(
         raise typer.BadParameter("give one --listen for each --port, in the same order", param_hint="'--listen'")
     if math.isnan(wait + (close_after or 0)):
         raise typer.BadParameter("--wait and --close-after must be numbers from 0 to 3600")
-    options = _ProxyOptions(
+    client_options.make_client(server, token_file, ca_file=ca_file)  # validates these options and RAFTQ_TOKEN
+    access, remote = client_options.find_access(server, ca_file), client_options.chosen_cluster()
+    options = process.ProxyOptions(
         ports=list(zip(addresses, port, strict=True)),
         metrics=None if metrics_listen is None else parse_listen(metrics_listen, "--metrics-listen"),
         wait_s=wait,
         close_after_s=close_after,
-        report=print_event if json else log_event,
+        json=json,
+        servers=access.servers,
+        token_file=str(token_file) if token_file else None,
+        ca_file=str(access.ca_file) if access.ca_file else None,
+        ca_pem=access.ca_pem,
+        server_name=access.server_name or os.environ.get("RAFTQ_HTTP_TLS_SERVER_NAME"),
     )
-    access = client_options.find_access(server, ca_file)
-    name = access.server_name or os.environ.get("RAFTQ_HTTP_TLS_SERVER_NAME")
-    trust = ServerTrust(access.servers, ca_file=access.ca_file, ca_pem=access.ca_pem, server_name=name)
-    try:
-        token = BearerToken(client_options.find_token(token_file))
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="RAFTQ_TOKEN") from error
-    nonblocking_output.install()
-    logging.basicConfig(format="%(asctime)s %(levelname)-7s %(message)s", level=logging.INFO, stream=sys.stderr)
-    try:
-        code = run_loop(_run(options, access.servers, token, trust))
-    except KeyboardInterrupt:  # Ctrl-C on Windows
-        code = 0
-    raise typer.Exit(code)
-
-
-async def _run(options: _ProxyOptions, servers: list[str], token: BearerToken, trust: ServerTrust) -> int:
-    """Run the proxy until SIGTERM, SIGINT or a broken pipe on standard output, and return the exit code."""
-    stop, unread = asyncio.Event(), asyncio.Event()
-    loop = asyncio.get_running_loop()
-    if sys.platform != "win32":
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, stop.set)
-
-    def end_unread() -> None:
-        with contextlib.suppress(RuntimeError):  # the event loop is already closed
-            loop.call_soon_threadsafe(unread.set)
-
-    nonblocking_output.install_stdout(end_unread)
-    count, close_after_s, report = ConnectionCount(_reserve_files()), options.close_after_s or 0.0, options.report
-    forwarders = {port: Forwarder(port, options.wait_s, close_after_s, count, report) for _, port in options.ports}
-
-    def publish(destination: Destination | None) -> None:
-        for forwarder in forwarders.values():
-            forwarder.set_destination(destination)
-
-    async def drain_after_signal() -> None:
-        await stop.wait()
-        listeners.close()
-        deadline = loop.time() + close_after_s
-        while count.open and loop.time() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(_DRAIN_CHECK_S)
-
-    with contextlib.ExitStack() as listeners:
-        for address, port in options.ports:
-            start = partial(loop.create_server, partial(ProxyClient, forwarders[port]), backlog=MAX_CONNECTIONS)
-            report(Listening(*await _listen(start, address, listeners), port))
-        if options.metrics is not None:
-            respond = partial(metrics.respond, list(forwarders.values()))
-            await _listen(partial(asyncio.start_server, respond), options.metrics, listeners)
-        async with HttpTransport(token, client_options.chosen_cluster(), trust) as transport:
-            watch = LeaderWatch(transport, servers, report, needs_confirmation=options.close_after_s is not None)
-            await run_until_first_ends(watch.run(publish), drain_after_signal(), unread.wait())
-    for forwarder in forwarders.values():
-        forwarder.close()
-    return broken_pipe_exit_code() if unread.is_set() else 0
-
-
-async def _listen(
-    start: Callable[[str | None, int], Awaitable[asyncio.Server]], address: HostPort, listeners: contextlib.ExitStack
-) -> HostPort:
-    """Start a server that `listeners` will close, and return its address. Raises `typer.Exit` if that fails."""
-    try:
-        server = await start(address.host or None, address.port)
-    except OSError as error:
-        reason = "address already in use" if error.errno == errno.EADDRINUSE else error.strerror or error
-        raise typer.Exit(fail(f"cannot listen on {address.host}:{address.port}: {reason}", Exit.USAGE)) from None
-    listeners.callback(server.close)
-    return HostPort(*server.sockets[0].getsockname()[:2])
-
-
-def _reserve_files() -> int:
-    """Raise the limit on open files as far as needed and allowed. Return for how many connections it is enough."""
-    files = 2 * MAX_CONNECTIONS + _SPARE_FILES
-    if sys.platform != "win32":
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if soft != resource.RLIM_INFINITY and soft < files:
-            files = files if hard == resource.RLIM_INFINITY else min(files, hard)
-            resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
-    return max(1, (files - _SPARE_FILES) // 2)
+    if sys.platform == "linux" and close_after is not None and remote is None:
+        # The libraries that parsed the options take 15 MiB, which a sidecar would keep in every pod.
+        os.execv(sys.executable, [sys.executable, "-P", "-m", process.__name__, msgspec.json.encode(options).decode()])
+    raise typer.Exit(process.run_proxy(options, remote))

@@ -8,13 +8,14 @@ import asyncio
 import logging
 import math
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from enum import StrEnum
 from typing import NamedTuple
 
-from raftq_k8s.cli.common.client_options import reachable_address
 from raftq_k8s.cli.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
 from raftq_k8s.cli.proxy.relay import RelayEnd
+from raftq_k8s.transport.dialer import HostPort
 
 _CONNECT_TIMEOUT_S = 2.0
 _CONNECT_WITHOUT_WAIT_S = 1.0
@@ -60,10 +61,19 @@ class ConnectionCount:
 
 
 class Forwarder:
-    def __init__(self, port: int, wait_s: float, close_after_s: float, count: ConnectionCount, report: Report) -> None:
+    def __init__(
+        self,
+        port: int,
+        wait_s: float,
+        close_after_s: float,
+        count: ConnectionCount,
+        report: Report,
+        locate: Callable[[str, int], tuple[str, int]] = HostPort,
+    ) -> None:
         """Prepare to forward to the leader's `port`.
 
         A new client waits up to `wait_s` for a leader. A connection to a former leader stays open for `close_after_s`.
+        `locate` returns the address at which this machine reaches a port of the leader.
         """
         self.port = port
         self.destination: Destination | None = None
@@ -74,6 +84,7 @@ class Forwarder:
         self._close_after_s = close_after_s
         self._count = count
         self._report = report
+        self._locate = locate
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[ProxyClient, asyncio.Task[None]] = {}
         self._forwarded: dict[ProxyClient, tuple[str, RelayEnd]] = {}
@@ -127,7 +138,7 @@ class Forwarder:
             for address in addresses:
                 with suppress(OSError):  # includes TimeoutError
                     async with asyncio.timeout_at(min(client.deadline, self._loop.time() + _CONNECT_TIMEOUT_S)):
-                        _, leader = await self._loop.create_connection(RelayEnd, *reachable_address(address, self.port))
+                        _, leader = await self._loop.create_connection(RelayEnd, *self._locate(address, self.port))
                     if client.transport.is_closing():
                         leader.transport.abort()
                         return

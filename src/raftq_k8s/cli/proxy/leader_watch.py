@@ -17,7 +17,6 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from raftq_k8s.cli.common.client_options import chosen_cluster
 from raftq_k8s.cli.proxy.events import LeaderUnknown, Report
 from raftq_k8s.cli.proxy.forwarder import Destination
 from raftq_k8s.cli.proxy.leader_choice import LeaderChoice, ListedMember
@@ -50,9 +49,19 @@ class _PolledMembers(msgspec.Struct):
 
 class LeaderWatch:
     def __init__(
-        self, transport: http.HttpTransport, servers: Sequence[str], report: Report, *, needs_confirmation: bool
+        self,
+        transport: http.HttpTransport,
+        servers: Sequence[str],
+        report: Report,
+        *,
+        needs_confirmation: bool,
+        by_name: bool = False,
     ) -> None:
-        """Prepare to follow the URLs in `servers`, and with `needs_confirmation` also the other members' agents."""
+        """Prepare to follow the URLs in `servers`, and with `needs_confirmation` also the other members' agents.
+
+        With `by_name`, hosts are not resolved, because ports are forwarded through the Kubernetes API.
+        """
+        self._by_name = by_name
         self._transport = transport
         self._servers = servers
         self._scheme = "https" if any(each.startswith("https:") for each in servers) else "http"
@@ -82,7 +91,7 @@ class LeaderWatch:
         members = self._choice.members.values()
         others = [each for each in members if f"{self._scheme}://{each}" not in self._servers]
         jobs: set[_Job] = {(self._follow, each) for each in (*self._servers, *others)}
-        if chosen_cluster() is None:
+        if not self._by_name:
             jobs |= {(self._resolve, each) for each in (*members, self._choice.leader) if each}
         return jobs
 
@@ -101,7 +110,7 @@ class LeaderWatch:
             self._report(LeaderUnknown("; ".join(errors) or "no agent knows a leader"))
 
     def _addresses(self, member: str) -> tuple[str, ...]:
-        if chosen_cluster() is not None:  # ports are forwarded through the Kubernetes API, by the pod's name
+        if self._by_name:
             return (_host_of(member),)
         pod_ip = self._choice.pod_ip(member)
         return (pod_ip,) if pod_ip else self._resolved.get(member, ())

@@ -57,8 +57,9 @@ class RelayEnd(asyncio.BufferedProtocol):
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(0)
         with suppress(OSError):  # the peer may already have reset the connection
+            set_option = transport.get_extra_info("socket").setsockopt
             for option in _KEEP_ALIVE:
-                transport.get_extra_info("socket").setsockopt(*option)
+                set_option(*option)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return _BUFFER
