@@ -5,10 +5,12 @@ existing Helm release. A check that cannot be performed only warns.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from deploy.commands import Refused, warn
 from deploy.install.cluster import Context, Object, Unanswered
+from deploy.install.egress import check_egress
 from deploy.install.helm_upgrade import Preview, Upgrade
 from deploy.install.options import ImageName, Options
 from deploy.install.permissions import Obstacle, Permission, denied, find_obstacles
@@ -20,12 +22,22 @@ _DIRECT_ROUTE_IS_OFF = f"""\
 The direct route is off ({_WITHOUT_DIRECT_ROUTE}), because you may not grant the permissions that it needs.
 The leader label and its Service work without it, but follow a crash more slowly (docs/direct-route.md).
 A cluster administrator can turn it on by adding ARGS="--set directRoute.enabled=true" to this command."""
+_WITHOUT_POLICY = "networkPolicy.enabled=false"
+_POLICY_IS_OFF = f"""\
+The chart's NetworkPolicy is off ({_WITHOUT_POLICY}), because you may not list the policies that it could weaken.
+Ask an administrator to protect the Raft port, and to allow the connections in docs/network-policies.md."""
 
 
 class Plan(NamedTuple):
     upgrade: Upgrade
     notice: str = ""
-    """Tells the user which features were turned off."""
+    """Tells the user which features were turned off, and which NetworkPolicies will block the agents."""
+
+    def with_value(self, value: str) -> "Plan":
+        return self._replace(upgrade=self.upgrade._replace(options=[*self.upgrade.options, "--set", value]))
+
+    def with_notice(self, notice: str) -> "Plan":
+        return self._replace(notice=f"{self.notice}\n\n{notice}".strip())
 
 
 def plan_installation(context: Context, options: Options, nodes: Sequence[Object]) -> Plan:
@@ -33,19 +45,40 @@ def plan_installation(context: Context, options: Options, nodes: Sequence[Object
     creates_namespace = _must_create_namespace(context, options.namespace)
     plan = Plan(Upgrade(context, options.namespace, options.helm_options, creates_namespace))
     try:
-        preview = plan.upgrade.preview(options.image)
+        plan, preview = _preview(plan, options.image)
     except Unanswered as error:
         warn(f"cannot check the permissions and the StorageClass ({error})")
         return plan
     try:
-        plan = _fit_to_permissions(plan.upgrade, preview, options.image)
+        plan = _fit_to_permissions(plan, preview, options.image)
     except Unanswered as error:
         warn(f"cannot check your permissions ({error})")
     try:
         check_storage(context, options.namespace, preview.objects, nodes, is_first=preview.is_first)
     except Unanswered as error:
         warn(f"cannot check for a usable StorageClass ({error})")
+    try:
+        plan = plan.with_notice(check_egress(context, options.namespace, preview.objects))
+    except Unanswered as error:
+        warn(f"cannot check whether NetworkPolicies restrict the agents' egress ({error})")
     return plan
+
+
+def _preview(plan: Plan, image: ImageName) -> tuple[Plan, Preview]:
+    """Perform the dry run. If the chart fails because it may not list NetworkPolicies, do without its policy."""
+    upgrade = plan.upgrade
+    try:
+        return plan, upgrade.preview(image)
+    except Refused:
+        listing = Permission("list", "networking.k8s.io", "networkpolicies", upgrade.namespace, "")
+        with suppress(Unanswered):
+            if denied(upgrade.context, [listing]):
+                # With this value, the chart lists nothing, and the dry run shows what the user has chosen.
+                found = plan.with_value("networkPolicy.allowExternal=false").upgrade.preview(image)
+                if found.is_first and "enabled" not in found.user_values.get("networkPolicy", {}):
+                    reduced = plan.with_value(_WITHOUT_POLICY).with_notice(_POLICY_IS_OFF)
+                    return reduced, reduced.upgrade.preview(image)
+        raise
 
 
 def _must_create_namespace(context: Context, namespace: str) -> bool:
@@ -65,17 +98,18 @@ def _must_create_namespace(context: Context, namespace: str) -> bool:
     return may_create
 
 
-def _fit_to_permissions(upgrade: Upgrade, preview: Preview, image: ImageName) -> Plan:
+def _fit_to_permissions(plan: Plan, preview: Preview, image: ImageName) -> Plan:
+    upgrade = plan.upgrade
     obstacles = find_obstacles(upgrade.context, upgrade.namespace, preview.objects)
     if not obstacles:
-        return Plan(upgrade)
-    reduced = upgrade._replace(options=[*upgrade.options, "--set", _WITHOUT_DIRECT_ROUTE])
-    if remaining := find_obstacles(upgrade.context, upgrade.namespace, reduced.preview(image).objects):
+        return plan
+    reduced = plan.with_value(_WITHOUT_DIRECT_ROUTE)
+    if remaining := find_obstacles(upgrade.context, upgrade.namespace, reduced.upgrade.preview(image).objects):
         raise _refusal(remaining, "turn off the features that need them (docs/rbac.md)")
     is_chosen = "enabled" in (preview.user_values.get("directRoute") or {})
     if is_chosen or not preview.is_first or any(each.exists for each in obstacles):
         raise _refusal(obstacles, f'turn off the direct route with ARGS="--set {_WITHOUT_DIRECT_ROUTE}"')
-    return Plan(reduced, _DIRECT_ROUTE_IS_OFF)
+    return reduced.with_notice(_DIRECT_ROUTE_IS_OFF)
 
 
 def _refusal(obstacles: Sequence[Obstacle], alternative: str) -> Refused:

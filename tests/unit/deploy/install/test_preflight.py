@@ -21,20 +21,28 @@ def item(kind, name, api="rbac.authorization.k8s.io/v1", namespace="raftq", **fi
 
 RULE = {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["patch"], "resourceNames": ["a"]}
 DIRECT = [item("Role", "direct", rules=[RULE]), item("RoleBinding", "b", roleRef={"kind": "Role", "name": "direct"})]
-AGENTS = item("StatefulSet", "raftq", "apps/v1", spec={"volumeClaimTemplates": [item("", "data", spec={})]})
+POD = {"metadata": {"labels": {"app": "raftq"}}, "spec": {"containers": []}}
+AGENTS = item(
+    "StatefulSet", "raftq", "apps/v1", spec={"template": POD, "volumeClaimTemplates": [item("", "data", spec={})]}
+)
 
 
 class Cluster:
     def __init__(self):
         self.chart, self.live, self.history, self.values = [AGENTS], [], [], {}
         self.namespace, self.forbidden = "namespace/raftq", {"StorageClass"}
+        self.policies, self.may_list_policies = [], True
         self.also_allows = lambda asked: False
 
     def allows(self, asked):
+        if asked["resource"] == "networkpolicies":
+            return self.may_list_policies
         is_special = asked["resource"] in ("endpointslices", "namespaces") or asked["verb"] in ("bind", "escalate")
         return (asked["namespace"] == "raftq" and not is_special) or self.also_allows(asked)
 
     def capture(self, *words, feed=""):
+        if "upgrade" in words and not self.may_list_policies and "networkPolicy." not in " ".join(words):
+            return SimpleNamespace(returncode=1, stdout="", stderr="networkpolicies is forbidden")
         answer = self.answer(words, feed)
         output = answer if isinstance(answer, str) else json.dumps(answer)
         return SimpleNamespace(returncode=len(self.forbidden & {*words}), stdout=output, stderr="Forbidden")
@@ -43,13 +51,15 @@ class Cluster:
         if "upgrade" in words:
             manifest = "\n---\n".join(map(json.dumps, self.chart + ([] if OFF in words else DIRECT)))
             return {"manifest": manifest, "config": self.values, "version": len(self.history) + 1}
+        if "networkpolicies" in words:
+            return {"items": self.policies}
         if "history" in words:
             return [{"status": each} for each in self.history]
         if "create" in words:
             reviews = [json.loads(line)["spec"]["resourceAttributes"] for line in feed.splitlines()]
             return "\n".join(json.dumps(self.allows(each)) for each in reviews)
         if "--raw" in words:
-            kinds = ("Role", "RoleBinding", "StatefulSet")
+            kinds = ("Role", "RoleBinding", "StatefulSet", "NetworkPolicy")
             return {"resources": [{"kind": kind, "name": f"{kind.lower()}s", "namespaced": True} for kind in kinds]}
         asked_for = [each for each in self.live if json.dumps(each["metadata"]) in feed]
         return self.namespace if "namespace" in words else {"items": asked_for}
@@ -124,3 +134,38 @@ def test_missing_namespace_that_the_user_may_not_create_is_refused(plan):
 
 def test_namespace_that_the_user_may_neither_read_nor_create_is_assumed_to_exist(plan):
     assert not plan(forbidden={"namespace", "StorageClass"}).upgrade.creates_namespace
+
+
+def egress_policy(name, *rules):
+    return item("NetworkPolicy", name, "networking.k8s.io/v1", spec={"policyTypes": ["Egress"], "egress": rules})
+
+
+@pytest.mark.parametrize(
+    ("state", "is_named"),
+    [
+        ({"policies": [egress_policy("deny")]}, True),
+        ({"policies": [egress_policy("deny", {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 443}]})]}, True),
+        ({"policies": [egress_policy("deny"), egress_policy("all", {})]}, False),
+        ({"policies": [egress_policy("deny")], "chart": [AGENTS, egress_policy("raftq", {})]}, False),
+        ({"forbidden": {"StorageClass", "networkpolicies"}}, False),
+    ],
+)
+def test_egress_value_is_named_if_policies_would_block_the_agents(plan, state, is_named):
+    notice = plan(**state).notice
+    assert ("networkPolicy.egress" in notice, "NetworkPolicy deny" in notice, OFF in notice) == (
+        is_named,
+        is_named,
+        True,
+    )
+
+
+def test_user_who_may_not_list_policies_installs_without_opening_a_port(plan):
+    planned = plan(may_list_policies=False)
+    assert planned.upgrade.options == ["--set", "networkPolicy.enabled=false", "--set", OFF]
+    assert "networkPolicy.enabled=false" in planned.notice
+
+
+@pytest.mark.parametrize("state", [{"history": ["deployed"]}, {"values": {"networkPolicy": {"enabled": True}}}])
+def test_policy_that_is_installed_or_chosen_is_never_turned_off(plan, state):
+    with pytest.raises(Refused, match="networkpolicies"):
+        plan(may_list_policies=False, **state)

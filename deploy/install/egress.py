@@ -1,0 +1,28 @@
+"""Checks before the installation that the namespace's NetworkPolicies will let the agents open their connections."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from deploy.install.cluster import Context, Object, Unanswered
+from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, Network, find_missing_rules
+
+
+def check_egress(context: Context, namespace: str, objects: Sequence[Object]) -> str:
+    """Return a warning if egress rules will be missing once `objects` are applied, or else "". Raises `Unanswered`."""
+    if not (existing := context.get("networkpolicies", "--namespace", namespace)):
+        return ""
+    planned = [each for each in objects if each["kind"] == "NetworkPolicy"]
+    policies = {each["metadata"]["name"]: each for each in (*existing, *planned)}
+    specs = [each["spec"] for each in objects if each["kind"] == "StatefulSet"]
+    pods = [
+        spec["template"] | {"metadata": spec["template"]["metadata"] | {"namespace": namespace}}
+        for spec in specs
+        for _ in range(spec.get("replicas", 2))
+    ]
+    api_server = None
+    with suppress(Unanswered):
+        api_server = next(iter(context.get("endpointslice", "kubernetes", "--namespace", "default")), None)
+    for missing in find_missing_rules(Network([*policies.values()], pods, api_server)):
+        if missing.direction == "egress":
+            return f'Warning: {missing}.\nAdd ARGS="--set {EGRESS_VALUE}" to this command, or see {GUIDE}.'
+    return ""
