@@ -158,6 +158,18 @@ class Faults:
         function that returns the number of dropped packets."""
         return self._dropped([self._module.endpoint(each)[0] for each in sources], ports)
 
+    @contextmanager
+    def enforced_policies(self) -> Iterator[None]:
+        """Enforce NetworkPolicies on every node. If they were already enforced, they stay so at the end."""
+        if "policies enforced" in self._module.active_faults():
+            yield
+            return
+        try:
+            self._fault("policies", "on")
+            yield
+        finally:
+            self._fault("policies", "off")
+
     def silent_kubelet(self, node: str) -> AbstractContextManager[object]:
         """It does not reach the API, and goes on restarting containers, which do."""
         return self._dropped([f"-s {self._address(node)}"], [self._module.API_PORT])
