@@ -257,7 +257,7 @@ def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
     advice = (
         "Services that select the leader label might not route to the leader; read the agents' logs, and check each "
-        "agent with: kubectl --namespace AGENTS_NAMESPACE exec POD -- raftq doctor"
+        "agent with: kubectl --namespace AGENTS_NAMESPACE exec POD --container agent -- raftq doctor"
     )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:
         return Finding.error("label", f"an update of the leader label is still pending on {', '.join(pending)}", advice)

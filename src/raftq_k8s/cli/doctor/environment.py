@@ -49,7 +49,7 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
             cause = "the settings include neither peers nor service" if flags else "no agent settings were found"
             found = (
                 f"{cause}, so only the cluster is checked; to check an agent's environment on Kubernetes, run: "
-                "kubectl --namespace AGENTS_NAMESPACE exec POD -- raftq doctor"
+                "kubectl --namespace AGENTS_NAMESPACE exec POD --container agent -- raftq doctor"
             )
             return None, Finding.skipped("settings", found)
         planned = resolve(loaded)
