@@ -13,6 +13,8 @@ from contextlib import suppress
 from typing import cast
 
 CHUNK_BYTES = 32 << 10
+_HELD_BYTES = 4 << 10
+"""Size of the one read before `join`. It is small, because thousands of clients may wait for a leader."""
 
 _BUFFER = memoryview(bytearray(CHUNK_BYTES))
 """The receive buffer of all connections. Its content is copied before the event loop reads again."""
@@ -62,7 +64,7 @@ class RelayEnd(asyncio.BufferedProtocol):
                 set_option(*option)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return _BUFFER
+        return _BUFFER if self._other else _BUFFER[:_HELD_BYTES]
 
     def buffer_updated(self, nbytes: int) -> None:
         if (other := self._other) is None:
