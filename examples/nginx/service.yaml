@@ -1,0 +1,16 @@
+# Routes to the leader's nginx through the proxy. Create it in the namespace of the Helm release.
+apiVersion: v1
+kind: Service
+metadata:
+  name: nginx
+spec:
+  selector:
+    app.kubernetes.io/name: raftq
+    app.kubernetes.io/instance: raftq
+    role: leader
+  # The proxy of an unready pod still works. Set this only if every port of the Service leads to the proxy.
+  publishNotReadyAddresses: true
+  ports:
+    - name: nginx
+      port: 80
+      targetPort: nginx-proxy
