@@ -28,9 +28,11 @@ from benchmarks import (
     leader_services,
     leases,
     lost_nodes,
+    proxy_failover,
     tenants,
     web,
 )
+from benchmarks.connection_outcomes import Outcome
 from benchmarks.footprint import measure_footprint
 from benchmarks.progress import say
 from tests.support import timeouts
@@ -51,6 +53,9 @@ from tests.support.waiting import eventually
 
 _CALM_S = 2.0
 """kube-proxy applies changes once a second. The return of the killed pod must not delay the next round."""
+
+_WITH_OWN_RELEASE = ("web-", "proxy-")
+"""Prefixes of benchmarks that do not need the shared Helm release to be installed."""
 
 Workload = TypeVar("Workload")
 
@@ -107,11 +112,16 @@ def main(arguments: Sequence[str]) -> int:
     image = Image.parse(os.environ["RAFTQ_E2E_IMAGE"])
     figures = []
     try:
-        with cluster_access.open_access() as access, _installed(access, image) as release:
+        with cluster_access.open_access() as access, namespace("bench") as name, Release(access, name) as release:
+            if not all(row.startswith(_WITH_OWN_RELEASE) for row in options.rows or ROWS):
+                release.install(image)
+                release.wait_settled()
             stage = Stage(access, faults, image, release, options.rounds, options.idle_seconds)
             for row in options.rows or ROWS:
                 for each in ROWS[row](stage):
                     figures.append(each)
+                    if options.output:
+                        options.output.write_bytes(msgspec.json.encode(figures))
                     if not options.json:
                         print(each, flush=True)
     except KeyboardInterrupt:
@@ -126,7 +136,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks cluster",
         description="Benchmark the image in RAFTQ_E2E_IMAGE on the fault-injecting test cluster in KUBECONFIG. A full "
-        "run takes about 3.5 hours. The goals in the output are the project's targets for that test cluster.",
+        "run takes about 4 hours. The goals in the output are the project's targets for that test cluster.",
     )
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"benchmarks to run: {', '.join(ROWS)} (default: all)")
     parser.add_argument(
@@ -134,6 +144,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         action="store_true",
         help="print all results, with the value of each round, as a JSON array at the end",
     )
+    parser.add_argument("--output", type=Path, metavar="FILE", help="save that array in FILE after each benchmark")
     parser.add_argument(
         "--rounds",
         type=int,
@@ -154,6 +165,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error(f"unknown benchmark: {unknown[0]} (choose from {', '.join(ROWS)})")
     if min(options.rounds, options.idle_seconds) < 1:
         parser.error("--rounds and --idle-seconds must be at least 1")
+    if options.output and (options.output.is_dir() or not os.access(options.output.parent, os.W_OK)):
+        parser.error(f"cannot write {options.output}: --output must name a file in an existing, writable folder")
     return options
 
 
@@ -741,6 +754,37 @@ def _measure_web_broken(stage: Stage) -> Iterator[Figure]:
     yield figure(f"Raft elections in {stage.idle_seconds:g} s while no pod's application is ready", "", "1", [count])
 
 
+def _measure_proxy(event: proxy_failover.Disruption, stage: Stage) -> Iterator[Figure]:
+    with proxy_failover.installed(stage.access, stage.image, stage.faults) as site:
+        rounds = [site.measure(event) for _ in range(stage.rounds)]
+    elected = [each.elected_s for each in rounds if each.elected_s is not None]
+    yield figure(f"{event.what}: rounds with a change of leader", f"of {len(rounds)}", "", [len(elected)])
+    if elected:
+        yield figure(f"{event.what} → new leader elected", "s", "", elected)
+    yield from _connection_figures(f"{event.what}, with the proxy", [each.proxied for each in rounds])
+    yield from _connection_figures(f"{event.what}, label only", [each.plain for each in rounds])
+
+
+def _connection_figures(what: str, outcomes: Sequence[Outcome]) -> Iterator[Figure]:
+    rounds, opened = len(outcomes), sum(each.opened for each in outcomes)
+    for name, total, count in (
+        ("rounds with a failed new connection", rounds, sum(each.failed > 0 for each in outcomes)),
+        ("failed new connections", opened, sum(each.failed for each in outcomes)),
+        ("failed new connections that no pod accepted", opened, sum(each.unconnected for each in outcomes)),
+        ("connections that the dying application had accepted", opened, sum(each.accepted for each in outcomes)),
+        ("rounds in which an open connection stayed on a former leader", rounds, sum(each.stayed for each in outcomes)),
+    ):
+        yield figure(f"{what}: {name}", f"of {total}", "", [count])
+    for name, values in (
+        ("longest wait of a new connection", [each.longest_wait_s for each in outcomes]),
+        ("election → last new connection answered by a former leader", [each.stale_s for each in outcomes]),
+        ("election → open connections answered by the new leader", [each.moved_s for each in outcomes]),
+    ):
+        if seconds := [value for value in values if value is not None]:
+            yield figure(f"{what}: {name}", "s", "", seconds)
+    yield figure(f"{what}: reconnections of the open connection", "times", "", [each.reconnects for each in outcomes])
+
+
 # -------------------------------------------------------------------------------------------------------------- install
 
 
@@ -850,6 +894,7 @@ ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "web-rollout": _measure_web_rollout,
     "web-slow-proxy": _measure_web_slow_proxy,
     "web-broken": _measure_web_broken,
+    **{f"proxy-{name}": partial(_measure_proxy, event) for name, event in proxy_failover.EVENTS.items()},
     "lease": _measure_lease,
     "lease-release": _measure_released_leases,
     "lease-clients": _measure_lease_clients,

@@ -13,7 +13,11 @@ from tests.support.cluster.raftq_release import Leader
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
-    [(["etcd"], "unknown benchmark: etcd (choose from install, kill,"), (["--rounds", "0"], "at least 1")],
+    [
+        (["etcd"], "unknown benchmark: etcd (choose from install, kill,"),
+        (["--rounds", "0"], "at least 1"),
+        (["--output", "."], "--output must"),
+    ],
 )
 def test_bad_arguments_are_refused_before_any_measurement(
     arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]

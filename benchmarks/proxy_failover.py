@@ -1,0 +1,193 @@
+"""Measures new and open connections to the nginx of `examples/nginx` while the leader changes.
+
+Each round observes two Services at once: the example's, which leads to the proxy, and one that selects the same label
+but leads straight to nginx. The times of elections come from the agents' history, because the test cluster's nodes
+share this machine's clock.
+"""
+
+import json
+import socket
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from typing import NamedTuple
+
+from benchmarks.connection_clients import ServiceClients
+from benchmarks.connection_outcomes import Death, LeaderChange, Outcome, evaluate
+from benchmarks.progress import say
+from raftq_k8s.api.peer_health import HANDOVERS_HEADER
+from tests.support import timeouts
+from tests.support.cluster import images
+from tests.support.cluster.cluster_access import Access, Image, Place
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.proxied_examples import NGINX, install_example
+from tests.support.cluster.raftq_release import NAME, Leader, Release, namespace
+from tests.support.cluster.route_history import Pod
+from tests.support.waiting import Unanswered, eventually
+
+_NGINX_PORT = 8080
+_PLAIN = "nginx-plain"
+_CALM_S = 1.1
+"""Time for kube-proxy to apply earlier changes, with its default `minSyncPeriod` of one second."""
+_MOVE_S = 10.0
+"""If the traffic has not moved after this time, the round ends and is reported as it is."""
+_TAIL_S = 0.2
+"""Time for which the clients continue after the traffic has moved."""
+
+
+class Fault(NamedTuple):
+    started_at: float
+    death: Death | None = None
+
+
+class Disruption(NamedTuple):
+    what: str
+    cause: Callable[["Site", Pod], Fault]
+    """Causes the event, given the leader's pod."""
+    replaces_pod: bool = False
+    """Whether that pod is replaced after the round, which resets its restart back-off and its handover back-off."""
+
+
+class ProxyRound(NamedTuple):
+    elected_s: float | None
+    """From the event until the first change of leader, if there was one."""
+    proxied: Outcome
+    plain: Outcome
+
+
+class Site:
+    """The installed example."""
+
+    def __init__(self, release: Release, faults: Faults) -> None:
+        self._release = release
+        self._faults = faults
+
+    def measure(self, event: Disruption) -> ProxyRound:
+        """Run one round."""
+        release = self._release
+        before = self._calm_leader()
+        pod = release.pods[before.name]
+        with ServiceClients(release.services[NGINX.name]) as proxied, ServiceClients(release.services[_PLAIN]) as plain:
+            eventually(lambda: proxied.all_reach(pod.name) and plain.all_reach(pod.name), "answers from the leader")
+            fault = event.cause(self, pod)
+            self._wait_moved(before, proxied, plain)
+        changes = self._changes_since(before)
+        found = ProxyRound(
+            changes[0].at - fault.started_at if changes else None,
+            evaluate(proxied.visits, proxied.kept, changes, fault.death),
+            evaluate(plain.visits, plain.kept, changes, fault.death),
+        )
+        say(f"{event.what}: {found}")
+        if event.replaces_pod:
+            self._replace(pod, "?gracePeriodSeconds=1")
+        return found
+
+    def transfer(self, leader: Pod) -> Fault:
+        members, fault = self._release.members, Fault(time.time())
+        self._release.wait_transferred(members[members.index(leader.name) - 1])
+        return fault
+
+    def delete(self, leader: Pod) -> Fault:
+        fault = Fault(time.time())
+        self._replace(leader)
+        return fault
+
+    def roll_out(self, leader: Pod) -> Fault:
+        fault = Fault(time.time())
+        self._release.restart()
+        return fault
+
+    def kill_agent(self, leader: Pod) -> Fault:
+        return Fault(self._kill(leader, "agent"))
+
+    def kill_application(self, leader: Pod) -> Fault:
+        server = self._release.place(leader)._replace(port=_NGINX_PORT)
+        killed_at = self._kill(leader, NGINX.name)
+        eventually(lambda: _refuses(server), "nginx to die", every_s=0.002)
+        return Fault(killed_at, Death(killed_at, time.time()))
+
+    def _kill(self, pod: Pod, container: str) -> float:
+        kill, now = self._faults.killer(self._release.namespace, [pod.name], container), time.time()
+        kill()
+        return now
+
+    def _replace(self, pod: Pod, query: str = "") -> None:
+        release = self._release
+        release.access.api("DELETE", f"/api/v1/namespaces/{release.namespace}/pods/{pod.name}{query}")
+        eventually(lambda: release.pods.get(pod.name, pod).uid != pod.uid, "the next pod", timeouts.RECOVERY_S)
+
+    def _calm_leader(self) -> Leader:
+        """Wait until the pods are healthy, no agent remembers a handover, and kube-proxy has caught up."""
+        release = self._release
+        release.wait_settled()
+        for pod in release.pods.values():
+            if _remembers_handover(release.place(pod)):
+                say(f"replacing {pod.name}, which has handed over outside of a measured event")
+                self._replace(pod)
+                release.wait_settled()
+        time.sleep(_CALM_S)
+        return release.wait_settled()
+
+    def _wait_moved(self, before: Leader, proxied: ServiceClients, plain: ServiceClients) -> None:
+        """Wait until all clients reach the new leader, except for the open connection without the proxy."""
+        deadline = time.monotonic() + _MOVE_S
+        while time.monotonic() < deadline:
+            pod = self._release.pods.get(plain.newest_pod or "")
+            if pod and pod.role == "leader" and pod.term != str(before.term) and proxied.all_reach(pod.name):
+                break
+            time.sleep(0.02)
+        time.sleep(_TAIL_S)
+
+    def _changes_since(self, before: Leader) -> list[LeaderChange]:
+        """Return the changes of leader, each with the time at which the first agent learned of it."""
+        reports = []
+        for pod in self._release.pods.values():
+            try:
+                reports += self._release.json(self._release.place(pod), "/v1/history")["failovers"]
+            except Unanswered:  # this agent is restarting
+                continue
+        assert reports, "no agent returned its history"
+        changes, leader = [], before.name
+        for term, at, elected in sorted((each["term"], each["at"], each["to"]) for each in reports):
+            if term > before.term and elected != leader:
+                changes.append(LeaderChange(at, elected))
+                leader = elected
+        return changes
+
+
+EVENTS = {
+    "transfer": Disruption("leadership transferred", Site.transfer),
+    "delete": Disruption("leader's pod deleted", Site.delete),
+    "rollout": Disruption("rolling restart", Site.roll_out),
+    "kill": Disruption("leader's agent killed", Site.kill_agent, replaces_pod=True),
+    "crash": Disruption("leader's application killed", Site.kill_application, replaces_pod=True),
+}
+
+
+@contextmanager
+def installed(access: Access, image: Image, faults: Faults) -> Iterator[Site]:
+    """Install the example and the Service without the proxy in a namespace of their own."""
+    nginx = images.derived(NGINX)
+    selector = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": NAME, "role": "leader"}
+    spec = {"selector": selector, "ports": [{"port": 80, "targetPort": _NGINX_PORT}]}
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": _PLAIN}, "spec": spec}
+    with namespace("proxied") as name, Release(access, name) as release:
+        release.kubectl("create", "--filename", "-", feed=json.dumps(service))
+        install_example(NGINX, release, image, nginx)
+        yield Site(release, faults)
+        release.assert_never_two_leaders()
+
+
+def _refuses(server: Place) -> bool:
+    try:
+        socket.create_connection((server.address, server.port), timeout=0.05).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
+
+
+def _remembers_handover(agent: Place) -> bool:
+    with closing(HTTPConnection(agent.address, agent.port, timeout=timeouts.CONDITION_S)) as connection:
+        connection.request("GET", "/is-application-healthy")
+        return bool(connection.getresponse().getheader(HANDOVERS_HEADER))
