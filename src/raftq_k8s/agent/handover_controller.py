@@ -170,7 +170,8 @@ class HandoverController:
 
     def _record_history(self) -> None:
         pod, leads = self._own_pod(), self._node.leadership().role == "leader"
-        self._history.observe(self._clock(), ready=pod is not None and pod.ready, leads=leads)
+        age_s = math.inf if self._pods is None else self._pods.age_s(self._member)
+        self._history.observe(self._clock(), ready=pod is not None and pod.ready, leads=leads, pod_age_s=age_s)
 
     def _own_pod(self) -> PodHealth | None:
         return None if self._pods is None else self._pods.health(self._member)

@@ -11,8 +11,10 @@ partition, so the agent knows well before Kubernetes marks its node. All readine
 import asyncio
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import datetime
 from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
@@ -37,11 +39,12 @@ log = logging.getLogger(__name__)
 class WatchedPod(NamedTuple):
     metadata: ObservedPod
     health: PodHealth
+    created: str | None
 
     @classmethod
     def of(cls, pod: Pod, pod_set: PodSet) -> "WatchedPod":
         metadata = pod_set.pod(pod.metadata)
-        return cls(metadata, PodHealth(pod.is_ready, metadata.terminating))
+        return cls(metadata, PodHealth(pod.is_ready, metadata.terminating), pod.metadata.creation_timestamp)
 
 
 def setup(context: Context) -> None:
@@ -87,6 +90,11 @@ class PodReadiness(Reconciler):
     def revision(self, name: MemberId) -> str | None:
         """Return the StatefulSet revision of a pod, or `None` if it is unknown."""
         return self._pods[name].metadata.revision if name in self._pods else None
+
+    def age_s(self, name: MemberId) -> float:
+        """Return the seconds since a pod was created, or infinity if that is unknown."""
+        created = self._pods[name].created if name in self._pods else None
+        return math.inf if created is None else time.time() - datetime.fromisoformat(created).timestamp()
 
     def ready_leaders(self) -> tuple[MemberId, ...] | None:
         """Return the names of the Ready pods with the leader label, or `None` if they are unknown.

@@ -60,15 +60,18 @@ class ReadinessHistory:
     def __init__(self, now: float) -> None:
         self._ready_until = -math.inf
         """Infinite while the pod is Ready."""
-        self._led_until = now
-        """Infinite while the member leads. It starts at `now`, because the previous process may have led."""
+        self._led_until = -math.inf
+        """Infinite while the member leads."""
+        self._started_at = now
         self._became_ready_as_follower = False
-        self._stayed_ready_as_follower = False
+        self._was_ready_without_leading = False
 
-    def observe(self, now: float, *, ready: bool, leads: bool) -> None:
+    def observe(self, now: float, *, ready: bool, leads: bool, pod_age_s: float) -> None:
         """Record the current state. Call this at least whenever the state changes."""
         was_ready = self._ready_until == math.inf
-        self._stayed_ready_as_follower |= was_ready and now - self._led_until > ROLE_CHANGE_S
+        # If the agent has restarted in an old pod, that pod may be Ready only because the previous process led.
+        led_until = self._led_until if pod_age_s < ROLE_CHANGE_S else max(self._led_until, self._started_at)
+        self._was_ready_without_leading |= (was_ready or (ready and not leads)) and now - led_until > ROLE_CHANGE_S
         if ready != was_ready:
             self._became_ready_as_follower = ready and not leads
         self._ready_until = math.inf if ready else min(self._ready_until, now)
@@ -82,6 +85,6 @@ class ReadinessHistory:
     def ready_as_follower(self) -> bool:
         """Whether this pod has shown that the application can be Ready without leading.
 
-        Either the pod is Ready and became so as a follower, or it was once Ready `ROLE_CHANGE_S` after it had led.
+        Either the pod is Ready and became so as a follower, or it was once Ready without having led recently.
         """
-        return self._became_ready_as_follower or self._stayed_ready_as_follower
+        return self._became_ready_as_follower or self._was_ready_without_leading

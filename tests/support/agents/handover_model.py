@@ -27,6 +27,7 @@ class SimulatedPod:
     refuses_transfers: bool = False
     """It does not take over, and does not say so beforehand."""
     revision: int = 0
+    created_at: float = 0
     drained: bool = False
     terminating: bool = False
     leads: bool = False
@@ -100,6 +101,8 @@ class Cluster:
             self._try_transfer(successor.name)
 
     def restart(self, pod):
+        """Restart the agent. A terminating pod is replaced."""
+        pod.created_at = self.now if pod.terminating else pod.created_at
         pod.drained = pod.terminating = pod.ready = pod.seems_ready = False
         pod.started_at, pod.must_list = self.now, True
         pod.contact, pod.history = ApiContact(), ReadinessHistory(self.now)
@@ -131,7 +134,7 @@ class Cluster:
             (pod.contact.succeeded if pod.has_api else pod.contact.failed)(self.now)
 
     def _observe(self, pod):
-        pod.history.observe(self.now, ready=bool(pod.seems_ready), leads=pod.leads)
+        pod.history.observe(self.now, ready=bool(pod.seems_ready), leads=pod.leads, pod_age_s=self.now - pod.created_at)
 
     def _peers(self):
         return [self._peer(pod) for pod in self.pods if not pod.leads]

@@ -36,6 +36,9 @@ class FakeReadiness:
     def health(self, name):
         return None if self.has_lost_api else PodHealth(self.watched[name])
 
+    def age_s(self, name):
+        return 1000.0
+
     def revision(self, name):
         return self.revisions.get(name, "old")
 

@@ -15,6 +15,7 @@ from raftq_k8s.node.handover import (
     back_off_left_s,
     decide_handover,
 )
+from raftq_k8s.node.health_history import ReadinessHistory
 
 READY, UNREADY = PodHealth(True), PodHealth(False)
 TERMINATING = PodHealth(True, terminating=True)
@@ -112,6 +113,14 @@ def test_leader_without_the_api_needs_a_member_with_proof_of_contact():
 def test_drained_leader_hands_over_despite_pause_and_back_off_but_not_to_a_terminating_pod():
     assert decide(A, drained=True, paused=True, handovers=[1.0]) == HandOver("raftq-1", "shutdown", False)
     assert decide(Peer(name="raftq-1", pod=TERMINATING), drained=True) == KeepLeadership("no-successor")
+
+
+@pytest.mark.parametrize(("pod_age_s", "is_proof"), [(5.0, True), (3600.0, False)], ids=["new pod", "restarted agent"])
+def test_brief_readiness_of_a_follower_is_proof_unless_a_previous_process_may_have_led(pod_age_s, is_proof):
+    history = ReadinessHistory(0.0)
+    history.observe(1.0, ready=True, leads=False, pod_age_s=pod_age_s)
+    history.observe(20.0, ready=False, leads=False, pod_age_s=pod_age_s + 19)
+    assert history.ready_as_follower is is_proof
 
 
 def test_back_off_doubles_up_to_its_maximum():

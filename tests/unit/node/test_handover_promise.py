@@ -116,7 +116,9 @@ class Scenario:
     def _judge(self):
         cluster, endpoint = self.cluster, self.cluster.labelled
         for pod in cluster.pods:
-            if pod.seems_ready and not pod.leads and cluster.now - max(pod.led_until, pod.started_at) > ROLE_CHANGE_S:
+            is_new = cluster.now - pod.created_at < ROLE_CHANGE_S and pod.led_until < pod.started_at
+            is_settled = cluster.now - max(pod.led_until, pod.started_at) > ROLE_CHANGE_S
+            if pod.seems_ready and not pod.leads and (is_new or is_settled):
                 self.was_ready_as_follower.add(pod)
         works = endpoint is not None and endpoint.ready and cluster.now - endpoint.unhealthy_since < UNHEALTHY_AFTER_S
         if works or not any(map(is_fit, cluster.pods)) or self._is_excused():
