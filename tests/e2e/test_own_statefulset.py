@@ -100,7 +100,7 @@ class GuideReader:
         self.save(name, text.replace(old, new))
 
     def shell(self, commands: str) -> str:
-        script = f'cd "$1"; PATH="$PATH:$2"\n{self._filled_in(commands)}'
+        script = f'unset "${{!RAFTQ_@}}"; cd "$1"; PATH="$PATH:$2"\n{self._filled_in(commands)}'
         return run("bash", "-ec", script, "guide", self.folder, Path(sys.executable).parent)
 
     def follow(self, words: str) -> str:
