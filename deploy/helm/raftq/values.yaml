@@ -99,7 +99,9 @@ directRoute:
 proxy:
   # Ports of the proxy, for example `[{name: web-proxy, port: 8081, targetPort: 8080}]`. The proxy listens on `port`,
   # and forwards to the application's `targetPort`. To use the proxy, set the `targetPort` of your Service, or of an
-  # item in `service.extraPorts`, to `name`. If the list is empty, the pods have no proxy.
+  # item in `service.extraPorts`, to `name`. If the pods already run, change the Service in a second step, after the
+  # rollout. Before you remove a port, point the Service back at the application. If the list is empty, the pods have no
+  # proxy.
   ports: []
   # Port on which the proxy serves its metrics, over plain HTTP and without a token.
   metricsPort: 7481

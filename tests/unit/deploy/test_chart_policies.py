@@ -73,6 +73,25 @@ def test_policy_that_is_added_to_running_pods_neither_admits_nor_excludes_a_clie
     assert open_ports(beside(deployment, running, UNRELATED, policy("out", "Egress"))) == PORTS - {7400}
 
 
+def test_user_must_choose_if_only_one_role_of_the_running_pods_is_isolated(deployment: Deployment) -> None:
+    running = installed(deployment, "StatefulSet")
+    leader, followers = (policy(role, matchLabels={"role": role}) for role in ("leader", "follower"))
+    with pytest.raises(Refused, match=r"role=leader.*networkPolicy\.allowExternal=false"):
+        beside(deployment, running, leader)
+    assert open_ports(beside(deployment, running, leader, networkPolicy={"allowExternal": False})) == set()
+    assert open_ports(beside(deployment, running, leader, followers)) == set()
+    assert open_ports(beside(deployment, leader)) == set()
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_notes_of_the_narrow_policy_name_the_egress_value_unless_it_is_on(
+    deployment: Deployment, chart_with_notes: Path, is_on: bool
+) -> None:
+    values = {"allowExternal": False, "egress": {"enabled": is_on}}
+    notes = deployment.template(chart=chart_with_notes, networkPolicy=values).notes()
+    assert ("networkPolicy.egress.enabled=true" in notes) != is_on
+
+
 def test_user_who_may_not_list_policies_is_told_the_value_with_which_to_install(deployment: Deployment) -> None:
     with pytest.raises(Refused, match=r"networkPolicy\.allowExternal"):
         beside(deployment, may_list=False)

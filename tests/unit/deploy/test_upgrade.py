@@ -51,7 +51,8 @@ def refusal(deployment: Deployment, objects: list[Object], version: str = "1.34.
     """Return the message with which the chart refuses an upgrade to these values, or an empty string."""
     with fake_cluster(*objects, version=version) as cluster:
         try:
-            deployment.template(cluster=cluster, **values)
+            # In Helm 3, `helm template` ignores the version of the server.
+            deployment.template(cluster=cluster, kubernetes=version, **values)
         except Refused as error:
             return error.chart_message
     return ""
@@ -178,6 +179,69 @@ def test_upgrade_that_stops_no_member_of_a_quorum_passes(deployment: Deployment,
 @pytest.mark.parametrize("ready", ["ayy", "syy", "gyy"])
 def test_ready_agent_in_an_unready_pod_counts_for_the_quorum(deployment: Deployment, ready: str) -> None:
     assert refusal(deployment, installed(deployment, ready=ready)) == ""
+
+
+def test_agent_in_a_terminating_pod_does_not_count_for_the_quorum(deployment: Deployment) -> None:
+    objects = installed(deployment, ready="ayy")
+    objects[1]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    assert "kubectl describe pod raftq-0" in refusal(deployment, objects)
+
+
+@pytest.mark.parametrize("is_evicted", [True, False])
+def test_agent_counts_for_the_quorum_unless_its_pod_is_being_evicted(deployment: Deployment, is_evicted: bool) -> None:
+    objects = installed(deployment, ready="ayy")
+    objects[1]["status"]["conditions"].append({"type": "DisruptionTarget", "status": str(is_evicted)})
+    said = refusal(deployment, objects)
+    assert "kubectl describe pod raftq-0" in said if is_evicted else said == ""
+
+
+def web_values(target: str | int, *, proxy: bool, port: int = 80) -> dict[str, Any]:
+    """Return values for an application. The direct route is off, because it also rejects unknown port names."""
+    return {
+        "extraContainers": [{"name": "web", "image": "web", "ports": [{"name": "web", "containerPort": 8080}]}],
+        "proxy": {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}] if proxy else []},
+        "service": {"extraPorts": [{"name": "web", "port": port, "targetPort": target}]},
+        "directRoute": {"enabled": False},
+    }
+
+
+def serving(deployment: Deployment, target: str, *, proxy: bool) -> list[Object]:
+    """Return a StatefulSet, its pods, of which raftq-1 is the leader, and the leader's Service."""
+    values = web_values(target, proxy=proxy)
+    statefulset, *pods = installed(deployment, **values)
+    for pod, role in zip(pods, ("follower", "leader", "follower"), strict=True):
+        pod["metadata"]["labels"] = {"role": role}
+        pod["spec"] = statefulset["spec"]["template"]["spec"]
+    service = deployment.template(replicaCount=3, **values).one("Service", "raftq-leader")
+    service["metadata"]["annotations"] = statefulset["metadata"]["annotations"]
+    return [statefulset, *pods, service]
+
+
+def test_service_port_moves_to_the_proxy_only_once_the_leader_has_the_proxy(deployment: Deployment) -> None:
+    before, after = serving(deployment, "web", proxy=False), serving(deployment, "web", proxy=True)
+    during_rollout = [after[0], *before[1:3], *after[3:]]
+    moved = web_values("web-proxy", proxy=True)
+    assert "raftq-1" in refusal(deployment, before, **moved)
+    assert "raftq-1" in refusal(deployment, during_rollout, **moved)
+    assert refusal(deployment, after, **moved) == ""
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        pytest.param(web_values("web", proxy=True), id="same-target"),
+        pytest.param(web_values("web-proxy", proxy=True, port=81), id="new-service-port"),
+        pytest.param(web_values("web-proxy", proxy=True) | {"replicaCount": 0}, id="stopping"),
+    ],
+)
+def test_proxy_can_be_added_if_no_live_service_port_moves(deployment: Deployment, values: dict[str, Any]) -> None:
+    assert refusal(deployment, serving(deployment, "web", proxy=False), **values) == ""
+
+
+def test_proxy_port_can_be_removed_only_if_the_services_stop_using_it(deployment: Deployment) -> None:
+    objects = serving(deployment, "web-proxy", proxy=True)
+    assert '"web-proxy"' in refusal(deployment, objects, **web_values("web-proxy", proxy=False))
+    assert refusal(deployment, objects, **web_values(8080, proxy=False)) == ""
 
 
 def test_role_label_can_change_only_while_no_agent_runs(deployment: Deployment) -> None:

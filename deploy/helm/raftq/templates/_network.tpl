@@ -8,7 +8,8 @@ Set networkPolicy.allowExternal if the user has not, and store the names of the 
 in `.Values.running.egressPolicies`.
 
 Once the chart's policy exists, it records the choice. If the policy is added to running pods, only the policies that
-already isolate those pods count, so that the upgrade locks out no client.
+already isolate those pods count, so that the upgrade locks out no client. If they isolate only one role, either choice
+would change who can connect, so the user has to choose.
 */}}
 {{- define "raftq.chooseIngress" -}}
 {{- $values := .Values.networkPolicy -}}
@@ -19,14 +20,19 @@ already isolate those pods count, so that the upgrade locks out no client.
 {{- $isOpen = ne "members-only" (dig "annotations" "raftq.io/ingress" "" .metadata) -}}
 {{- else -}}
 {{- $egress := list -}}
+{{- $isolated := list -}}
 {{- range include "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" . | fromJsonArray -}}
 {{- $selector := .spec.podSelector | default dict -}}
-{{- $applies := include "raftq.selectsMembers" (list $ $selector) -}}
+{{- $applies := include "raftq.selectedRoles" (list $ $selector) | fromJsonArray -}}
+{{- if has "Ingress" .spec.policyTypes }}{{ $isolated = concat $isolated $applies | uniq }}{{ end -}}
 {{- $isForOtherRelease := and (not $applies) (eq "raftq" (dig "matchLabels" "app.kubernetes.io/name" "" $selector)) -}}
-{{- if or (and $applies (has "Ingress" .spec.policyTypes)) (not (or $running.statefulSet $isForOtherRelease)) -}}
+{{- if or $isolated (not (or $running.statefulSet $isForOtherRelease)) -}}
 {{- $isOpen = false -}}
 {{- end -}}
 {{- if and $applies (has "Egress" .spec.policyTypes) }}{{ $egress = append $egress .metadata.name }}{{ end -}}
+{{- end -}}
+{{- if and $running.statefulSet (eq 1 (len $isolated)) -}}
+{{- fail (printf "this upgrade adds the chart's NetworkPolicy, but your policies restrict only the pods with the label %s=%s, so the new policy would either weaken yours or lock out the clients of the other pods. Allow those clients in a policy of your own and set networkPolicy.allowExternal=false, or set networkPolicy.enabled=false to add no policy (docs/network-policies.md)" .Values.roleLabel (first $isolated)) -}}
 {{- end -}}
 {{- $_ := set $running "egressPolicies" $egress -}}
 {{- end -}}
@@ -43,10 +49,11 @@ the template's name with the error, so the name gives the remedy.
 {{- end -}}
 
 {{/*
-Return a non-empty string if a label selector matches the agents' pods, as the leader or as followers. Arguments:
+Return a JSON list of the roles (leader, follower) in which a label selector matches the agents' pods. Arguments:
 context, selector.
 */}}
-{{- define "raftq.selectsMembers" -}}
+{{- define "raftq.selectedRoles" -}}
+{{- $roles := list -}}
 {{- $root := index . 0 -}}
 {{- $terms := (index . 1).matchExpressions | default list -}}
 {{- range $key, $value := (index . 1).matchLabels -}}
@@ -59,8 +66,9 @@ context, selector.
 {{- $isFound := and (hasKey $labels .key) (or (empty .values) (has (get $labels .key) .values)) -}}
 {{- if ne $isFound (has .operator (list "In" "Exists")) }}{{ $matches = false }}{{ end -}}
 {{- end -}}
-{{- if $matches }}true{{ end -}}
+{{- if $matches }}{{ $roles = append $roles $role }}{{ end -}}
 {{- end -}}
+{{- toJson $roles -}}
 {{- end -}}
 
 {{/*
@@ -92,6 +100,9 @@ Allow the other connections to these pods in a policy of your own (docs/network-
   - port {{ int .Values.proxy.metricsPort }} from Prometheus
 {{- end }}
 To admit every client on all ports except 7400 instead, set networkPolicy.allowExternal=true.
+{{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}
+If the namespace also restricts egress, set networkPolicy.egress.enabled=true, so that the agents can elect a leader.
+{{- end }}
 {{- end }}
 {{- if and .Values.running.egressPolicies (not $values.egress.enabled) }}
 

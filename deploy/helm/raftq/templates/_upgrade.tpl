@@ -11,6 +11,7 @@ remedy. If the chart is rendered without access to Kubernetes, `lookup` finds no
 {{- include "raftq.validateExtraClaims" (list $ .) -}}
 {{- include "raftq.validateReplicas" (list $ .) -}}
 {{- include "raftq.validateRoleLabel" (list $ .) -}}
+{{- include "raftq.validateProxyUpgrade" (list $ .) -}}
 {{- include "raftq.validateQuorum" (list $ .) -}}
 {{- else -}}
 {{- include "raftq.validateSize" . -}}
@@ -58,6 +59,49 @@ sets the old key until its pod is replaced. Arguments: context, running Stateful
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/*
+Reject an upgrade that moves a Service port to a proxy port that the leader's pod lacks, or that removes a proxy port
+that the Services still use. Only named ports are checked, because a container can listen on a number that it does not
+declare. Arguments: context, running StatefulSet.
+*/}}
+{{- define "raftq.validateProxyUpgrade" -}}
+{{- $root := index . 0 -}}
+{{- $name := (index . 1).metadata.name -}}
+{{- $spec := (index . 1).spec -}}
+{{- if and $root.Values.service.extraPorts (include "raftq.replicas" $root | int) -}}
+{{- $wanted := include "raftq.portOwners" (append (include "raftq.applicationContainers" $root | fromJsonArray) (dict "name" "raftq-proxy" "ports" $root.Values.proxy.ports)) | fromJson -}}
+{{- $running := include "raftq.portOwners" $spec.template.spec.containers | fromJson -}}
+{{- range $port := $root.Values.service.extraPorts -}}
+{{- $target := toString .targetPort -}}
+{{- if eq "raftq-proxy" (get $wanted $target) -}}
+{{- range dig "spec" "ports" list (lookup "v1" "Service" $root.Release.Namespace (printf "%s-leader" $name)) -}}
+{{- if and (eq (int .port) (int $port.port)) (eq "TCP" (.protocol | default "TCP")) (ne (toString .targetPort) $target) -}}
+{{- range until (int $spec.replicas) -}}
+{{- $pod := lookup "v1" "Pod" $root.Release.Namespace (printf "%s-%d" $name (add . (dig "ordinals" "start" 0 $spec))) -}}
+{{- if eq "leader" (dig "metadata" "labels" $root.Values.roleLabel "" $pod) -}}
+{{- if not (hasKey (include "raftq.portOwners" (concat $pod.spec.containers ($pod.spec.initContainers | default list)) | fromJson) $target) -}}
+{{- fail (printf "service.extraPorts moves the port %q to the proxy's port %q, which the leader's pod %s does not have yet, so clients could not reach the leader during the rollout. Add the port to proxy.ports first, wait for the rollout, and change the targetPort in a second upgrade" $port.name $target $pod.metadata.name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- else if and (eq "raftq-proxy" (get $running $target)) (ne $target "proxy-metrics") (not (hasKey $wanted $target)) -}}
+{{- fail (printf "proxy.ports no longer has the port %q, but it is still the targetPort of %q in service.extraPorts, which would lose all its endpoints. Set that targetPort to your application's port, or keep the proxy's port" $target .name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Return a JSON map from the name of each port in a list of containers to the name of its container. */}}
+{{- define "raftq.portOwners" -}}
+{{- $owners := dict -}}
+{{- range $container := . -}}
+{{- range .ports }}{{ $_ := set $owners (.name | default "") $container.name }}{{ end -}}
+{{- end -}}
+{{- toJson $owners -}}
 {{- end -}}
 
 {{/*
@@ -146,7 +190,8 @@ does not wait, so the check applies to all versions before 1.37. Arguments: cont
 {{/*
 Return "true" if the agent in a pod is ready, or else nothing. When a node is lost, Kubernetes clears only the condition
 Ready of its pods, and their containers still appear to be ready. The agent in an unready pod therefore counts only if
-another container or a readiness gate explains the condition.
+another container or a readiness gate explains the condition. That explanation can be older than the loss of the node, so
+an agent never counts once its pod is being deleted or evicted.
 */}}
 {{- define "raftq.isAgentReady" -}}
 {{- $status := .status | default dict -}}
@@ -156,7 +201,8 @@ another container or a readiness gate explains the condition.
 {{- if eq .name "agent" }}{{ $isReady = .ready }}{{ else if not .ready }}{{ $isCurrent = true }}{{ end -}}
 {{- end -}}
 {{- range $status.conditions -}}
+{{- if and (eq .type "DisruptionTarget") (eq .status "True") }}{{ $isReady = false }}{{ end -}}
 {{- if and (eq .type "Ready") (or (eq .status "True") (eq (.reason | default "") "ReadinessGatesNotReady")) }}{{ $isCurrent = true }}{{ end -}}
 {{- end -}}
-{{- if and $isReady $isCurrent }}true{{ end -}}
+{{- if and $isReady $isCurrent (not (dig "metadata" "deletionTimestamp" "" .)) }}true{{ end -}}
 {{- end -}}
