@@ -141,8 +141,7 @@ class RoutingScene:
         self._record("broken release", value)
         stuck = MEMBERS[-1]
         before = self._container(stuck, AGENT)
-        self.repairs.callback(self.release.wait_rolled_out)
-        self.repairs.callback(self._upgrade)
+        self.repairs.callback(self._restore_release, stuck)
         self._upgrade(value)
 
         def has_rejoined() -> bool:
@@ -229,6 +228,12 @@ class RoutingScene:
         self.observer.without_api.add(name)
         self.repairs.callback(self.observer.without_api.discard, name)
         self.repairs.enter_context(self._faults.without_api(side))
+
+    def _restore_release(self, stuck: str) -> None:
+        # While a killed agent is still starting, the chart refuses an upgrade in order to protect the quorum.
+        eventually(lambda: all(self.release.pods[pod].ready for pod in MEMBERS if pod != stuck), "two Ready pods")
+        self._upgrade()
+        self.release.wait_rolled_out()
 
     def _set_replicas(self, replicas: int) -> None:
         if replicas != len(self.release.members):

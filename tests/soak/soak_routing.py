@@ -32,6 +32,8 @@ from tests.support.cluster.web_example import WebExample
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import RELEASED, source_of
 
+_NEAR_MISS_S = 5.0
+"""The agents' logs are also kept if an outage ends less than this many seconds before its limit."""
 _FIGURES = {"total_s": "outage", "failed_s": "failed", "counted_s": "counted", "back_off_s": "back-off"}
 """The reported fields of `Outage`, and their headings."""
 _LEGEND = """\
@@ -48,6 +50,7 @@ class RoutingSoak:
         self._rounds: list[dict[str, Any]] = []
         self._overlaps: set[str] = set()
         self._started_at = time.monotonic()
+        self._term = self._labelled_term()
 
     def run(self) -> None:
         options, scene = self._options, self._scene
@@ -81,7 +84,7 @@ class RoutingSoak:
 
     def _play(self, scenario: Scenario) -> bool:
         """Run and record one round. Return whether the members are healthy again."""
-        scene, start, errors = self._scene, time.monotonic(), list[Exception]()
+        scene, start, errors = self._scene, time.monotonic(), list[BaseException]()
         scene.steps, scene.snapshot = [], ""
 
         def attempt(step: Callable[[], None]) -> bool:
@@ -97,10 +100,13 @@ class RoutingSoak:
             if attempt(lambda: scenario(scene)):
                 attempt(scene.hold)
             return attempt(scene.repair) or attempt(lambda: scene.replace(*scene.release.members))
+        except KeyboardInterrupt:
+            errors.append(KeyboardInterrupt("the round was not completed"))
+            raise
         finally:
             self._record(scenario.__name__, time.monotonic() - start, errors)
 
-    def _record(self, name: str, seconds: float, errors: Sequence[Exception]) -> None:
+    def _record(self, name: str, seconds: float, errors: Sequence[BaseException]) -> None:
         scene, number = self._scene, len(self._rounds) + 1
         samples, (outages, _) = scene.observer.end_round()
         problems = [
@@ -111,23 +117,30 @@ class RoutingSoak:
         problems += [f"{type(error).__name__}: {error}".strip() for error in errors]
         problems += [f"two leaders: {overlap}" for overlap in self._new_overlaps()]
         figures = {field: round(max((getattr(each, field) for each in outages), default=0), 1) for field in _FIGURES}
-        context = {"steps": scene.steps, "seconds": round(seconds, 1), "load_average": round(os.getloadavg()[0], 1)}
+        # Many elections under a high load show that a round failed because the agents got no processor time.
+        elections, load = max(0, self._labelled_term() - self._term), round(os.getloadavg()[0], 1)
+        self._term += elections
+        context = {"steps": scene.steps, "seconds": round(seconds, 1), "elections": elections, "load_average": load}
         self._rounds.append({"scenario": name, **context, **figures, "problems": problems})
         self.problems += [f"round {number}, {name}: {problem}" for problem in problems]
         self._save()
 
         times = ", ".join(f"{_FIGURES[field]} {value} s" for field, value in figures.items() if value) or "no outage"
         progress = f"{self._elapsed_s() / 60:4.1f} min, {scene.events.total():3}/{self._options.events} events"
-        self._say(f"[{progress}] {name} ({seconds:.0f} s): {times}")
+        self._say(f"[{progress}] {name} ({seconds:.0f} s, elections {elections}, load {load}): {times}")
         began = time.strftime("%H:%M:%S", time.gmtime(time.time() - seconds))
         story = f"round {number} at {began} UTC, {name}: {'; '.join(scene.steps)}\n{format_samples(samples)}\n"
         with (self._options.output / "timeline.log").open("a") as timeline:
             print(story, file=timeline)
-        if problems:
+        if problems or any(each.counted_s > each.limit_s - _NEAR_MISS_S for each in outages):
             path = self._options.output / f"round-{number}.log"
             tracebacks = ["".join(traceback.format_exception(error)) for error in errors]
             path.write_text("\n".join([*problems, story, *tracebacks, scene.snapshot or scene.release.evidence()]))
-            self._say(f"FAILED: {'; '.join(problems)}\nThe agents' logs are in {path}")
+            verdict = f"FAILED: {'; '.join(problems)}" if problems else "This round came close to the limit."
+            self._say(f"{verdict}\nThe agents' logs are in {path}")
+
+    def _labelled_term(self) -> int:
+        return max((int(pod.term or 0) for pod in self._scene.release.pods.values()), default=0)
 
     def _new_overlaps(self) -> list[str]:
         watch = self._scene.release.watch
