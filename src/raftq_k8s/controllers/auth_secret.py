@@ -164,7 +164,7 @@ class AuthSecret(Reconciler):
             await asyncio.sleep(max(requested_s, delay_s))
 
     def request_check(self) -> None:
-        """Make one attempt to refill the Secret now, without waiting for the mount to show that it was emptied."""
+        """Refill the Secret now, without waiting for the mount to show that it was emptied."""
         self._is_check_requested = True
         self.enqueue()
 
@@ -172,9 +172,9 @@ class AuthSecret(Reconciler):
         if self._saved is None:
             self._saved = await asyncio.to_thread(self._copied)
             self._next_attempt_at = loop_time() + self._timings.check
+        is_requested, self._is_check_requested = self._is_check_requested, False
         try:
-            if self._is_check_requested:
-                self._is_check_requested = False
+            if is_requested:
                 await self._fill()
             if self._is_complete(values := await self._read_or_refill()):
                 if values != self._saved:
@@ -187,6 +187,7 @@ class AuthSecret(Reconciler):
         except (ValuesKnownElsewhere, VolumeUnusable) as error:
             self._report(error)
         except KubeError as error:
+            self._is_check_requested |= is_requested and not isinstance(error, KubeForbidden | KubeNotFound)
             self._report(error)
             raise
         return Result(self._timings.poll)

@@ -274,3 +274,12 @@ async def test_requested_check_reads_once_and_keeps_values_that_are_newer_than_t
     with member.running():
         await api.until(lambda: member.secret.metrics.count > 3)
     assert (len(api.requests), written(api)["token"]) == (1, "new")
+
+
+async def test_requested_check_is_repeated_after_a_transient_failure(api: FakeKubeApi, member: Member) -> None:
+    member.mounted(secret="s", token="t")
+    await member.obtain()
+    api.refuse = lambda request: None if member.secret.metrics.errors else 500
+    member.secret.request_check()
+    with member.running():
+        await api.until(lambda: written(api) == {"secret": "s", "token": "t"})
