@@ -80,51 +80,6 @@ def wait_with_standby(release: Release, workload: ElectedWorkload) -> Run:
     return eventually(running, "a running program and a standby")
 
 
-def test_killed_container_is_replaced_before_its_lease_expires(
-    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
-) -> None:
-    before = wait_with_standby(release, patient)
-    after, seconds = patient.time_next_start(faults.killer(patient.namespace, [before.pod]), timeouts.BEFORE_EXPIRY_S)
-    assert after.pod != before.pod
-    figures.append(f"container of a program killed: it runs again after {seconds:.2f} s")
-
-
-@pytest.mark.long
-def test_container_that_is_killed_again_need_not_be_back(
-    access: Access, release: Release, image: Image, reports: Reports, faults: Faults, figures: list[str]
-) -> None:
-    """After its second crash the container is in restart back-off, so the proof must come from the pod's status.
-
-    The test has a namespace of its own, in which the agents may read pods from the beginning.
-    """
-    with namespace("unlucky") as shop:
-        let_agents_read_pods(shop, release.namespace)
-        unlucky = ElectedWorkload(access, shop, f"http://{NAME}.{release.namespace}:7480", reports, "unlucky")
-        unlucky.create(image, 2, "--lease", "60")
-        unlucky.wait_ready()
-        restarts = 0
-        while not restarts:
-            run = wait_with_standby(release, unlucky)
-            restarts = unlucky.pods()[run.pod].restarts
-            after, seconds = unlucky.time_next_start(faults.killer(shop, [run.pod]), timeouts.BEFORE_EXPIRY_S)
-        assert not faults.has_processes(shop, run.pod)  # the restart count in the API would show a restart too late
-        assert unlucky.pods()[run.pod].restarts == restarts
-    assert after.pod != run.pod
-    assert overlaps(reports.of(unlucky.name)) == []
-    figures.append(f"container of a program killed again: it runs again after {seconds:.2f} s")
-
-
-@pytest.mark.long
-def test_program_that_ends_runs_elsewhere_before_its_lease_expires(
-    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
-) -> None:
-    before = wait_with_standby(release, patient)
-    kill = faults.killer(patient.namespace, [before.pod], process=before.process)
-    after, seconds = patient.time_next_start(kill, timeouts.BEFORE_EXPIRY_S)
-    assert after.pod != before.pod
-    figures.append(f"program killed: it runs again after {seconds:.2f} s")
-
-
 @pytest.mark.long
 def test_rollout_moves_the_program_once(jobs: ElectedWorkload, reports: Reports) -> None:
     before, old = jobs.wait_running(), set(jobs.pods())
@@ -193,6 +148,52 @@ def test_leader_service_follows_the_program(
     eventually(lambda: route() == jobs.wait_running().pod, "a route to the program")
     release.kubectl("exec", "raftq-0", "--", "raftq", "elections", "move", "jobs")
     eventually(lambda: route() == jobs.wait_running().pod, "a route to the next program")
+
+
+# A new cluster waits for a whole lease before it starts `patient`. The tests above use that minute.
+def test_killed_container_is_replaced_before_its_lease_expires(
+    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
+) -> None:
+    before = wait_with_standby(release, patient)
+    after, seconds = patient.time_next_start(faults.killer(patient.namespace, [before.pod]), timeouts.BEFORE_EXPIRY_S)
+    assert after.pod != before.pod
+    figures.append(f"container of a program killed: it runs again after {seconds:.2f} s")
+
+
+@pytest.mark.long
+def test_container_that_is_killed_again_need_not_be_back(
+    access: Access, release: Release, image: Image, reports: Reports, faults: Faults, figures: list[str]
+) -> None:
+    """After its second crash the container is in restart back-off, so the proof must come from the pod's status.
+
+    The test has a namespace of its own, in which the agents may read pods from the beginning.
+    """
+    with namespace("unlucky") as shop:
+        let_agents_read_pods(shop, release.namespace)
+        unlucky = ElectedWorkload(access, shop, f"http://{NAME}.{release.namespace}:7480", reports, "unlucky")
+        unlucky.create(image, 2, "--lease", "60")
+        unlucky.wait_ready()
+        restarts = 0
+        while not restarts:
+            run = wait_with_standby(release, unlucky)
+            restarts = unlucky.pods()[run.pod].restarts
+            after, seconds = unlucky.time_next_start(faults.killer(shop, [run.pod]), timeouts.BEFORE_EXPIRY_S)
+        assert not faults.has_processes(shop, run.pod)  # the restart count in the API would show a restart too late
+        assert unlucky.pods()[run.pod].restarts == restarts
+    assert after.pod != run.pod
+    assert overlaps(reports.of(unlucky.name)) == []
+    figures.append(f"container of a program killed again: it runs again after {seconds:.2f} s")
+
+
+@pytest.mark.long
+def test_program_that_ends_runs_elsewhere_before_its_lease_expires(
+    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
+) -> None:
+    before = wait_with_standby(release, patient)
+    kill = faults.killer(patient.namespace, [before.pod], process=before.process)
+    after, seconds = patient.time_next_start(kill, timeouts.BEFORE_EXPIRY_S)
+    assert after.pod != before.pod
+    figures.append(f"program killed: it runs again after {seconds:.2f} s")
 
 
 @pytest.mark.long

@@ -29,8 +29,8 @@ from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
 
 REGISTRY = "registry.example.org"
-NOT_RUN = re.compile(r"^make test|^kind |podMonitor\.enabled")
-"""`make test` itself, and what needs kind or the Prometheus Operator."""
+NOT_RUN = re.compile(r"^make test|^make demo$|^kind |podMonitor\.enabled")
+"""What `.ci/new-user` runs, and what needs kind or the Prometheus Operator."""
 READY_LINES = {"port-forward": "Forwarding from", "ARGS=--ui": "http://"}
 """Commands that run until Ctrl-C, and what they print when they are ready."""
 KIND = """#!/bin/sh
@@ -165,7 +165,7 @@ ONE_LEADER = ["follower", "follower", "leader"]
 
 def test_commands_of_the_readme_work(terminal: Terminal) -> None:
     outputs = follow("README.md", terminal)
-    assert {"make demo", "make deploy", "make demo ARGS=--ui"} <= outputs.keys()
+    assert {"make deploy", "make demo ARGS=--ui"} <= outputs.keys()
     assert roles(outputs["make deploy"]) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
 
