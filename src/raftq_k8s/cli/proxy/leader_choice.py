@@ -36,7 +36,7 @@ class LeaderChoice:
         """The last known leader, whether it is still confirmed or not."""
         self.members: dict[str, str] = {}
         """The address of each member, by name."""
-        self._term = 0
+        self.term = 0
         self._term_expires = -math.inf
         self._confirmations: dict[str, float] = {}
         self._pod_ips: dict[str, dict[str | None, str]] = {}
@@ -52,13 +52,13 @@ class LeaderChoice:
     def leader_reported(self, agent: str, leader: str | None, term: int, now: float) -> None:
         """Record that `agent` is in `term`, and follows `leader` or knows no leader."""
         self._keep_term(now)
-        if term < self._term and now < self._term_expires:
+        if term < self.term and now < self._term_expires:
             return
         if leader is None or not (agent in self._servers or leader in self.members.values()):
             self._confirmations.pop(agent, None)
             return
-        if (leader, term) != (self.leader, self._term):
-            self.leader, self._term, self._confirmations = leader, term, {}
+        if (leader, term) != (self.leader, self.term):
+            self.leader, self.term, self._confirmations = leader, term, {}
         self._confirmations[agent] = now
         self._keep_term(now)
 

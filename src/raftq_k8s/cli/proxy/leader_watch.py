@@ -20,7 +20,7 @@ import msgspec
 from raftq_k8s.cli.proxy.events import LeaderUnknown, Report
 from raftq_k8s.cli.proxy.forwarder import Destination
 from raftq_k8s.cli.proxy.leader_choice import LeaderChoice, ListedMember
-from raftq_k8s.client import ClientError, Unreachable, http
+from raftq_k8s.client import ClientError, Unreachable, errors, http
 from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S, parse_problem
 
@@ -45,6 +45,20 @@ class _PolledMembers(msgspec.Struct):
     term: int
     leader: str | None
     members: list[ListedMember]
+
+
+class LastValidToken(http.BearerToken):
+    """Keeps the token while its file is missing, as after a Secret was replaced. The agents still accept that token."""
+
+    _last: dict[str, str] | None = None
+
+    def headers(self) -> dict[str, str]:
+        try:
+            self._last = super().headers()
+        except errors.TokenUnreadable:
+            if self._last is None:
+                raise
+        return self._last
 
 
 class LeaderWatch:
@@ -103,11 +117,11 @@ class LeaderWatch:
 
     def _warn_if_unconfirmed(self) -> None:
         now = monotonic()
-        errors = [self._errors[each] for each in self._servers if each in self._errors]
-        is_lost = len(errors) == len(self._servers) or (self._needs_confirmation and self._choice.leader)
+        causes = [self._errors[each] for each in self._servers if each in self._errors]
+        is_lost = len(causes) == len(self._servers) or (self._needs_confirmation and self._choice.leader)
         if is_lost and not self._choice.is_confirmed(now) and now >= self._next_warning:
             self._next_warning = now + _WARNING_INTERVAL_S
-            self._report(LeaderUnknown("; ".join(errors) or "no agent knows a leader"))
+            self._report(LeaderUnknown("; ".join(causes) or "no agent knows a leader"))
 
     def _addresses(self, member: str) -> tuple[str, ...]:
         if self._by_name:
@@ -120,6 +134,7 @@ class LeaderWatch:
         loop, has_failed = asyncio.get_running_loop(), False
         try:
             while True:
+                term, due = self._choice.term, monotonic() + LOOKUP_INTERVAL_S
                 try:
                     host = self._choice.pod_ip(member) or _host_of(member)
                     found = await loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
@@ -129,15 +144,20 @@ class LeaderWatch:
                     if not has_failed:
                         log.warning("cannot resolve %s: %s; retrying", host, error)
                     has_failed = True
-                await asyncio.sleep(RETRY_DELAY_S if has_failed or member in self._errors else LOOKUP_INTERVAL_S)
+                    if isinstance(error, socket.gaierror) and error.errno == socket.EAI_NONAME:
+                        self._resolved.pop(member, None)  # the pod is gone, and another pod may get its address
+                while True:
+                    await asyncio.sleep(RETRY_DELAY_S)
+                    if has_failed or member in self._errors or term != self._choice.term or monotonic() >= due:
+                        break
         finally:
             self._resolved.pop(member, None)
 
     async def _follow(self, agent: str) -> None:
         for attempt in itertools.count():
             try:
-                if url := self._url(agent, attempt):
-                    announced = asyncio.Event()
+                if urls := self._urls(agent):
+                    url, announced = urls[attempt % len(urls)], asyncio.Event()
                     if self._needs_confirmation:
                         await self._poll(agent, url, announced)  # learn the addresses before forwarding to any
                         await run_until_first_ends(
@@ -154,13 +174,11 @@ class LeaderWatch:
                 self._changed.set()
             await asyncio.sleep(RETRY_DELAY_S)
 
-    def _url(self, agent: str, attempt: int) -> str | None:
+    def _urls(self, agent: str) -> list[str]:
         if agent in self._servers:
-            return agent
-        if not (addresses := self._addresses(agent)):
-            return None
-        host, port = addresses[attempt % len(addresses)], agent.rpartition(":")[2]
-        return f"{self._scheme}://[{host}]:{port}" if ":" in host else f"{self._scheme}://{host}:{port}"
+            return [agent]
+        hosts = (f"[{each}]" if ":" in each else each for each in self._addresses(agent))
+        return [f"{self._scheme}://{host}:{agent.rpartition(':')[2]}" for host in hosts]
 
     async def _read_stream(self, agent: str, url: str, announced: asyncio.Event) -> None:
         decoder, request = http.EventStreamDecoder(), http.HttpRequest("GET", "/v1/leader/events")
@@ -174,8 +192,11 @@ class LeaderWatch:
         raise Unreachable(f"{url} closed the event stream")
 
     async def _keep_polling(self, agent: str, url: str, announced: asyncio.Event) -> None:
-        """Poll regularly, and also after each event, because a new leader may have a new IP address."""
-        while True:
+        """Poll regularly, and also after each event, because a new leader may have a new IP address.
+
+        Return when the agent has moved, because whatever still responds at `url` is then another agent.
+        """
+        while url in self._urls(agent):
             await _wait_and_clear(announced, POLL_INTERVAL_S)
             await self._poll(agent, url, announced)
 

@@ -22,8 +22,8 @@ from raftq_k8s import nonblocking_output
 from raftq_k8s.cli.proxy import metrics
 from raftq_k8s.cli.proxy.events import Listening, log_event, print_event
 from raftq_k8s.cli.proxy.forwarder import ConnectionCount, Destination, Forwarder, ProxyClient
-from raftq_k8s.cli.proxy.leader_watch import LeaderWatch, run_until_first_ends
-from raftq_k8s.client.http import BearerToken, HttpTransport
+from raftq_k8s.cli.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
+from raftq_k8s.client.http import HttpTransport
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.transport.dialer import HostPort
@@ -118,7 +118,7 @@ async def _run(options: ProxyOptions, remote: "RemoteCluster | None") -> None:
         if options.metrics is not None:
             respond = partial(metrics.respond, list(forwarders.values()))
             await _listen(partial(asyncio.start_server, respond), options.metrics, listeners)
-        async with HttpTransport(BearerToken(token or None), remote, trust) as transport:
+        async with HttpTransport(LastValidToken(token or None), remote, trust) as transport:
             watch = LeaderWatch(
                 transport,
                 options.servers,

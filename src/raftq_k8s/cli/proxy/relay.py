@@ -93,7 +93,9 @@ class RelayEnd(asyncio.BufferedProtocol):
             self._other.transport.resume_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._other is not None:
+        if self._other is not None and exc is not None:
+            self._other.reset()  # an orderly close would make a truncated stream look complete
+        elif self._other is not None:
             self._other.transport.close()
         if self.on_lost is not None:
             self.on_lost()

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import socket
+import struct
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -175,6 +176,15 @@ async def test_unanswered_request_is_not_repeated_when_the_leader_changes(scene)
         LeaderChanged("b", scene.port, ended=1),
         ClientDisconnected(0),
     ]
+
+
+@scenario()
+async def test_reset_is_passed_on_as_a_reset(scene):
+    reader, _, _, application = await scene.connect_to(A)
+    application.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    application.transport.abort()
+    with pytest.raises(ConnectionResetError):
+        await reader.read()
 
 
 @scenario(close_after_s=NEVER_S)

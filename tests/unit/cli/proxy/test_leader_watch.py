@@ -10,7 +10,7 @@ from aiohttp import web
 
 from raftq_k8s.cli.proxy import leader_watch
 from raftq_k8s.cli.proxy.forwarder import Destination
-from raftq_k8s.client.http import BearerToken, HttpTransport
+from raftq_k8s.client.http import HttpTransport
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -24,6 +24,7 @@ async def world(monkeypatch, tmp_path):
     world = SimpleNamespace(leader="a", term=1, pod_ips={}, dns={"a": A, "b": B}, frozen=set(), failed_lookups=0)
     world.destination, world.events, world.token, world.token_file, port = None, [], "first", tmp_path / "token", 0
     world.token_file.write_text(world.token)
+    world.dns_error = socket.EAI_AGAIN
     for name in ("POLL_INTERVAL_S", "RETRY_DELAY_S", "LOOKUP_INTERVAL_S"):
         monkeypatch.setattr(leader_watch, name, 0.02)
     monkeypatch.setattr(leader_watch, "POLL_TIMEOUT_S", 0.5)
@@ -39,7 +40,7 @@ async def world(monkeypatch, tmp_path):
     async def look_up(host, *_, **__):
         if host not in (*HOSTS, *world.dns):
             world.failed_lookups += 1
-            raise socket.gaierror
+            raise socket.gaierror(world.dns_error, "lookup failed")
         return [(0, 0, 0, "", (world.dns.get(host, host), 0))]
 
     runner = web.ServerRunner(web.Server(respond, handler_cancellation=True))
@@ -48,7 +49,7 @@ async def world(monkeypatch, tmp_path):
         await web.TCPSite(runner, host, port).start()
         port = runner.addresses[0][1]
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
-    async with HttpTransport(BearerToken(world.token_file)) as http:
+    async with HttpTransport(leader_watch.LastValidToken(world.token_file)) as http:
         watch = leader_watch.LeaderWatch(http, [f"http://{A}:{port}"], world.events.append, needs_confirmation=True)
         running = asyncio.create_task(watch.run(lambda found: setattr(world, "destination", found)))
         await forwards_to(world, "a", A)
@@ -83,6 +84,18 @@ async def test_replaced_pod_is_reached_and_followed_at_its_new_address(world, so
     await forwards_to(world, "b", NEW_B)
     world.leader, world.term, world.frozen = "a", 3, {A, B}
     await forwards_to(world, "a", A)
+
+
+async def test_address_of_a_deleted_pod_is_forgotten(world):
+    world.dns, world.dns_error = {}, socket.EAI_NONAME
+    await until(lambda: world.destination == Destination("a", ()))
+
+
+async def test_token_is_kept_while_its_file_is_missing(world):
+    world.token_file.unlink()
+    for term, (name, address) in enumerate([("b", B), ("a", A), ("b", B)], start=2):
+        world.leader, world.term = name, term
+        await forwards_to(world, name, address)
 
 
 async def test_rotated_token_is_used_once_its_file_appears(world):
