@@ -119,15 +119,6 @@ async def diagnose_release() -> "Diagnosis | None":
     return None if _remote is None else await asyncio.to_thread(_remote.diagnose)
 
 
-def reachable_address(host: str, port: int) -> tuple[str, int]:
-    """Return the address at which this machine can reach a member's port.
-
-    With a kubeconfig, this is a forwarded loopback port, and `OSError` is raised if `host` is not an agent pod.
-    Otherwise `host` and `port` are returned unchanged.
-    """
-    return (host, port) if _remote is None else _remote.local_address(host, port)
-
-
 def find_token(token_file: Path | None) -> Path | str | None:
     """Return the source of the API token: the path `token_file` if it is set, or else the token in RAFTQ_TOKEN.
 
