@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.cli.proxy.metrics import render_metrics
 from tests.support import processes
 from tests.support.documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
 
@@ -74,7 +75,7 @@ def test_the_page_about_http_names_every_request_and_no_other() -> None:
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_metric_that_a_page_names_exists(page: Path) -> None:
     named = re.findall(r"\braftq_\w+_(?:total|seconds|info|bytes|entries|index)\b", page.read_text())
-    assert {*named} <= {*METRICS}
+    assert {*named} <= {*METRICS, *re.findall(r"# TYPE (\w+)", render_metrics([]))}
 
 
 def test_every_block_names_its_language() -> None:

@@ -21,8 +21,8 @@ _CONNECT_TIMEOUT_S = 2.0
 _CONNECT_WITHOUT_WAIT_S = 1.0
 """Seconds allowed for connecting to a known leader with `--wait 0`."""
 _RETRY_DELAY_S = 0.1
-_MAX_RETRIES_PER_S = 1000
-"""Limit for all waiting clients of a port together, so that the proxy still has time to notice a new leader."""
+_MAX_RETRYING = 16
+"""Number of waiting clients that retry at once. The others queue, so that the proxy has time to notice a new leader."""
 _WARNING_INTERVAL_S = 10.0
 
 log = logging.getLogger(__name__)
@@ -86,6 +86,7 @@ class Forwarder:
         self._report = report
         self._locate = locate
         self._loop = asyncio.get_running_loop()
+        self._retrying = asyncio.Semaphore(_MAX_RETRYING)
         self._waiting: dict[ProxyClient, asyncio.Task[None]] = {}
         self._forwarded: dict[ProxyClient, tuple[str, RelayEnd]] = {}
         self._closing: dict[str, asyncio.TimerHandle] = {}
@@ -134,20 +135,28 @@ class Forwarder:
     async def _connect(self, client: "ProxyClient") -> None:
         """Connect a client to the current destination. The task is replaced if the destination changes."""
         host, addresses = self.destination or ("", ())
-        while self._loop.time() < client.deadline:
-            for address in addresses:
-                with suppress(OSError):  # includes TimeoutError
-                    async with asyncio.timeout_at(min(client.deadline, self._loop.time() + _CONNECT_TIMEOUT_S)):
-                        _, leader = await self._loop.create_connection(RelayEnd, *self._locate(address, self.port))
-                    if client.transport.is_closing():
-                        leader.transport.abort()
-                        return
-                    if not leader.transport.is_closing():
-                        self._forward(client, host, leader)
-                        return
-            delay_s = max(_RETRY_DELAY_S, len(self._waiting) / _MAX_RETRIES_PER_S)
-            await asyncio.sleep(min(delay_s, client.deadline - self._loop.time()))
-        self._drop(client, DropReason.UNREACHABLE if host else DropReason.NO_LEADER)
+        try:
+            async with asyncio.timeout_at(client.deadline):
+                if (leader := await self._dial(addresses)) is None:
+                    async with self._retrying:
+                        while (leader := await self._dial(addresses)) is None:  # noqa: ASYNC110
+                            await asyncio.sleep(_RETRY_DELAY_S)
+        except TimeoutError:
+            self._drop(client, DropReason.UNREACHABLE if host else DropReason.NO_LEADER)
+            return
+        if client.transport.is_closing():
+            leader.transport.abort()
+        else:
+            self._forward(client, host, leader)
+
+    async def _dial(self, addresses: tuple[str, ...]) -> RelayEnd | None:
+        for address in addresses:
+            with suppress(OSError):  # includes TimeoutError
+                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                    _, leader = await self._loop.create_connection(RelayEnd, *self._locate(address, self.port))
+                if not leader.transport.is_closing():
+                    return leader
+        return None
 
     def _forward(self, client: "ProxyClient", host: str, leader: RelayEnd) -> None:
         del self._waiting[client]

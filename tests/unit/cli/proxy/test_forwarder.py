@@ -148,15 +148,16 @@ async def test_attempt_to_reach_a_silent_leader_is_abandoned_for_its_successor(s
         assert await reader.read(1) == b"b"
 
 
-@scenario()
-async def test_client_waits_for_an_application_that_restarts(scene):
+@scenario(limit=40)
+async def test_many_clients_wait_for_an_application_that_restarts(scene):
     scene.lead(DOWN)
-    reader, _ = await scene.connect()
+    clients = await asyncio.gather(*(scene.connect() for _ in range(40)))
     await asyncio.sleep(0.005)
     await scene.start_application(DOWN)
-    _, application = await scene.arrivals[DOWN].get()
-    application.write(b"c")
-    assert await reader.read(1) == b"c"
+    for _ in clients:
+        _, application = await scene.arrivals[DOWN].get()
+        application.write(b"c")
+    assert {await reader.read(1) for reader, _ in clients} == {b"c"}
 
 
 @scenario()
