@@ -6,6 +6,7 @@ existing Helm release. A check that cannot be performed only warns.
 
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from deploy.commands import Refused, warn
@@ -22,9 +23,10 @@ _DIRECT_ROUTE_IS_OFF = f"""\
 The direct route is off ({_WITHOUT_DIRECT_ROUTE}), because you may not grant the permissions that it needs.
 The leader label and its Service work without it, but follow a crash more slowly (docs/direct-route.md).
 A cluster administrator can turn it on by adding ARGS="--set directRoute.enabled=true" to this command."""
-_WITHOUT_POLICY = "networkPolicy.enabled=false"
-_POLICY_IS_OFF = f"""\
-The chart's NetworkPolicy is off ({_WITHOUT_POLICY}), because you may not list the policies that it could weaken.
+_WITHOUT_POLICY = Path(__file__).with_name("without-policy.yaml")
+"""Unlike `--set`, a first values file overrides none of the user's values."""
+_POLICY_IS_OFF = """\
+The chart's NetworkPolicy is off (networkPolicy.enabled=false): it could weaken policies that you may not list.
 Ask an administrator to protect the Raft port, and to allow the connections in docs/network-policies.md."""
 
 
@@ -73,11 +75,9 @@ def _preview(plan: Plan, image: ImageName) -> tuple[Plan, Preview]:
         listing = Permission("list", "networking.k8s.io", "networkpolicies", upgrade.namespace, "")
         with suppress(Unanswered):
             if denied(upgrade.context, [listing]):
-                # With this value, the chart lists nothing, and the dry run shows what the user has chosen.
-                found = plan.with_value("networkPolicy.allowExternal=false").upgrade.preview(image)
-                if found.is_first and "enabled" not in found.user_values.get("networkPolicy", {}):
-                    reduced = plan.with_value(_WITHOUT_POLICY).with_notice(_POLICY_IS_OFF)
-                    return reduced, reduced.upgrade.preview(image)
+                reduced = upgrade._replace(options=["--values", str(_WITHOUT_POLICY), *upgrade.options])
+                if (preview := reduced.preview(image)).is_first:
+                    return Plan(reduced, _POLICY_IS_OFF), preview
         raise
 
 

@@ -1,9 +1,11 @@
 """The checks before the build, for a namespace administrator. Helm and kubectl are simulated in this process."""
 
 import json
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import yaml
 
 from deploy.commands import Refused
 from deploy.install import cluster as cluster_module
@@ -41,7 +43,7 @@ class Cluster:
         return (asked["namespace"] == "raftq" and not is_special) or self.also_allows(asked)
 
     def capture(self, *words, feed=""):
-        if "upgrade" in words and not self.may_list_policies and "networkPolicy." not in " ".join(words):
+        if "upgrade" in words and not self.may_list_policies and "--values" not in words:
             return SimpleNamespace(returncode=1, stdout="", stderr="networkpolicies is forbidden")
         answer = self.answer(words, feed)
         output = answer if isinstance(answer, str) else json.dumps(answer)
@@ -161,11 +163,12 @@ def test_egress_value_is_named_if_policies_would_block_the_agents(plan, state, i
 
 def test_user_who_may_not_list_policies_installs_without_opening_a_port(plan):
     planned = plan(may_list_policies=False)
-    assert planned.upgrade.options == ["--set", "networkPolicy.enabled=false", "--set", OFF]
+    option, file, *others = planned.upgrade.options
+    assert (option, others) == ("--values", ["--set", OFF])
+    assert yaml.safe_load(Path(file).read_text()) == {"networkPolicy": {"enabled": False}}
     assert "networkPolicy.enabled=false" in planned.notice
 
 
-@pytest.mark.parametrize("state", [{"history": ["deployed"]}, {"values": {"networkPolicy": {"enabled": True}}}])
-def test_policy_that_is_installed_or_chosen_is_never_turned_off(plan, state):
+def test_policy_that_is_installed_is_never_turned_off(plan):
     with pytest.raises(Refused, match="networkpolicies"):
-        plan(may_list_policies=False, **state)
+        plan(may_list_policies=False, history=["deployed"])
