@@ -33,7 +33,7 @@ _CALM_S = 1.1
 _MOVE_S = 10.0
 """If the traffic has not moved after this time, the round ends and is reported as it is."""
 _TAIL_S = 0.2
-"""Time for which the clients continue after the traffic has moved."""
+"""A round ends when the new leader has answered without interruption for this time."""
 
 
 class Fault(NamedTuple):
@@ -131,13 +131,20 @@ class Site:
 
     def _wait_moved(self, before: Leader, proxied: ServiceClients, plain: ServiceClients) -> None:
         """Wait until all clients reach the new leader, except for the open connection without the proxy."""
-        deadline = time.monotonic() + _MOVE_S
-        while time.monotonic() < deadline:
+
+        def has_moved() -> bool:
             pod = self._release.pods.get(plain.newest_pod or "")
-            if pod and pod.role == "leader" and pod.term != str(before.term) and proxied.all_reach(pod.name):
-                break
+            if pod is None or pod.role != "leader" or pod.term == str(before.term):
+                return False
+            # The former leader's proxy reaches the new leader too, so the answers do not show that the route has moved.
+            endpoints = {each.pod for each in self._release.watch.endpoints(NGINX.name)}
+            return endpoints == {pod.name} and proxied.all_reach(pod.name)
+
+        start = unmoved_at = time.monotonic()
+        while time.monotonic() < min(start + _MOVE_S, unmoved_at + _TAIL_S):
             time.sleep(0.02)
-        time.sleep(_TAIL_S)
+            if not has_moved():
+                unmoved_at = time.monotonic()
 
     def _changes_since(self, before: Leader) -> list[LeaderChange]:
         """Return the changes of leader, each with the time at which the first agent learned of it."""
