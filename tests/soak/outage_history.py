@@ -6,7 +6,8 @@ Kubernetes and to the injected faults. No agent is asked who is fit, or whether 
  1. An *outage* is a period in which the leader's server does not answer. It ends after `STABLE_S` of answers.
  2. Its time is *counted* while a quorum runs and one of its members is fit. The count restarts if that ends.
  3. The count pauses while Kubernetes still shows a leader with a broken application as Ready.
- 4. The count also pauses during the documented back-off, if the leader's pod broke while it led.
+ 4. The count also pauses during the documented back-off, if the leader's pod broke while it led, and during the
+    grace period of a leader whose agent has just started and whose pod has not been Ready since.
  5. The counted time must not exceed `LIMIT_S`, or `LIMIT_WITHOUT_API_S` if the leader has lost the Kubernetes API.
 
 The constants repeat the manual instead of importing the agent's, so that a change of the agent cannot change the rules.
@@ -20,6 +21,7 @@ from typing import NamedTuple
 LIMIT_S = 10.0
 LIMIT_WITHOUT_API_S = 30.0
 STABLE_S = 1.0
+STARTUP_S = 10.0
 FIRST_BACK_OFF_S = 10.0
 MAX_BACK_OFF_S = 600.0
 CALM_S = 600.0
@@ -72,6 +74,7 @@ class Outage(NamedTuple):
     """The part in which connections failed. In the rest, a follower answered."""
     counted_s: float
     back_off_s: float
+    startup_s: float
     limit_s: float
 
     @property
@@ -89,11 +92,13 @@ class _Step(NamedTuple):
     sample: Sample
     seconds: float
     in_back_off: bool
+    in_startup: bool
 
 
 def judge(samples: Sequence[Sample], handovers: tuple[PastHandover, ...] = ()) -> Judgement:
     """Return the outages in `samples`, including one that has not ended. Each sample applies until the next one."""
     steps = []
+    grace_ends_at = {each.agent: -math.inf for first in samples[:1] for each in first.members}
     healthy_leader = None  # the agent of the last leader, if its pod has been Ready while it led
     for sample, following in pairwise(samples):
         leader, running = sample.leader, {each.agent: each for each in sample.members if each.agent}
@@ -105,8 +110,11 @@ def judge(samples: Sequence[Sample], handovers: tuple[PastHandover, ...] = ()) -
                 handovers += (PastHandover(sample.at, healthy_leader),)
             healthy_leader = leader.agent if leader.ready else None
         in_back_off = has_broken and leader == previous and sample.at < back_off_ends_at(handovers)
+        for agent, member in running.items():
+            grace_ends_at[agent] = -math.inf if member.ready else grace_ends_at.get(agent, sample.at + STARTUP_S)
+        in_startup = leader is not None and sample.at < grace_ends_at.get(leader.agent, -math.inf)
         if not sample.served:
-            steps.append(_Step(sample, following.at - sample.at, in_back_off))
+            steps.append(_Step(sample, following.at - sample.at, in_back_off, in_startup))
     return Judgement([_measure(each) for each in _split_into_outages(steps)], handovers)
 
 
@@ -131,13 +139,15 @@ def _split_into_outages(unserved: Sequence[_Step]) -> Iterator[list[_Step]]:
 
 
 def _measure(steps: Sequence[_Step]) -> Outage:
-    longest_s = counted_s = back_off_s = 0.0
-    for sample, seconds, in_back_off in steps:
+    longest_s = counted_s = back_off_s = startup_s = 0.0
+    for sample, seconds, in_back_off, in_startup in steps:
         leader = sample.leader
         if not sample.could_be_served:
             counted_s = 0.0
         elif in_back_off:
             back_off_s += seconds
+        elif in_startup:
+            startup_s += seconds
         elif not (leader and leader.broken and leader.ready):
             counted_s += seconds
         longest_s = max(longest_s, counted_s)
@@ -148,6 +158,7 @@ def _measure(steps: Sequence[_Step]) -> Outage:
         failed_s=sum(step.seconds for step in steps if step.sample.answered_by is None),
         counted_s=longest_s,
         back_off_s=back_off_s,
+        startup_s=startup_s,
         limit_s=LIMIT_WITHOUT_API_S if has_lost_api else LIMIT_S,
     )
 

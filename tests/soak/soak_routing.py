@@ -34,11 +34,17 @@ from tests.support.releases.released_main import RELEASED, source_of
 
 _NEAR_MISS_S = 5.0
 """The agents' logs are also kept if an outage ends less than this many seconds before its limit."""
-_FIGURES = {"total_s": "outage", "failed_s": "failed", "counted_s": "counted", "back_off_s": "back-off"}
+_FIGURES = {
+    "total_s": "outage",
+    "failed_s": "failed",
+    "counted_s": "counted",
+    "back_off_s": "back-off",
+    "startup_s": "start-up",
+}
 """The reported fields of `Outage`, and their headings."""
 _LEGEND = """\
 Each time is the longest of its scenario, in seconds. outage: the leader's server did not answer. failed: no server
-answered. counted: the time to which the limit applies. back-off: the time that the documented back-off excuses."""
+answered. counted: the time to which the limit applies. back-off, start-up: excused by these documented delays."""
 
 
 class RoutingSoak:

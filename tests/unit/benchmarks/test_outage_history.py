@@ -124,6 +124,18 @@ def test_back_off_doubles_up_to_a_maximum_and_is_reset_by_a_quiet_period(times, 
     assert back_off_ends_at([PastHandover(at, "a") for at in times]) == times[-1] + delay_s
 
 
+def test_new_leader_is_excused_only_for_the_grace_period_since_its_start() -> None:
+    new = {"agent": "new"} | UNREADY
+    outage = only_outage(served(-1, "a"), served(0, "a", b=new), *(failed(at, b=new | LEADER) for at in range(3, 22)))
+    assert (outage.startup_s, outage.counted_s) == (7, 11)
+
+
+def test_grace_period_ends_when_the_pod_is_ready() -> None:
+    new = {"agent": "new"}
+    outage = only_outage(served(-1, "a"), served(0, "a", b=new), failed(1, b=new | UNREADY_LEADER), served(5, "a"))
+    assert (outage.startup_s, outage.counted_s) == (0, 4)
+
+
 def test_timeline_shows_only_changes() -> None:
     lines = format_samples([served(5, "a"), served(6, "a"), failed(7, a=UNREADY_LEADER)]).splitlines()
     assert [" ".join(line.split()) for line in lines] == [
