@@ -11,6 +11,7 @@ from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.config import AgentConfig, resolve
 from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.demo.local_cluster import free_ports
+from raftq_k8s.controllers.label.controller import LabelTimings
 from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.node.transfer_target import PodHealth
@@ -18,6 +19,10 @@ from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 
 PODS = ("raftq-0", "raftq-1", "raftq-2")
+
+
+def is_from(request, pod):
+    return request.headers["Authorization"].endswith(pod)
 
 
 class Cluster:
@@ -184,6 +189,21 @@ async def test_transfer_and_drain_skip_a_member_that_never_leads(cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("route", ["/v1/transfer", "/v1/drain"])
+async def test_leader_that_hands_over_leaves_its_label_to_the_successor(cluster, route):
+    first = await cluster.wait_routed()
+    label = cluster.agents[first]._operator.label
+    await until(lambda: not label.pending, "the first leader's writes")
+    label._timings, before = LabelTimings(fence=600.0), label.writes["written"]
+    cluster.api.refuse = lambda request: None if request.method == "GET" or is_from(request, first) else 503
+    await cluster.request(first, route, "POST", json={})
+    await until(lambda: cluster.api.statuses("PATCH").count(503) >= 3, "the successor's attempts")
+    assert (cluster.api.labelled(), label.writes["written"]) == ({first}, before)
+    cluster.api.refuse = lambda request: None
+    await until(lambda: cluster.api.labelled() - {first}, "the label")
+
+
+@pytest.mark.slow
 async def test_unready_pod_hands_back_to_pods_that_have_just_led(cluster):
     await cluster.wait_routed()
     await cluster.make_leader("raftq-0")
@@ -199,7 +219,7 @@ async def test_leader_that_loses_only_the_api_hands_over_and_reports_its_readine
     first = await cluster.wait_routed()
     unready, ready = (pod for pod in PODS if pod != first)
     await until(lambda: cluster.api.watches >= len(PODS), "the watches")
-    cluster.api.refuse = lambda request: 503 if request.headers["Authorization"].endswith(first) else None
+    cluster.api.refuse = lambda request: 503 if is_from(request, first) else None
     cluster.api.end_watches()
     cluster.api.set_ready(unready, False)
     await until(lambda: cluster.api.labelled() == {ready}, "the label", within_s=30)  # before the periodic list

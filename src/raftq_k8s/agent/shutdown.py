@@ -158,8 +158,6 @@ class Shutdown:
                 while True:
                     try:
                         target = await self._choose_successor(TransferCause.SHUTDOWN)
-                        if self._operator is not None:
-                            self._operator.label.leave_label_to_successor()
                         successor = await self._node.transfer_leadership(
                             target, self._timeouts.transfer, cause=TransferCause.SHUTDOWN
                         )

@@ -123,6 +123,8 @@ class Raftq:
         self._known_nodes: dict[MemberId, RaftNode] = {}
         self._failure: asyncio.Future[None] | None = None
         self._stage = _Stage.UNSTARTED
+        self.on_transfer: Callable[[], None] = lambda: None
+        """Called when `transfer_leadership` has started a transfer. It is meant for the agent, and must not raise."""
         self._running: RunningNode | None = None
         """The `RunningNode`, or `None` until startup has completed. It remains set after the node stops."""
         self._opened = contextlib.AsyncExitStack()
@@ -377,6 +379,7 @@ class Raftq:
         def start(token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
             running.driver.transfer_leadership(token, target, deadline, now)
             running.driver.failovers.transfer_cause = cause
+            self.on_transfer()
 
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:

@@ -79,8 +79,6 @@ class FakeNode:
                 raise answer
             return answer
 
-        label = SimpleNamespace(leave_label_to_successor=lambda: self.calls.append("label left"))
-
         def redirect_clients():
             self.calls.append("clients redirected")
 
@@ -91,9 +89,7 @@ class FakeNode:
             choose_successor=self.choose_successor,
             keep_handing_over=self.keep_handing_over,
             application=SimpleNamespace(shut_down=stop_application),
-            pods=SimpleNamespace(
-                label=label, release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)
-            ),
+            pods=SimpleNamespace(release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)),
             sleep=sleep,
         )
 
@@ -105,7 +101,6 @@ async def test_shutdown_steps_of_a_leader_are_in_order():
         "clients redirected",
         "application stopped",
         "eligible: False",
-        "label left",
         "transfer",
         "routes released",
         "routed to b?",
