@@ -762,6 +762,7 @@ def _measure_proxy(event: proxy_failover.Disruption, stage: Stage) -> Iterator[F
     if elected:
         yield figure(f"{event.what} → new leader elected", "s", "", elected)
     yield from _connection_figures(f"{event.what}, with the proxy", [each.proxied for each in rounds])
+    yield from _connection_figures(f"{event.what}, direct route and proxy", [each.direct for each in rounds])
     yield from _connection_figures(f"{event.what}, label only", [each.plain for each in rounds])
 
 

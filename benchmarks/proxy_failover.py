@@ -1,8 +1,8 @@
 """Measures new and open connections to the nginx of `examples/nginx` while the leader changes.
 
-Each round observes two Services at once: the example's, which leads to the proxy, and one that selects the same label
-but leads straight to nginx. The times of elections come from the agents' history, because the test cluster's nodes
-share this machine's clock.
+Each round observes three Services at once: the example's, which leads to the proxy, the direct route to the proxy, and
+one that selects the label but leads straight to nginx. The times of elections come from the agents' history, because
+the test cluster's nodes share this machine's clock.
 """
 
 import json
@@ -22,12 +22,13 @@ from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, Image, Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.proxied_examples import NGINX, install_example
-from tests.support.cluster.raftq_release import NAME, Leader, Release, namespace
+from tests.support.cluster.raftq_release import DIRECT, NAME, Leader, Release, namespace
 from tests.support.cluster.route_history import Pod
 from tests.support.waiting import Unanswered, eventually
 
 _NGINX_PORT = 8080
 _PLAIN = "nginx-plain"
+_DIRECT_PORT = {"name": "nginx", "port": 80, "targetPort": "nginx-proxy"}
 _CALM_S = 1.1
 """Time for kube-proxy to apply earlier changes, with its default `minSyncPeriod` of one second."""
 _MOVE_S = 10.0
@@ -53,6 +54,7 @@ class ProxyRound(NamedTuple):
     elected_s: float | None
     """From the event until the first change of leader, if there was one."""
     proxied: Outcome
+    direct: Outcome
     plain: Outcome
 
 
@@ -68,14 +70,21 @@ class Site:
         release = self._release
         before = self._calm_leader()
         pod = release.pods[before.name]
-        with ServiceClients(release.services[NGINX.name]) as proxied, ServiceClients(release.services[_PLAIN]) as plain:
-            eventually(lambda: proxied.all_reach(pod.name) and plain.all_reach(pod.name), "answers from the leader")
+        with (
+            ServiceClients(release.services[NGINX.name]) as proxied,
+            ServiceClients(release.services[DIRECT]._replace(port=_DIRECT_PORT["port"])) as direct,
+            ServiceClients(release.services[_PLAIN]) as plain,
+        ):
+            eventually(
+                lambda: all(each.all_reach(pod.name) for each in (proxied, direct, plain)), "answers from the leader"
+            )
             fault = event.cause(self, pod)
-            self._wait_moved(before, proxied, plain)
+            self._wait_moved(before, plain, proxied, direct)
         changes = self._changes_since(before)
         found = ProxyRound(
             changes[0].at - fault.started_at if changes else None,
             evaluate(proxied.visits, proxied.kept, changes, fault.death),
+            evaluate(direct.visits, direct.kept, changes, fault.death),
             evaluate(plain.visits, plain.kept, changes, fault.death),
         )
         say(f"{event.what}: {found}")
@@ -129,7 +138,7 @@ class Site:
         time.sleep(_CALM_S)
         return release.wait_settled()
 
-    def _wait_moved(self, before: Leader, proxied: ServiceClients, plain: ServiceClients) -> None:
+    def _wait_moved(self, before: Leader, plain: ServiceClients, *proxied: ServiceClients) -> None:
         """Wait until all clients reach the new leader, except for the open connection without the proxy."""
 
         def has_moved() -> bool:
@@ -138,7 +147,7 @@ class Site:
                 return False
             # The former leader's proxy reaches the new leader too, so the answers do not show that the route has moved.
             endpoints = {each.pod for each in self._release.watch.endpoints(NGINX.name)}
-            return endpoints == {pod.name} and proxied.all_reach(pod.name)
+            return endpoints == {pod.name} and all(each.all_reach(pod.name) for each in proxied)
 
         start = unmoved_at = time.monotonic()
         while time.monotonic() < min(start + _MOVE_S, unmoved_at + _TAIL_S):
@@ -181,7 +190,7 @@ def installed(access: Access, image: Image, faults: Faults) -> Iterator[Site]:
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": _PLAIN}, "spec": spec}
     with namespace("proxied") as name, Release(access, name) as release:
         release.kubectl("create", "--filename", "-", feed=json.dumps(service))
-        install_example(NGINX, release, image, nginx)
+        install_example(NGINX, release, image, nginx, "--set-json", f"service.extraPorts={json.dumps([_DIRECT_PORT])}")
         yield Site(release, faults)
         release.assert_never_two_leaders()
 
