@@ -40,7 +40,7 @@ jobs:
   full-with-faults:
     if: vars.RAFTQ_CLUSTER != ''
     runs-on: self-hosted # zizmor: ignore[self-hosted-runner] this job never runs code from a pull request
-    timeout-minutes: 240
+    timeout-minutes: 300
     permissions:
       contents: read
     env:
