@@ -15,7 +15,7 @@ import pytest
 
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, free_ports
 from raftq_k8s.client.http import NoResponse, RequestNotSent
-from raftq_k8s.release import release
+from raftq_k8s.release import VERSION
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support import processes
 from tests.support.agents.agent_process import JSON_LOG, fails_to_start, has, logged, put, run_command, run_python
@@ -37,7 +37,7 @@ async def test_agent_does_not_import_typer_or_rich():
 async def test_log_begins_with_the_release(tmp_path):
     async with PatientCluster(tmp_path, members=1) as cluster:
         await cluster.all_ready()
-        assert cluster.agents[0].log.read_text().splitlines()[0].endswith(f"raftq {release()}")
+        assert f"raftq {VERSION}" in cluster.agents[0].log.read_text().splitlines()[0]
 
 
 @pytest.mark.parametrize("step", ["open", "close"])

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.release import release
+from raftq_k8s.release import VERSION
 from tests.support import processes
 from tests.support.agents.agent_process import run_command, status_of
 from tests.support.agents.kubelet_container import prefix
@@ -264,6 +264,6 @@ async def test_invalid_command_is_rejected_with_one_line(tmp_path, words, code, 
     done = await run_command("run", *words, folder=tmp_path)
     assert done.code == code
     *log, message = done.errors.splitlines()
-    assert all(line.endswith(f"raftq {release()}") for line in log)
+    assert all(f"raftq {VERSION}" in line for line in log)
     assert named in message
     assert list(tmp_path.iterdir()) == []

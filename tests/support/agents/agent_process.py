@@ -12,7 +12,7 @@ from typing import NamedTuple
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
 from raftq_k8s.cli.demo import local_cluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
-from raftq_k8s.release import release
+from raftq_k8s.release import VERSION
 from tests.support import processes
 from tests.support.agents.forked_processes import ForkedProcess
 from tests.support.waiting import until
@@ -131,7 +131,7 @@ async def fails_to_start(named, *arguments, **environment):
     code, output, errors = await run_command("agent", *arguments, **environment)
     assert code == 2, errors
     *log, message = errors.splitlines()
-    assert all(line.endswith(f"raftq {release()}") for line in log), errors
+    assert all(f"raftq {VERSION}" in line for line in log), errors
     assert named in message
     assert output == ""
     return True
