@@ -274,6 +274,18 @@ def test_budget_protects_voters_with_an_unready_application_or_the_notes_warn(
     assert ("unhealthyPodEvictionPolicy=IfHealthyBudget" in chart.notes()) == warns
 
 
+def test_notes_name_a_proxy_port_whose_target_no_container_declares(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    ports = [
+        {"name": "correct", "port": 8081, "targetPort": 8080},
+        {"name": "mistyped", "port": 8082, "targetPort": 8008},
+    ]
+    web = WEB | {"ports": [{"containerPort": 8080}]}
+    notes = deployment.template(chart=chart_with_notes, extraContainers=[web], proxy={"ports": ports}).notes()
+    assert ("port correct" in notes, "port mistyped" in notes) == (False, True)
+
+
 def test_notes_name_the_application_containers_that_can_write_to_the_raft_volume(
     deployment: Deployment, chart_with_notes: Path
 ) -> None:

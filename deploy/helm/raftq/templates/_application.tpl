@@ -121,6 +121,15 @@ WARNING: The eviction policy is AlwaysAllow, so node drains can evict the quorum
 some pods. `--reuse-values` keeps this default of earlier charts. To protect the quorum, set
 podDisruptionBudget.unhealthyPodEvictionPolicy=IfHealthyBudget (docs/operations.md#maintain-nodes).
 {{- end }}
+{{- $declared := list -}}
+{{- range $containers }}{{ range .ports }}{{ $declared = append $declared (int .containerPort) }}{{ end }}{{ end -}}
+{{- range .Values.proxy.ports }}
+{{- if not (has (int .targetPort) $declared) }}
+
+WARNING: The proxy's port {{ .name }} forwards to port {{ int .targetPort }}, which no application container declares. If nothing
+listens there, connections fail although the pods are Ready. Check its targetPort in proxy.ports.
+{{- end }}
+{{- end }}
 {{- range $container := $containers }}
 {{- range .volumeMounts }}
 {{- if and (eq .name "data") (not .readOnly) }}
