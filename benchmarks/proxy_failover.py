@@ -28,7 +28,8 @@ from tests.support.waiting import Unanswered, eventually
 
 _NGINX_PORT = 8080
 _PLAIN = "nginx-plain"
-_DIRECT_PORT = {"name": "nginx", "port": 80, "targetPort": "nginx-proxy"}
+_SERVICE_PORT = 80
+_DIRECT_PORT = {"name": "nginx", "port": _SERVICE_PORT, "targetPort": "nginx-proxy"}
 _CALM_S = 1.1
 """Time for kube-proxy to apply earlier changes, with its default `minSyncPeriod` of one second."""
 _MOVE_S = 10.0
@@ -72,7 +73,7 @@ class Site:
         pod = release.pods[before.name]
         with (
             ServiceClients(release.services[NGINX.name]) as proxied,
-            ServiceClients(release.services[DIRECT]._replace(port=_DIRECT_PORT["port"])) as direct,
+            ServiceClients(release.services[DIRECT]._replace(port=_SERVICE_PORT)) as direct,
             ServiceClients(release.services[_PLAIN]) as plain,
         ):
             eventually(
@@ -186,7 +187,7 @@ def installed(access: Access, image: Image, faults: Faults) -> Iterator[Site]:
     """Install the example and the Service without the proxy in a namespace of their own."""
     nginx = images.derived(NGINX)
     selector = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": NAME, "role": "leader"}
-    spec = {"selector": selector, "ports": [{"port": 80, "targetPort": _NGINX_PORT}]}
+    spec = {"selector": selector, "ports": [{"port": _SERVICE_PORT, "targetPort": _NGINX_PORT}]}
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": _PLAIN}, "spec": spec}
     with namespace("proxied") as name, Release(access, name) as release:
         release.kubectl("create", "--filename", "-", feed=json.dumps(service))
