@@ -15,8 +15,8 @@ ALL_VALUES = sorted((CHART / "ci").glob("*-values.yaml"))
 
 
 @cache
-def render(program: str, values: Path) -> Objects:
-    command = [program, "template", "raftq", CHART, "--namespace", "here", "--values", values]
+def render(program: str, values: Path, *options: str) -> Objects:
+    command = [program, "template", "raftq", CHART, "--namespace", "here", "--values", values, *options]
     return parse(processes.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout)
 
 
@@ -33,6 +33,6 @@ def test_objects_are_valid(helm: str, version: str, monkeypatch: pytest.MonkeyPa
     library = kubernetes_validate.utils
     monkeypatch.setattr(library, "schema_contents", cache(library.schema_contents))  # reads them for each object
     for values in ALL_VALUES:
-        for each in render(helm, values):
+        for each in render(helm, values, "--kube-version", f"{version}.0"):
             if not each["apiVersion"].startswith("monitoring.coreos.com/"):  # tests/e2e/test_monitoring.py has these
                 kubernetes_validate.validate(each, version, strict=True)
