@@ -62,7 +62,7 @@ def test_traffic_leaves_a_node_that_has_lost_the_api(
 
 
 @pytest.mark.parametrize("action", ["stop", "freeze"])
-def test_leader_stays_during_and_after_an_outage_of_the_whole_api(
+def test_outage_of_the_whole_api_moves_no_leader_whose_pod_stays_ready(
     release: Release, example: WebExample, image: Image, faults: Faults, figures: list[str], action: str
 ) -> None:
     example.wait_routed()
@@ -74,13 +74,17 @@ def test_leader_stays_during_and_after_an_outage_of_the_whole_api(
         time.sleep(API_RECOVERY_S)
         wait_recovered(release.access, image)
         after = release.wait_settled()
-    # Kubernetes may mark nodes whose heartbeats it has missed, so a failure needs this list to be understood.
+    history = release.json(release.place(release.pods[after.name]), "/v1/cluster")["failovers"]
+    changes = [(each["from"], each["cause"]) for each in history if each["term"] > before.term]
     marked = [pod for pod in release.members if example.marked_unready_at(pod, since=start)]
     figures.append(
-        f"API {action} for {API_OUTAGE_S:g} s: {after.term - before.term} elections, connections failed for "
+        f"API {action} for {API_OUTAGE_S:g} s: changes of leader {changes}, connections failed for "
         f"{visitors.failed_s:.2f} s, pods marked as not Ready: {', '.join(marked) or 'none'}"
     )
-    assert before == during == after
+    assert before == during
+    # After the outage, Kubernetes may mark the pods on nodes whose heartbeats it has missed. If that hits the leader,
+    # the Service has no endpoint until the leader hands over. Nothing else may move the leadership.
+    assert before == after or (before.name in marked and changes == [(before.name, "pod-not-ready")])
 
 
 @pytest.mark.timeout(ALL_BROKEN_S + timeouts.LONG_CLUSTER_TEST_S)
