@@ -8,7 +8,7 @@ spec:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: raftq
     role: leader
-  # The proxy of an unready pod still works. Set this only if every port of the Service leads to the proxy.
+  # The proxy of an unready pod still works. Set this only if every port of the Service routes to the proxy.
   publishNotReadyAddresses: true
   ports:
     - name: nginx

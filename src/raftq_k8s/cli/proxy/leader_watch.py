@@ -192,7 +192,7 @@ class LeaderWatch:
         raise Unreachable(f"{url} closed the event stream")
 
     async def _keep_polling(self, agent: str, url: str, announced: asyncio.Event) -> None:
-        """Poll regularly, and also after each event, because a new leader may have a new IP address.
+        """Poll regularly and after each event, because a new leader may have a new IP address.
 
         Return when the agent has moved, because whatever still responds at `url` is then another agent.
         """
