@@ -7,7 +7,7 @@ exclude_docs: |
   /*.py
   /__pycache__/
   !/.github/
-hooks: [docs/site_links.py]
+hooks: [docs/site_links.py, docs/site_callouts.py]
 theme:
   name: material
   font: false
@@ -22,6 +22,7 @@ extra_css: [site.css]
 plugins: [search]
 use_directory_urls: false # so that links work in a browser without a server
 markdown_extensions:
+  - admonition
   - tables
   - toc: {permalink: true, toc_depth: 3, slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}}
   - pymdownx.highlight
