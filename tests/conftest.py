@@ -1,6 +1,5 @@
 import gc
 import signal
-import ssl
 from collections.abc import Generator
 
 import pytest
@@ -60,19 +59,6 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     gc.collect()
     gc.freeze()  # so that the next collection does not look at the survivors again
     return caplog
-
-
-@pytest.fixture
-def strict_default(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give all Python versions the TLS defaults of 3.13."""
-    create = ssl.create_default_context
-
-    def create_strict(*arguments: object, **options: object) -> ssl.SSLContext:
-        context = create(*arguments, **options)  # type: ignore[arg-type]
-        context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", create_strict)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

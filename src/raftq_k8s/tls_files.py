@@ -2,12 +2,33 @@
 
 import contextlib
 import ssl
+import sys
 from pathlib import Path
+from typing import NamedTuple
 
 from raftq_k8s.reloading_file import UnusableFile
+from raftq_k8s.tls_context import create_tls_context
+
+SELF_SIGNED_PROBLEM = "is its own CA (self-signed), so its renewal will lock out everyone who trusts the current ca.crt"
+"""The warning about a self-signed certificate. The name of the certificate goes before this text."""
+SELF_SIGNED_REMEDY = (
+    "use a certificate that a separate CA has signed, for example from cert-manager's CA issuer instead of its "
+    "SelfSigned issuer (see docs/tls.md#replace-the-ca)"
+)
 
 _MAX_HANDSHAKE_ROUNDS = 4
 """Number of round trips that an in-memory TLS handshake performs. A successful handshake needs fewer."""
+
+
+class VerifiedChain(NamedTuple):
+    """A certificate together with its CAs, up to and including the trusted one. Times are seconds since the epoch."""
+
+    valid_from: float
+    """When the last of these certificates becomes valid."""
+    expires_at: float
+    """When the first of these certificates expires. Issuers may sign certificates that outlive their CA."""
+    self_signed: bool
+    """Whether the certificate itself is trusted, and not a CA that could also sign its replacement."""
 
 
 def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
@@ -38,6 +59,23 @@ def handshake_in_memory(
             with contextlib.suppress(ssl.SSLWantReadError):
                 side.do_handshake()
     return server, client
+
+
+def verified_chain(connection: ssl.SSLObject) -> VerifiedChain:
+    """Describe the chain with which a completed handshake verified the peer. Unused CAs of a bundle do not count."""
+    if sys.version_info >= (3, 13):
+        chain = connection.get_verified_chain()
+    else:
+        chain = [each.public_bytes() for each in connection._sslobj.get_verified_chain()]  # type: ignore[attr-defined]
+    decoder = create_tls_context()  # `ssl` has no other public way to decode a CA certificate
+    for authority in chain[1:]:
+        decoder.load_verify_locations(cadata=authority)
+    certificates = [connection.getpeercert() or {}, *decoder.get_ca_certs()]
+    return VerifiedChain(
+        valid_from=max(ssl.cert_time_to_seconds(str(each["notBefore"])) for each in certificates),
+        expires_at=min(ssl.cert_time_to_seconds(str(each["notAfter"])) for each in certificates),
+        self_signed=len(chain) == 1,
+    )
 
 
 def describe_tls_error(error: ssl.SSLError) -> str:

@@ -13,6 +13,7 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -25,7 +26,16 @@ from raftq_k8s.api.http import Route, json_response
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import to_utf8
-from raftq_k8s.tls_files import describe_tls_error, handshake_in_memory, load_certificate
+from raftq_k8s.tls_context import create_tls_context
+from raftq_k8s.tls_files import (
+    SELF_SIGNED_PROBLEM,
+    SELF_SIGNED_REMEDY,
+    VerifiedChain,
+    describe_tls_error,
+    handshake_in_memory,
+    load_certificate,
+    verified_chain,
+)
 
 TLS_PATH: Final = "/v1/tls"
 
@@ -53,13 +63,15 @@ class TlsReport(msgspec.Struct, frozen=True):
     """The CA certificates that verify the agent's certificate, in PEM format. `None` if TLS is not enabled, or if the
     agent uses the system's CA certificates.
     """
+    self_signed: bool = False
+    """Whether the agent's certificate is its own CA. A saved copy of `ca` then stops working at the next renewal."""
 
 
 class _Loaded(NamedTuple):
     server_context: ssl.SSLContext
     client_context: ssl.SSLContext
     ca: str | None
-    expires_at: float
+    chain: VerifiedChain
 
 
 class HttpTls:
@@ -102,8 +114,8 @@ class HttpTls:
 
     @property
     def expires_at(self) -> float:
-        """Expiry time of the certificate in use, in seconds since the epoch."""
-        return self._current().expires_at
+        """Earliest expiry time of the certificate in use and its CAs, in seconds since the epoch."""
+        return self._current().chain.expires_at
 
     def server_context(self) -> ssl.SSLContext:
         """Return a server context with the latest valid files. Call this again for each new connection."""
@@ -114,7 +126,8 @@ class HttpTls:
         return self._current().client_context
 
     def report(self) -> TlsReport:
-        return TlsReport(True, self.only, self._own_name, self._current().ca)
+        loaded = self._current()
+        return TlsReport(True, self.only, self._own_name, loaded.ca, loaded.chain.self_signed)
 
     def _current(self) -> _Loaded:
         if self._clock() >= self._reload_at:
@@ -123,22 +136,21 @@ class HttpTls:
         return self._files.get_last_valid()
 
     def _load(self) -> _Loaded:
-        server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        server_context.minimum_version = ssl.TLSVersion.TLSv1_2
+        server_context = create_tls_context(server_side=True)
         server_context.options |= getattr(ssl, "OP_NO_RENEGOTIATION", 0)
         server_context.num_tickets = 0  # a ticket is valid for only one agent, so it would rarely be used
         load_certificate(server_context, self._certificate, self._key)
         ca = None if self._ca is None else _read_authorities(self._ca)
         client_context = self._client_context(ca)
-        valid_from, expires_at = self._verify(server_context, client_context)
-        self._check_validity(valid_from, expires_at)
+        chain = self._verify(server_context, client_context)
+        self._check_validity(chain.valid_from, chain.expires_at)
+        if chain.self_signed:
+            log.warning("the certificate %s %s; %s", self._certificate, SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY)
         self._has_loaded = True
-        return _Loaded(server_context, client_context, ca, expires_at)
+        return _Loaded(server_context, client_context, ca, chain)
 
     def _client_context(self, ca: str | None) -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an issuer may provide only its intermediate CA
+        context = create_tls_context()
         if ca is None:
             context.load_default_certs()
             return context
@@ -148,8 +160,11 @@ class HttpTls:
             raise UnusableFile(f"{self._ca} contains an invalid CA certificate: {describe_tls_error(error)}") from None
         return context
 
-    def _verify(self, server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> tuple[float, float]:
-        """Verify everything about this agent's certificate except its validity period, and return that period."""
+    def _verify(self, server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> VerifiedChain:
+        """Verify everything about this agent's certificate except the validity periods, and return its chain."""
+        # Try it with the periods first. Otherwise, OpenSSL may choose an expired CA although its renewal is trusted.
+        with suppress(ssl.SSLError):
+            return verified_chain(handshake_in_memory(server_context, client_context, self._own_name)[1])
         flags = client_context.verify_flags
         client_context.verify_flags = ssl.VerifyFlags(flags | _NO_CHECK_TIME)
         try:
@@ -167,16 +182,16 @@ class HttpTls:
                 "http_tls_server_name)"
             ) from None
         client_context.verify_flags = flags
-        own = client.getpeercert() or {}
-        return ssl.cert_time_to_seconds(str(own["notBefore"])), ssl.cert_time_to_seconds(str(own["notAfter"]))
+        return verified_chain(client)
 
     def _check_validity(self, valid_from: float, expires_at: float) -> None:
         now = self._clock()
         if valid_from <= now <= expires_at:
             return
         problem = (
-            f"the certificate {self._certificate} is valid only from {_utc(valid_from)} to {_utc(expires_at)}: renew "
-            "it, or correct this machine's clock"
+            f"the certificate {self._certificate} or one of its CAs "
+            + (f"expired at {_utc(expires_at)}" if now > expires_at else f"is not valid before {_utc(valid_from)}")
+            + ": renew it, or correct this machine's clock"
         )
         if not self._has_loaded:
             log.error("clients may be unable to connect with TLS, because %s", problem)

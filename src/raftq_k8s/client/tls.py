@@ -8,12 +8,12 @@ of the server that it was given. If it was given an https URL, it uses TLS at ev
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import read_text, trim
+from raftq_k8s.tls_context import create_tls_context, system_tls_context
 
 _CHECK_INTERVAL_S = 1.0
 # The verification error codes of OpenSSL (`X509_V_ERR_*` in x509_vfy.h).
@@ -67,7 +67,7 @@ class ServerTrust:
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for the next connection. The CA file is reloaded if it has changed."""
-        return self._fixed or (_trusting_system() if self._file is None else self._file.get_last_valid())
+        return self._fixed or (system_tls_context() if self._file is None else self._file.get_last_valid())
 
 
 def _open_ca_file(path: Path) -> ReloadingFile[ssl.SSLContext]:
@@ -79,20 +79,14 @@ def _open_ca_file(path: Path) -> ReloadingFile[ssl.SSLContext]:
     return file
 
 
-@cache
-def _trusting_system() -> ssl.SSLContext:
-    return ssl.create_default_context()
-
-
 def _trusting(pem: str) -> ssl.SSLContext:
     """Return a context that trusts only the certificates in `pem`. Raises `ValueError` if there are none."""
     # OpenSSL ignores text between the certificates, but Python requires it to be ASCII.
     text = "\n".join(map(trim, pem.encode("ascii", "ignore").decode().splitlines()))
-    if text:  # without any text, the context would trust the system's CAs
-        with suppress(ssl.SSLError):
-            context = ssl.create_default_context(cadata=text)
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # cert-manager's ca.crt may be an intermediate CA
-            return context
+    context = create_tls_context()
+    with suppress(ssl.SSLError, ValueError):
+        context.load_verify_locations(cadata=text)
+        return context
     raise ValueError("found no valid PEM certificate; use the ca.crt that belongs to the agents' certificate")
 
 

@@ -1,9 +1,7 @@
 """Verifies the TLS certificate of the Kubernetes API server.
 
 The certificate must be within its validity period, match the requested address, and be issued by a certificate
-authority (CA) in the pod's `ca.crt`. The Go clients of Kubernetes check the same. By default, Python 3.13 also requires
-extensions from RFC 5280 (`VERIFY_X509_STRICT`), which the certificates of EKS, MicroK8s and other distributions lack.
-That check is therefore disabled.
+authority (CA) in the pod's `ca.crt`. The Go clients of Kubernetes check the same.
 
 The kubelet replaces `ca.crt` when the cluster's CA is rotated. Connections that are opened afterwards trust only the
 new file.
@@ -14,6 +12,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from raftq_k8s.reloading_file import ReloadingFile
+from raftq_k8s.tls_context import create_tls_context
 
 TlsOption: TypeAlias = ssl.SSLContext | bool
 """The type of aiohttp's `ssl` parameter."""
@@ -38,8 +37,9 @@ def create_context(authority: Path | None = None, data: str = "") -> ssl.SSLCont
 
     If neither is given, the context trusts the CA certificates of the operating system.
     """
-    context = ssl.create_default_context(cafile=authority, cadata=data or None)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # `ca.crt` may contain an intermediate CA certificate without its root.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = create_tls_context()
+    if authority or data:
+        context.load_verify_locations(authority, cadata=data or None)
+    else:
+        context.load_default_certs()
     return context

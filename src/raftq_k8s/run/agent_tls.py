@@ -6,6 +6,7 @@ import ssl
 from pathlib import Path
 
 from raftq_k8s.text_input import read_text, trim
+from raftq_k8s.tls_context import create_tls_context
 
 MOUNTED_CA = Path("/var/run/secrets/raftq/ca.crt")
 _SYSTEM_BUNDLES = (
@@ -90,8 +91,7 @@ class AgentTls:
 
 def _create_context(authorities: str | None) -> ssl.SSLContext:
     """Return a context that trusts the PEM certificates in `authorities`, or the system's CAs if that is `None`."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca.crt` may contain an intermediate CA
+    context = create_tls_context()
     if authorities is None:
         context.load_default_certs()
         defaults = ssl.get_default_verify_paths()

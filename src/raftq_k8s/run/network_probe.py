@@ -196,7 +196,9 @@ def _time_left(deadline: float) -> float:
 def _unverified_context() -> "ssl.SSLContext":
     import ssl  # imported late, so that only wrappers that use TLS load OpenSSL
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    from raftq_k8s.tls_context import create_tls_context
+
+    context = create_tls_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context

@@ -20,6 +20,7 @@ requires TLS.
 
 import codecs
 import hmac
+import logging
 import re
 import secrets
 import ssl
@@ -33,7 +34,15 @@ from aiohttp.web import WebSocketResponse
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import to_utf8
-from raftq_k8s.tls_files import describe_tls_error, handshake_in_memory, load_certificate
+from raftq_k8s.tls_context import create_tls_context
+from raftq_k8s.tls_files import (
+    SELF_SIGNED_PROBLEM,
+    SELF_SIGNED_REMEDY,
+    describe_tls_error,
+    handshake_in_memory,
+    load_certificate,
+    verified_chain,
+)
 from raftq_k8s.transport.frames import CloseCode
 
 CHALLENGE_HEADER = "Raftq-Challenge"
@@ -59,6 +68,8 @@ _FAILURE_KINDS = {
 
 Certificate = Mapping[str, Any]
 """A verified certificate as `ssl.SSLSocket.getpeercert` returns it."""
+
+log = logging.getLogger(__name__)
 
 
 class ServiceZone(NamedTuple):
@@ -113,7 +124,7 @@ class PeerTls:
 
     @property
     def expires_at(self) -> float:
-        """Expiry time of this member's certificate, in seconds since the epoch."""
+        """Earliest expiry time of this member's certificate and its CAs, in seconds since the epoch."""
         return self._loaded.get_last_valid().expires_at
 
     def server_context(self, on_failure: Callable[[str, str], None]) -> ssl.SSLContext:
@@ -132,16 +143,16 @@ class PeerTls:
         return certificate is not None and is_certificate_of(certificate, member, self._zone)
 
     def _load(self) -> _LoadedTls:
-        server_context = self._context(ssl.PROTOCOL_TLS_SERVER)
+        server_context = self._context(server_side=True)
         server_context.num_tickets = 0  # disable session resumption, so that every connection presents a certificate
-        client_context = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        client_context = self._context(server_side=False)
         try:
             server, _ = handshake_in_memory(server_context, client_context)
         except ssl.SSLError as error:
             raise UnusableFile(
                 f"cannot use the certificate {self._files.certificate}: a test handshake failed "
-                f"({describe_tls_error(error)}); the certificate must be signed by a CA in {self._files.ca}, be "
-                "within its validity period, and allow both client and server authentication"
+                f"({describe_tls_error(error)}); the certificate must be signed by a CA in {self._files.ca} and allow "
+                "both client and server authentication, and it and its CAs must be within their validity periods"
             ) from None
         own: Certificate = server.getpeercert() or {}
         if not is_certificate_of(own, self._member, self._zone):
@@ -150,10 +161,13 @@ class PeerTls:
                 "the member's name"
             )
         server_context.sslobject_class = _reporting_failures(lambda kind, reason: self._on_failure(kind, reason))
-        return _LoadedTls(server_context, client_context, ssl.cert_time_to_seconds(own["notAfter"]))
+        chain = verified_chain(server)
+        if chain.self_signed:
+            log.warning("the certificate %s %s; %s", self._files.certificate, SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY)
+        return _LoadedTls(server_context, client_context, chain.expires_at)
 
-    def _context(self, protocol: int) -> ssl.SSLContext:
-        context = ssl.SSLContext(protocol)
+    def _context(self, *, server_side: bool) -> ssl.SSLContext:
+        context = create_tls_context(server_side=server_side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # `is_certificate_of` checks the member name after the peer's hello
         context.verify_mode = ssl.CERT_REQUIRED

@@ -152,7 +152,7 @@ async def test_tls_only_serves_nothing_but_probes_and_its_description_in_plain_h
     }
     async with http.get("/v1/tls") as response:
         expected = {"enabled": True, "only": True, "server_name": SERVER_NAME, "ca": certificate.ca.read_text()}
-        assert await response.json() == expected
+        assert await response.json() == expected | {"self_signed": False}
     async with http.get(f"https://localhost:{api.port}/v1/status", ssl=certificate.client_context()) as response:
         assert response.status == 200
 
@@ -161,7 +161,8 @@ async def test_agent_without_a_certificate_says_so(raftq):
     api = HttpApi(raftq, "127.0.0.1", 0)
     await api.start()
     async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/v1/tls") as response:
-        assert await response.json() == {"enabled": False, "only": False, "server_name": None, "ca": None}
+        expected = {"enabled": False, "only": False, "server_name": None, "ca": None, "self_signed": False}
+        assert await response.json() == expected
     await api.close()
 
 

@@ -12,8 +12,6 @@ from raftq_k8s.kube.resources import POD_METADATA
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
 
-pytestmark = pytest.mark.usefixtures("strict_default")
-
 
 @pytest.fixture
 async def api(server_tls: ssl.SSLContext) -> AsyncIterator[FakeKubeApi]:

@@ -106,7 +106,7 @@ async def test_only_pods_of_the_namespace_are_read(api, shown):
     assert {name for _, name, _ in api.requests} <= {"api", "v1", "apis", "pods"}
 
 
-async def test_new_authority_of_the_api_is_trusted(server_tls, strict_default, tmp_path):
+async def test_new_authority_of_the_api_is_trusted(server_tls, tmp_path):
     """Neither has the extensions that Python demands since 3.13."""
     old, new = ClusterAuthority(), ClusterAuthority()
     trusted = tmp_path / "ca.crt"

@@ -34,6 +34,8 @@ class ReleaseTls(msgspec.Struct, frozen=True):
     server_name: str | None = None
     ca: str | None = None
     """The CA certificates in PEM format, or `None` if the system's CAs verify the agents."""
+    self_signed: bool = False
+    """Whether the agents' certificate is its own CA. Agents before version 0.4.0 do not report this."""
 
 
 def may_serve_tls(pod: Pod) -> bool:

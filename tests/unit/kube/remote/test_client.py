@@ -111,7 +111,6 @@ async def exchange(kubernetes):
             return [(await channels.receive()).data for _ in range(3)][-1]
 
 
-@pytest.mark.usefixtures("strict_default")
 async def test_certificate_without_key_identifiers_is_accepted(connect):
     assert await exchange(connect()) == b"\0hello"
 

@@ -12,7 +12,6 @@ The client follows these rules:
 
 import hashlib
 import re
-import ssl
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
@@ -28,6 +27,7 @@ from raftq_k8s.cli.adopt.registry.reference import DIGEST, DOCKER_HUB, Repositor
 from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback
+from raftq_k8s.tls_context import create_tls_context
 
 MAX_BYTES: Final = 4 * 1024 * 1024
 """Largest response that is read. The distribution specification recommends this limit for manifests."""
@@ -93,7 +93,9 @@ class RegistryClient:
         self._authorization = ""
 
     async def __aenter__(self) -> Self:
-        connector = aiohttp.TCPConnector(ssl=ssl.create_default_context())
+        context = create_tls_context()
+        context.load_default_certs()
+        connector = aiohttp.TCPConnector(ssl=context)
         self._http = aiohttp.ClientSession(connector=connector, timeout=TIMEOUT, cookie_jar=aiohttp.DummyCookieJar())
         return self
 
