@@ -2,12 +2,8 @@
 
 import shutil
 import socket
-import ssl
-import threading
 import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from contextlib import nullcontext
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -18,7 +14,8 @@ import yaml
 
 from deploy.monitoring import without_operator
 from raftq_k8s.agent.config_loader import all_settings
-from raftq_k8s.cli.certs import http_api_names, issue_certificate, load_or_create_authority
+from raftq_k8s.cli.certs import http_api_names
+from tests.support.certificate_shapes import ACCEPTED, SHAPES, serving, write_secret
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.promtool import promtool
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
@@ -214,35 +211,47 @@ def test_prometheus_verifies_the_certificate_and_sends_the_metrics_token(
     promtool("check", "config", "--syntax-only", tmp_path / "prometheus.yaml")
 
 
-@contextmanager
-def leader_with_certificate(folder: Path) -> Iterator[int]:
-    """Serve the leader's response to /leader with TLS on loopback, and yield the port."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(200)
-            self.send_header("Content-Length", "15")
-            self.end_headers()
-            self.wfile.write(b'{"is_me": true}')
-
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(folder / "tls.crt", folder / "tls.key")
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.socket = context.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield server.server_port
-        finally:
-            server.shutdown()
+MEMBERS = {"issuerRef": {"name": "mine"}}
+CERT_MANAGER = ("cert-manager.io/v1",)
 
 
-@pytest.mark.parametrize(("name", "is_valid"), [("raftq.here.svc", True), ("raftq.elsewhere.svc", False)])
+@pytest.mark.parametrize(("length", "fits"), [(64, True), (65, False)])
+def test_members_certificate_has_its_dns_name_as_common_name_if_that_fits(
+    deployment: Deployment, length: int, fits: bool
+) -> None:
+    namespace = "n" * (length - len("*.raftq-headless..svc"))
+    spec = deployment.template(namespace=namespace, peers=MEMBERS | {"authentication": "tls"}).one("Certificate")[
+        "spec"
+    ]
+    assert spec.get("commonName") == (spec["dnsNames"][0] if fits else None)
+
+
+def test_members_certificate_is_issued_in_advance_without_touching_pods_or_the_shared_secret(
+    deployment: Deployment,
+) -> None:
+    before = deployment.template(apis=CERT_MANAGER, peers={"secretName": "shared"})
+    prepared = deployment.template(apis=CERT_MANAGER, peers=MEMBERS | {"secretName": "shared"})
+    after = deployment.template(apis=CERT_MANAGER, peers=MEMBERS | {"authentication": "tls"})
+    assert prepared.one("StatefulSet") == before.one("StatefulSet")
+    assert prepared.one("Certificate") == after.one("Certificate")
+
+
+def test_unused_issuer_of_the_members_needs_no_cert_manager(deployment: Deployment) -> None:
+    assert deployment.template(peers=MEMBERS) == deployment.template()
+
+
+def test_members_certificate_may_not_overwrite_that_of_the_http_api(deployment: Deployment) -> None:
+    with pytest.raises(Refused, match=r"peers\.issuerRef"):
+        deployment.template(apis=CERT_MANAGER, peers=MEMBERS, tls={"enabled": True, "secretName": "raftq-tls"})
+
+
+@pytest.mark.parametrize("shape", SHAPES)
 def test_helm_test_verifies_the_certificate(
-    deployment: Deployment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, is_valid: bool
+    deployment: Deployment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shape: str
 ) -> None:
     [container] = hardened(deployment).one("Pod")["spec"]["containers"]
     assert environment(container)["CA"] == {"secretKeyRef": {"name": "raftq-http-tls", "key": "ca.crt"}}
-    files = issue_certificate(load_or_create_authority(tmp_path), tmp_path / "server", [name], 1)
+    files, is_valid = write_secret(tmp_path, *SHAPES[shape]), shape in ACCEPTED
     connect = socket.create_connection
 
     def connect_to_leader(address: tuple[str, int], *_: object) -> socket.socket:
@@ -250,14 +259,14 @@ def test_helm_test_verifies_the_certificate(
             raise ConnectionRefusedError
         return connect(("127.0.0.1", port))
 
-    monkeypatch.setenv("CA", (files / "ca.crt").read_text())
+    monkeypatch.setenv("CA", files.ca.read_text())
     monkeypatch.setenv("no_proxy", "*")
     monkeypatch.setattr(socket, "create_connection", connect_to_leader)
     monkeypatch.setattr(urllib.request, "_opener", None)  # the script installs its own
     monkeypatch.setattr("time.monotonic", count(0.0, 31.0).__next__)
     found: Object = {}
     outcome = nullcontext() if is_valid else pytest.raises(URLError, match="CERTIFICATE_VERIFY_FAILED")
-    with leader_with_certificate(files) as port, outcome:
+    with serving(files) as port, outcome:
         exec(container["command"][-1], found)
     assert ("leader" in found) == is_valid
 

@@ -1,18 +1,32 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
-{{- if and (eq .Values.peers.authentication "tls") .Values.peers.issuerRef -}}
+{{- /*
+The Certificate is created even before the members use it, so that it can be issued while they still run. Until then,
+peers.secretName names the Secret of the shared secret, which cert-manager must not write to.
+*/ -}}
+{{- $isUsed := eq .Values.peers.authentication "tls" -}}
+{{- if and .Values.peers.issuerRef (or $isUsed (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
+{{- $secret := $isUsed | ternary (include "raftq.certificateSecret" .) (printf "%s-tls" (include "raftq.name" .)) -}}
+{{- if and (not $isUsed) (has $secret (list .Values.tls.secretName .Values.peers.secretName)) -}}
+{{- fail (printf "peers.issuerRef would write the members' certificate to the Secret %s, which tls.secretName or peers.secretName already uses for something else: use another Secret there, or set peers.issuerRef=null" $secret) -}}
+{{- end -}}
+{{- $pods := printf "*.%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace -}}
 # All members share one certificate. The agents load a renewed certificate without a restart.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ include "raftq.certificateSecret" . | quote }}
+  name: {{ $secret | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "raftq.labels" . | nindent 4 }}
 spec:
-  secretName: {{ include "raftq.certificateSecret" . | quote }}
+  secretName: {{ $secret | quote }}
+  {{- if le (len $pods) 64 }}
+  # Vault requires a common name by default. A common name can have at most 64 characters.
+  commonName: {{ $pods | quote }}
+  {{- end }}
   dnsNames:
-    - {{ printf "*.%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace | quote }}
+    - {{ $pods | quote }}
   usages: [digital signature, server auth, client auth]
   issuerRef:
     {{- toYaml .Values.peers.issuerRef | nindent 4 }}

@@ -52,6 +52,7 @@ spec:
                   return super().wrap_socket(connection, server_hostname={{ include "raftq.serverName" . | quote }})
 
           context = Context(ssl.PROTOCOL_TLS_CLIENT)
+          context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may be an intermediate CA
           {{- if .Values.tls.publicName }}
           context.load_default_certs()
           {{- else }}
