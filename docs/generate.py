@@ -4,6 +4,7 @@
 - tests/scenarios.md: tests of each scenario, from the numbers in their names;
 - simulator/README.md: kinds of faults, and invariants;
 - cli.md: commands;
+- wrapper.md: the options of `raftq run`, from its help text;
 - consensus.md: modules of the core, from their docstrings;
 - http.md: requests, and the fields of responses, from the docstrings of their structs;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
@@ -20,6 +21,8 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import redirect_stdout
+from io import StringIO
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -43,6 +46,7 @@ from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.hooks import ApplicationState
+from raftq_k8s.run import command as wrapper
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant
 
@@ -206,6 +210,20 @@ def _purpose(command: Any) -> str:
     return _escape_pipes(_MARKUP.sub("", " ".join(command.help.partition("\n\n")[0].split())))
 
 
+def wrapper_table(_: str) -> str:
+    """List the options of `raftq run`, with their descriptions from `raftq run --help`."""
+    with redirect_stdout(StringIO()) as output:
+        wrapper.main(["--help"])
+    options = re.findall(r"^  (--\S+)(.*)\n((?: {6}.+\n)+)", output.getvalue(), re.MULTILINE)
+    if missing := set(wrapper.OPTIONS) - {name for name, _value, _text in options}:
+        raise SystemExit(f"wrapper.md: describe these options in `raftq run --help`: {sorted(missing)}")
+    rows = ["| Option | Meaning |", "| --- | --- |"]
+    for name, value, text in options:
+        meaning = re.sub(r"(?<!\S)(?:--|RAFTQ_|/|http://)\S*\w", r"`\g<0>`", " ".join(text.split()))
+        rows.append(f"| `{name}`{_escape_pipes(value)} | {_escape_pipes(meaning)} |")
+    return "\n".join(rows) + "\n"
+
+
 class ChartValue(NamedTuple):
     path: tuple[str, ...]
     default: Any
@@ -269,6 +287,7 @@ def alert_list(_: str) -> str:
 TABLES = (
     Table(HERE / "configuration.md", "settings", settings_table),
     Table(HERE / "cli.md", "commands", command_table),
+    Table(HERE / "wrapper.md", "options", wrapper_table),
     Table(HERE / "consensus.md", "modules", module_table),
     Table(HERE / "controllers.md", "controllers", controller_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),

@@ -31,7 +31,7 @@ def slack_s() -> float:
 
 
 class Promise(NamedTuple):
-    """When the next program runs, as `docs/failures.md` says."""
+    """When the next program runs, as `docs/guarantees.md` says."""
 
     words: str
     seconds: float

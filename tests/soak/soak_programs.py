@@ -4,7 +4,7 @@ must run once, in eight Deployments on the test cluster, under random faults.
 The programs say a hundred times a second that they run, each to its own node, so that an isolated one is heard too.
 Nothing here relies on what Raftq says. Two programs of one election must never run at once, two starts never have one
 token, and storage that checks tokens must never accept a write after one of a later program. Each program must be back
-in the time that `docs/failures.md` gives for the fault. A program that was frozen with its whole pod may go on for an
+in the time that `docs/guarantees.md` gives for the fault. A program that was frozen with its whole pod may go on for an
 instant after it resumes: then its token alone protects, and its writes must be rejected.
 
 A second Helm release runs beside the first, and one fault gives the first release's pod addresses to its agents. No
