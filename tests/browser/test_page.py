@@ -212,6 +212,12 @@ async def test_standbys_are_counted_by_pod(cluster, page):
     await expect(cells.locator(".warn")).to_have_count(1)
 
 
+async def test_members_stand_above_the_optional_features(cluster, page):
+    await show_workloads(page, elections=[program("jobs", "jobs-1-a")])
+    await page.goto(page_of(cluster.agents[0]))
+    await expect(page.locator("#members, #programs")).to_have_text(["Members", "Singletons"])
+
+
 async def test_singleton_that_has_exited_runs_nowhere(cluster, page):
     await show_workloads(page, elections=[program("jobs", "jobs-1-a", runs=False)])
     await page.goto(page_of(cluster.agents[0]))

@@ -76,7 +76,6 @@ function Page() {
       html`<div class=${isLive ? "" : "stale"}>
         <${RoutingProblems} view=${view} />
         <${Summary} view=${view} />
-        <${Workloads} />
         <section class="panel" aria-labelledby="roles">
           <div class="head">
             <h2 id="roles">Roles over time</h2>
@@ -91,6 +90,7 @@ function Page() {
             ${view.members.map((member) => html`<${Member} key=${member.name} member=${member} view=${view} />`)}
           </ul>
         </section>
+        <${Workloads} />
         <div class="plots">
           ${Object.entries(PLOTS).map(([plot, title]) => {
             const lines = recording.lines(plot, view.at - range);
