@@ -31,35 +31,22 @@ nav:
   - Get started:
       - Overview: README.md
       - quick-start.md
+      - route-to-leader.md
+      - own-statefulset.md
+      - monitoring.md
       - choose-an-approach.md
   - Install:
       - install.md
       - subchart.md
       - gitops.md
-      - without-kubernetes.md
-  - Guides:
-      - route-to-leader.md
-      - own-statefulset.md
-      - proxy.md
-      - direct-route.md
-      - application.md
-      - singletons.md
-      - adopt.md
-      - python-election.md
-      - leader-services.md
-      - leases.md
-      - data.md
-      - examples/README.md
+      - network-policies.md
   - Operate:
-      - monitoring.md
       - operations.md
       - upgrade.md
       - backup.md
       - recovery.md
       - security.md
-      - network-policies.md
       - tls.md
-      - hardening.md
       - troubleshooting.md
       - Alert runbooks:
           - runbooks/RaftqApplicationHookFailing.md
@@ -91,12 +78,24 @@ nav:
           - runbooks/RaftqVersionSkew.md
           - runbooks/RaftqVolumeFillingUp.md
           - runbooks/RaftqVolumeFull.md
+  - Other uses:
+      - proxy.md
+      - direct-route.md
+      - application.md
+      - singletons.md
+      - wrapper.md
+      - adopt.md
+      - python-election.md
+      - leader-services.md
+      - leases.md
+      - data.md
+      - without-kubernetes.md
+      - examples/README.md
   - Concepts:
       - architecture.md
       - controllers.md
       - routing.md
       - guarantees.md
-      - failures.md
   - Reference:
       - Chart values: deploy/helm/raftq/README.md
       - configuration.md
@@ -105,7 +104,6 @@ nav:
       - metrics.md
       - kubernetes-objects.md
       - rbac.md
-      - hooks.md
       - client.md
       - library.md
       - storage.md
@@ -123,6 +121,9 @@ nav:
       - CHANGELOG.md
 not_in_nav: |
   /examples/four_nodes/README.md
+  /failures.md
+  /hardening.md
+  /hooks.md
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}

@@ -136,7 +136,7 @@ The Service {name}-leader routes to the pod with the label {label}=leader. Try t
   # Show the addresses of the Services, and any warnings about your values.
   helm --namespace {self.namespace} get notes {NAME}
 
-docs/quick-start.md continues with "Watch a failover". After a code change, run make deploy again."""
+docs/quick-start.md continues with "Route an application". After a code change, run make deploy again."""
 
     @property
     def _kubectl(self) -> tuple[str, ...]:

@@ -4,7 +4,7 @@
 /tmp/unready exists.
 
 Kubernetes routes only new connections to a new leader. The server therefore follows the agent's event stream, and makes
-its clients reconnect when this pod stops leading. docs/route-to-leader.md shows how to run it.
+its clients reconnect when this pod stops leading. docs/quick-start.md shows how to run it.
 """
 
 import argparse

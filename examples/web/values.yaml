@@ -1,4 +1,4 @@
-# Helm values that run server.py in every pod of the agents. docs/route-to-leader.md has all the steps.
+# Helm values that run server.py in every pod of the agents. docs/quick-start.md has all the steps.
 # The server comes from a ConfigMap: kubectl create configmap web --from-file=examples/web/server.py
 extraContainers:
   - name: web

@@ -1,4 +1,4 @@
-"""The commands of the README and of the quick start, in their order, in a copy of the repository.
+"""The commands of the README, the quick start and the routing guide, in their order, in a copy of the repository.
 
 The image is really built, by buildah. kind is a stand-in that loads the image into the nodes of the test cluster.
 Commands are changed only where they would collide with other users of this machine: namespace, registry and local port.
@@ -18,25 +18,30 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import CHART, Access, helm, kubectl
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.operator_kinds import SPECS, operator_kinds
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release, delete_namespace
 from tests.support.committed_copy import committed_copy
-from tests.support.documented_commands import command_blocks
+from tests.support.documented_commands import blocks, command_blocks
 from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
 
 REGISTRY = "registry.example.org"
-NOT_RUN = re.compile(r"^make test|^make demo$|^kind |podMonitor\.enabled")
-"""What `.ci/new-user` runs, and what needs kind or the Prometheus Operator."""
+NOT_RUN = re.compile(r"^make test|^make demo$|^kind create")
+"""What `.ci/new-user` runs, and what needs the real kind."""
+COMMAND = re.compile(r"(?:'[^']*'|[^'\n])+")
+"""A line of a script, which continues while a quotation is open."""
 READY_LINES = {"port-forward": "Forwarding from", "ARGS=--ui": "http://"}
 """Commands that run until Ctrl-C, and what they print when they are ready."""
 KIND = """#!/bin/sh
 case "$1 $2" in
     "get kubeconfig") exec kubectl config view ;;
     "load image-archive") exec {cluster} load "$3" ;;
+    "load docker-image") buildah push "$3" "docker-archive:$0.tar:$3" && exec {cluster} load "$0.tar" ;;
     *) exit 1 ;;
 esac
 """
@@ -78,6 +83,8 @@ class Terminal:
         command = command.replace(REGISTRY, self._registry).replace("localhost:7480", f"localhost:{self._port}")
         command = re.sub(r"(port-forward \S+) 7480", rf"\1 {self._port}:7480", command)
         environment = self._environment | ({} if "IMAGE=" in command else {"KUBECONFIG": str(self._as_kind)})
+        if command.startswith("make image"):
+            environment["ARGS"] = environment["BUILD_ARGS"]
         words = ["bash", "-e", "-o", "pipefail", "-c", self._assignments + command if "$" in command else command]
         options = {"cwd": self.clone, "env": environment, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         if ready := next((line for marker, line in READY_LINES.items() if marker in command), None):
@@ -131,23 +138,31 @@ def terminal(access: Access, faults: Faults, tmp_path: Path) -> Iterator[Termina
         delete_namespace(name)
 
 
-def follow(page: str, terminal: Terminal) -> dict[str, str]:
-    """Run the commands of a page, and return the last output of each. Like a reader, wait for the pods in between."""
-    outputs = {}
-    for block in command_blocks():
-        for line in block.commands.replace("\\\n", " ").splitlines() if block.page == page else ():
-            command = " ".join(line.partition("  # ")[0].split())
-            if NOT_RUN.search(command):
-                continue
-            if command.startswith("helm uninstall"):
-                terminal.press_ctrl_c()
-            before = terminal.release.wait_settled() if "delete pod" in command else None
-            outputs[command] = terminal.run(command)
-            if before:
-                terminal.release.wait_elected(before)
-            if before or command.startswith("make deploy"):
-                terminal.release.wait_settled()
+def commands_of(page: str, without: str | None = None) -> list[str]:
+    """Return the commands of a page, except those that match the pattern `without`."""
+    text = "\n".join(block.commands for block in command_blocks() if block.page == page)
+    commands = [each.strip() for each in COMMAND.findall(re.sub(r"\\\n *|  # .*", "", text))]
+    return [each for each in commands if not NOT_RUN.search(each) and not (without and re.search(without, each))]
+
+
+def follow(commands: list[str], terminal: Terminal) -> dict[str, str]:
+    """Run the commands, and return the last output of each. Like a reader, wait for pods and routes in between."""
+    release, outputs = terminal.release, {}
+    for command in commands:
+        before = release.wait_settled() if "delete pod --selector" in command else None
+        if "print(urlopen" in command:
+            wait_for_response_of_leader(command, terminal)
+        outputs[command] = terminal.run(command)
+        if before:
+            release.wait_elected(before)
+        if before or command.startswith(("make deploy", "helm install")):
+            release.wait_settled()
     return outputs
+
+
+def wait_for_response_of_leader(request: str, terminal: Terminal) -> None:
+    expected = f'"pod": "{terminal.release.wait_settled().name}", "role": "leader"'
+    eventually(lambda: expected in terminal.run(f"{request} || true"), "the leader to respond", every_s=0.5)
 
 
 def output_of(outputs: dict[str, str], part: str) -> str:
@@ -160,11 +175,12 @@ def roles(output: str) -> list[str]:
     return sorted(re.findall(r"^raftq-\d .* (\w+)$", output, re.MULTILINE))
 
 
+SERVE_POD_NAME = "cd /tmp; cp /etc/hostname index.html; trap exit TERM; python -m http.server 8080 & wait"
 ONE_LEADER = ["follower", "follower", "leader"]
 
 
 def test_commands_of_the_readme_work(terminal: Terminal) -> None:
-    outputs = follow("README.md", terminal)
+    outputs = follow(commands_of("README.md", without="^make image|^helm install"), terminal)
     assert {"make deploy", "make demo ARGS=--ui"} <= outputs.keys()
     assert roles(outputs["make deploy"]) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
@@ -173,15 +189,42 @@ def test_commands_of_the_readme_work(terminal: Terminal) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
-    outputs = follow("docs/quick-start.md", terminal)
+    *steps, uninstall, delete = commands_of("docs/quick-start.md")
+    with operator_kinds():
+        outputs = follow(steps, terminal)
+        labels = {terminal.release.get(kind, "raftq")["metadata"]["labels"].get("release") for kind in SPECS}
+        terminal.press_ctrl_c()
+        follow([uninstall, delete], terminal)
+    assert labels == {"kube-prometheus-stack"}
     assert "[y/N]" not in outputs["make deploy"]
-    assert "[y/N]" in output_of(outputs, "IMAGE=")
-    assert roles(output_of(outputs, "IMAGE=")) == ONE_LEADER
+    assert "[y/N]" in output_of(outputs, "deploy IMAGE=")
+    assert roles(output_of(outputs, "deploy IMAGE=")) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
-    assert output_of(outputs, "endpointslices").split()[-1] in MEMBERS
-    assert outputs["curl --silent http://localhost:7480/v1/data/colour"].strip() == '"blue"'
+    assert '"role": "leader"' in output_of(outputs, "urlopen")
     assert {*re.findall(r"^raftq_\w+", output_of(outputs, "/metrics"), re.MULTILINE)} == {"raftq_term", "raftq_role"}
     assert terminal.release.namespace not in kubectl("get", "namespaces")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
+    follow(commands_of("README.md", without="^make de|^kubectl"), terminal)
+    [values] = [yaml.safe_load(each.text) for each in blocks() if each.text.startswith("# web-values.yaml")]
+    values["extraContainers"][0] |= {
+        "image": terminal.release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]["containers"][0]["image"],
+        "command": ["sh", "-c", SERVE_POD_NAME],
+    }
+    (terminal.clone / "web-values.yaml").write_text(yaml.safe_dump(values))
+    commands = commands_of("docs/route-to-leader.md", without="LEADER")  # step 4 needs the example server
+    clean_up = next(index for index, command in enumerate(commands) if "delete pod client" in command)
+
+    def client_reaches_leader() -> bool:
+        return terminal.release.kubectl("logs", "client").split()[-1] == terminal.release.wait_settled().name
+
+    for steps in (commands[:clean_up], commands_of("docs/proxy.md")):
+        follow(steps, terminal)
+        eventually(client_reaches_leader, "the client to reach the leader", every_s=0.5)
+    follow(commands[clean_up:], terminal)
 
 
 @pytest.mark.long

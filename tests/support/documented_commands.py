@@ -48,8 +48,6 @@ NEED_A_CLUSTER = (
     ("docs/data.md", "kubectl"),
     ("docs/direct-route.md", ""),
     ("docs/gitops.md", ""),
-    ("docs/hardening.md", "helm"),
-    ("docs/hardening.md", "kubectl"),
     ("docs/http.md", "kubectl"),
     ("docs/install.md", "helm install"),
     ("docs/install.md", "kubectl"),
@@ -63,26 +61,31 @@ NEED_A_CLUSTER = (
     ("docs/monitoring.md", "kubectl"),
     ("docs/network-policies.md", "kubectl"),
     ("docs/operations.md", ""),
+    ("docs/proxy.md", ""),
     ("docs/recovery.md", "kubectl"),
     ("docs/releasing.md", "gh attestation"),
-    ("docs/route-to-leader.md", ""),
+    ("docs/routing.md", "kubectl"),
     ("docs/runbooks/", "kubectl"),
-    ("docs/security.md", "OLD="),
+    ("docs/security.md", "KEY="),
     ("docs/security.md", "TOKEN="),
-    ("docs/security.md", "helm upgrade"),
+    ("docs/security.md", "helm"),
     ("docs/security.md", "kubectl"),
     ("docs/singletons.md", "kubectl"),
     ("docs/subchart.md", ""),
     ("docs/tls.md", "helm upgrade"),
     ("docs/tls.md", "kubectl"),
+    ("docs/tls.md", "vault"),
     ("docs/troubleshooting.md", "kubectl --namespace shop rollout"),
     ("docs/upgrade.md", ""),
+    ("docs/wrapper.md", "helm upgrade"),
+    ("docs/wrapper.md", "kubectl"),
 )
-"""Commands that need a Kubernetes cluster, and some a registry."""
+"""Commands that need a Kubernetes cluster, and some a registry or Vault."""
 
 TESTED_ELSEWHERE = {
     ("README.md", ""): "e2e/test_first_steps.py",
     ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
+    ("docs/route-to-leader.md", ""): "e2e/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",
     ("docs/releasing.md", "make release"): "unit/deploy/release/test_main.py",
@@ -98,10 +101,11 @@ TESTED_ELSEWHERE = {
     ("docs/http.md", "curl localhost:7480/v1/elections"): "unit/api/test_elections.py",
     ("docs/singletons.md", "raftq --namespace raftq adopt"): "e2e/test_adopt.py",
     ("docs/adopt.md", "raftq --namespace raftq adopt"): "unit/cli/adopt/test_command.py",
+    ("docs/wrapper.md", "raftq --namespace raftq adopt"): "unit/cli/adopt/test_command.py",
     ("docs/tls.md", "raftq --namespace raftq adopt"): "unit/cli/adopt/test_command.py",
     ("docs/tls.md", "curl"): "unit/api/test_tls.py",
-    ("docs/hardening.md", "raftq --namespace raftq adopt"): "e2e/test_hardened.py",
-    ("docs/hardening.md", "curl"): "e2e/test_hardened.py",
+    ("docs/security.md", "raftq --namespace raftq adopt"): "e2e/test_hardened.py",
+    ("docs/security.md", "curl"): "e2e/test_hardened.py",
     ("docs/without-kubernetes.md", ".venv/bin/raftq run"): "integration/test_run_election.py",
     ("docs/recovery.md", "raftq recover"): "integration/test_agents_recover.py",
     ("docs/without-kubernetes.md", ".venv/bin/raftq proxy"): "unit/cli/test_proxy.py",
@@ -113,7 +117,10 @@ TESTED_ELSEWHERE = {
 }
 """Those that run until they are stopped, change a cluster for good, or take minutes, with the tests of what they do."""
 
-REUSED_VALUES = {("--set tls.only=true",): ("--set tls.enabled=true,tls.issuerRef.name=raftq-http",)}
+REUSED_VALUES = {
+    ("--set replicaCount=3,peers.authentication=tls,peers.secretName=",): ("--set peers.issuerRef.name=raftq-peers",),
+    ("--set tls.only=true",): ("--set tls.enabled=true,tls.issuerRef.name=raftq-http",),
+}
 """For a `helm upgrade` that builds on an earlier step of its guide, the options that the earlier step has set."""
 
 MEASUREMENTS = (("docs/benchmarks.md", "python -m benchmarks"),)

@@ -14,7 +14,7 @@ _LOADED = re.compile(r"<(?:script|img|link)\b[^>]*?\b(?:src|href)=[\"']?(https?:
 
 
 @pytest.mark.slow
-def test_site_has_no_broken_link_and_loads_nothing_from_elsewhere(tmp_path: Path) -> None:
+def test_site_has_no_broken_link_renders_callouts_and_loads_nothing_from_elsewhere(tmp_path: Path) -> None:
     built = processes.run(
         [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", tmp_path],
         cwd=ROOT,
@@ -25,5 +25,6 @@ def test_site_has_no_broken_link_and_loads_nothing_from_elsewhere(tmp_path: Path
     )
     assert built.returncode == 0, built.stderr  # with --quiet, --strict would not see the warnings
     pages = {page.relative_to(tmp_path): page.read_text() for page in tmp_path.rglob("*.html")}
-    assert pages
+    assert 'class="admonition warning"' in pages[Path("quick-start.html")]
+    assert {page for page, text in pages.items() if "[!WARNING]" in text} == {Path("style.html")}  # in its example
     assert {(page, url) for page, text in pages.items() for url in _LOADED.findall(text)} == set()
