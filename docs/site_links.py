@@ -16,7 +16,6 @@ from mkdocs.structure.pages import Page
 ROOT = Path(__file__).parents[1]
 DOCS = Path(__file__).parent.name
 HOME = "README.md"
-_HTML_IMAGE = re.compile(rf'\b(src|srcset)="{DOCS}/')
 _LINK = re.compile(r"\[(?P<text>[^\]]*)\]\((?![a-z]+:|#)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]*)?\)")
 
 
@@ -46,8 +45,6 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
         target = posixpath.relpath(_site_path(path), posixpath.dirname(page.file.src_uri) or ".")
         return f"[{match['text']}]({target}{match['anchor'] or ''})"
 
-    if here == HOME:
-        markdown = _HTML_IMAGE.sub(r'\1="', markdown)
     return _LINK.sub(replaced, markdown)
 
 
