@@ -22,7 +22,6 @@ from urllib.parse import unquote_to_bytes
 from aiohttp import hdrs, web
 
 from raftq_k8s.api import problems
-from raftq_k8s.api.aiohttp_internals import small_response
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, Route, encode_json, redirect_if_asked, stream_response
 from raftq_k8s.api.problems import Problem
@@ -91,7 +90,7 @@ class DataApi:
         if len(value) > CHUNK_BYTES:
             chunks = (value[start : start + CHUNK_BYTES] for start in range(0, len(value), CHUNK_BYTES))
             return await stream_response(request, headers, chunks, len(value))
-        return small_response(200, headers, value)
+        return web.Response(headers=headers, body=value)
 
     async def delete_key(self, request: web.BaseRequest) -> web.StreamResponse:
         """Delete a key, or respond with 404 if it does not exist.
@@ -207,7 +206,7 @@ class DataApi:
         if not existed and isinstance(operation, commands.DeleteKey):
             raise problems.no_such_key(self._writer.leader_header(), {"revision": result.revision})
         headers = {hdrs.CONTENT_TYPE: JSON, hdrs.ETAG: f'"{result.revision}"', **self._writer.leader_header()}
-        return small_response(200 if existed else 201, headers, b'{"revision":%d}' % result.revision)
+        return web.Response(status=200 if existed else 201, headers=headers, body=b'{"revision":%d}' % result.revision)
 
 
 # ---------------------------------------------------------------------------------------------------------------- keys

@@ -203,8 +203,8 @@ class HttpApi:
         else:
             connection_class, server = PortableConnection, web.Server(partial(handle_and_track, self._handle))
             log.info(
-                "raftq was not tested with aiohttp %s, so the HTTP server uses only aiohttp's public API, which is "
-                "slower; for full speed, install aiohttp %s",
+                "raftq was not tested with aiohttp %s, so the HTTP server may take longer to reject malformed "
+                "requests; to avoid that, install aiohttp %s",
                 aiohttp.__version__,
                 " or ".join(sorted(TESTED_VERSIONS)),
             )

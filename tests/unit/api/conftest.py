@@ -26,10 +26,9 @@ Exchange = Callable[[bytes], Awaitable[bytes]]
 
 @pytest.fixture
 def untested_aiohttp(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make aiohttp look like a future version, and make the classes that use its private attributes unusable."""
+    """Make aiohttp look like a future version, and make the class that uses its private attributes unusable."""
     monkeypatch.setattr(aiohttp, "__version__", "3.99.0")
-    for each in aiohttp_internals.InspectingConnection, aiohttp_internals.SmallResponse:
-        monkeypatch.setattr(each, "__init__", None)
+    monkeypatch.setattr(aiohttp_internals.InspectingConnection, "__init__", None)
 
 
 @pytest.fixture(params=["tested", "untested"])

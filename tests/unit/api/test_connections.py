@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 import uvloop
 
-from raftq_k8s.api.connections import MAX_HEADER_BYTES, PROBE_CONNECTIONS, RESERVED_FILES, Connection, Connections
+from raftq_k8s.api.connections import MAX_HEADER_BYTES, PROBE_CONNECTIONS, RESERVED_FILES, Connection
 from raftq_k8s.api.http import CHUNK_BYTES
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
@@ -435,34 +435,6 @@ async def test_connection_accepted_during_close_is_closed(raftq: FakeRaftq) -> N
     writer.close()
     await api.close()
     assert len(api.connections) == 0
-
-
-class FakeTransport(asyncio.WriteTransport):
-    def __init__(self, events: list[str], name: str) -> None:
-        super().__init__()
-        self._events = events
-        self._name = name
-        self.is_closed = False
-
-    def is_closing(self) -> bool:
-        return self.is_closed
-
-    def write(self, data: object) -> None:
-        self._events.append(f"sent to {self._name}")
-
-
-async def test_responses_of_one_iteration_are_sent_back_to_back() -> None:
-    connections, events = Connections(limit=3), list[str]()
-    transports = {name: FakeTransport(events, name) for name in ("a", "gone", "b")}
-
-    async def respond(name: str) -> None:
-        await connections.send(transports[name], b"")
-        events.append(f"{name} is done")
-
-    responses = [asyncio.create_task(respond(name)) for name in transports]
-    asyncio.get_running_loop().call_soon(setattr, transports["gone"], "is_closed", True)
-    await asyncio.gather(*responses)
-    assert events == ["sent to a", "sent to b", "a is done", "gone is done", "b is done"]
 
 
 HALF_CLOSED_PUT = b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n1"

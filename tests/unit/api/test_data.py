@@ -18,7 +18,6 @@ from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
 LIMIT = 1 << 16
 
 
-@pytest.mark.usefixtures("any_aiohttp")
 async def test_value_is_returned_as_it_was_written(http: ClientSession) -> None:
     async with http.put("/v1/data/colour", data=b' {"name" : "red", "share": 1.10}\n') as response:
         assert response.status == 201
@@ -36,7 +35,6 @@ async def test_value_is_returned_as_it_was_written(http: ClientSession) -> None:
         assert "Date" in response.headers
 
 
-@pytest.mark.usefixtures("any_aiohttp")
 async def test_existing_key_is_replaced_with_200(http: ClientSession) -> None:
     for status in 201, 200, 200:
         async with http.put("/v1/data/a", data=b"1") as response:
