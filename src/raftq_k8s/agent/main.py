@@ -22,6 +22,7 @@ from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
 from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.agent.operator_setup import obtain_auth_secret
+from raftq_k8s.open_files import raise_open_file_limit
 from raftq_k8s.release import release
 from raftq_k8s.storage.volume import DiskFull, VolumeUnusable, WriteFailed
 
@@ -48,7 +49,7 @@ def main(arguments: Sequence[str]) -> int:
             process.ListenAddress("peers", resolved.config.raft_host, resolved.config.raft_port),
             process.ListenAddress("HTTP", resolved.config.http_host, resolved.config.http_port),
         )
-        process.raise_open_file_limit()
+        raise_open_file_limit()
         code = uvloop.run(_run(resolved, CLOSE_TIMEOUT_S))
     except (ConfigError, VolumeUnusable) as error:
         return _cannot_run(error)

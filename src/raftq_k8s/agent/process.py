@@ -1,12 +1,10 @@
-"""Operating system support for the agent: the open file limit, port checks, logging, and restarting in place."""
+"""Operating system support for the agent: port checks, logging, and restarting in place."""
 
 import asyncio
-import contextlib
 import errno
 import json
 import logging
 import os
-import resource
 import signal
 import socket
 import sys
@@ -24,26 +22,6 @@ from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.raft.output import LeadershipState
 
 log = logging.getLogger(__name__)
-
-MAX_OPEN_FILES = 65536
-_MAX_OPEN_FILES_OF_MACOS = 10240
-"""Highest soft limit on open files that macOS accepts, regardless of the hard limit."""
-
-
-def raise_open_file_limit() -> None:
-    """Increase the soft limit on open files to `MAX_OPEN_FILES`. If the system's maximum is lower, use that.
-
-    Sockets count as open files, and many systems allow only 1024 by default. If the new limit is still too low, the
-    HTTP API lowers its connection limit.
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for most in (MAX_OPEN_FILES, _MAX_OPEN_FILES_OF_MACOS):
-        wanted = most if hard == resource.RLIM_INFINITY else min(hard, most)
-        if soft == resource.RLIM_INFINITY or soft >= wanted:
-            return
-        with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            return
 
 
 class ListenAddress(NamedTuple):
