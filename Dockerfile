@@ -31,7 +31,7 @@ RUN if [ -n "$COMMIT" ]; then echo "$COMMIT" > src/raftq_k8s/commit.txt; fi \
 # Compile the bytecode here, because the root file system is read-only in the pod. With `unchecked-hash`, the bytecode
 # stays valid even if the builder changes file times. The build fails if a module does not compile.
 RUN python3 -m compileall -q --invalidation-mode unchecked-hash /opt/raftq/lib
-COPY deploy/portable_folder.py .
+COPY tools/image/portable_folder.py .
 RUN PATH=$PWD/tools/bin:$PATH /opt/raftq/bin/python portable_folder.py /raftq
 
 FROM ${PYTHON_IMAGE}

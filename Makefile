@@ -121,7 +121,7 @@ manifests: .venv/dev.stamp ## render deploy/manifests and deploy/monitoring from
 	PATH="$(CURDIR)/.venv/bin:$$PATH" deploy/monitoring/without_operator.py
 
 release: .venv/dev.stamp ## push the image and chart to REGISTRY=HOST/OWNER, and write other files to dist/ (try DRY_RUN=1)
-	@PATH="$(CURDIR)/.venv/bin:$$PATH" .venv/bin/python -m deploy.release
+	@PATH="$(CURDIR)/.venv/bin:$$PATH" .venv/bin/python -m tools.release
 
 clean: ## remove .venv, build/, dist/ and the caches of the test tools
 	rm -rf .venv build dist .coverage .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import pytest
 
-from deploy.release.archive import unpack
 from raftq_k8s.release import VERSION
 from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import Access, Image, exchange, helm
@@ -20,6 +19,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
 from tests.support.committed_copy import committed_copy, make_release
 from tests.support.waiting import eventually
+from tools.release.archive import unpack
 
 pytestmark = pytest.mark.long
 

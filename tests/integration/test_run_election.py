@@ -256,7 +256,7 @@ def other_image(tmp_path_factory):
     """Root directory with nothing but the folder for other images."""
     USER_NAMESPACES.require()  # a container that forbids them does not let root create a mount namespace either
     root = tmp_path_factory.mktemp("image")
-    command = [sys.executable, "deploy/portable_folder.py", root / "raftq"]
+    command = [sys.executable, "tools/image/portable_folder.py", root / "raftq"]
     processes.run(command, check=True)
     # Of another C library, as far as a loader can see: it needs one that is not there.
     library = root / "iconv.so"

@@ -47,7 +47,7 @@ def committed_copy(folder: Path, replaced: Mapping[str, Mapping[str, str]] | Non
 def make_release(folder: Path, umask: int = 0o022, **variables: str) -> subprocess.CompletedProcess[str]:
     """What `make release` does in a copy, with the packages of this Python environment."""
     return processes.run(
-        [sys.executable, "-m", "deploy.release"],
+        [sys.executable, "-m", "tools.release"],
         cwd=folder,
         env={**os.environ, **variables},
         umask=umask,

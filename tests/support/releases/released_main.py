@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from deploy.release.archive import unpack
 from raftq_k8s.cli.demo.local_cluster import LocalAgent
 from tests.support import processes
 from tests.support.agents.shared_agents import LONG_TIMEOUTS
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT, HISTORY
+from tools.release.archive import unpack
 
 RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b", "f6ff6902")
 """The released commits, oldest first."""

@@ -6,8 +6,8 @@ session, and the later volumes have both. Files are only added there.
 
 from pathlib import Path
 
-from deploy.release.archive import unpack
 from tests.support.paths import REPOSITORY
+from tools.release.archive import unpack
 
 STORED = REPOSITORY / "tests" / "compatibility" / "stored"
 CHART_VALUES = STORED.with_name("chart_values")

@@ -1,9 +1,9 @@
 import pytest
 
 from deploy.commands import Refused
-from deploy.release.changelog import changes, notes, with_absolute_links
 from raftq_k8s.release import VERSION
 from tests.support.paths import REPOSITORY
+from tools.release.changelog import changes, notes, with_absolute_links
 
 CHANGELOG = """\
 # Changelog

@@ -9,11 +9,11 @@ import pytest
 from hatchling.metadata.spec import DEFAULT_METADATA_VERSION
 
 from deploy.commands import Refused
-from deploy.release.__main__ import Options
 from tests.support import processes
 from tests.support.committed_copy import committed_copy, make_release
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM
+from tools.release.__main__ import Options
 
 DIGEST = f"sha256:{'0' * 64}"
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from deploy.commands import Refused
-from deploy.release import __main__ as command
-from deploy.release.registry import Registry
-from deploy.release.source import Source
 from raftq_k8s.release import VERSION
 from tests.support.deploy.fake_registry import FakeRegistry, serving_registry
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM
+from tools.release import __main__ as command
+from tools.release.registry import Registry
+from tools.release.source import Source
 
 pytestmark = HELM.mark
 
@@ -73,7 +73,7 @@ def test_nothing_is_pushed_after_a_denial(publisher: Publisher, repository: str)
 
 
 def test_silent_registry_confirms_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("deploy.release.registry.HELM_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("tools.release.registry.HELM_TIMEOUT_S", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         registry = Registry(f"127.0.0.1:{silent.getsockname()[1]}/owner", plain_http=True)
         for check in (registry.published_chart, registry.require_new_image):

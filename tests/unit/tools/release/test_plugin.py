@@ -12,11 +12,11 @@ import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from deploy.release.archive import unpack
-from deploy.release.plugin import plugin_archive, plugin_manifest, requirements
-from deploy.release.source import Source
 from tests.support import processes
 from tests.support.paths import REPOSITORY
+from tools.release.archive import unpack
+from tools.release.plugin import plugin_archive, plugin_manifest, requirements
+from tools.release.source import Source
 
 SOURCE = Source(folder=REPOSITORY, version="0.2.0", commit="c0ffee", time=1, address="https://github.com/owner/raftq")
 

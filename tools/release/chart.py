@@ -9,10 +9,10 @@ from typing import Any
 
 import yaml
 
-from deploy.release.archive import packed
-from deploy.release.changelog import changes, notes, with_absolute_links
-from deploy.release.registry import Registry
-from deploy.release.source import CHART, Source
+from tools.release.archive import packed
+from tools.release.changelog import changes, notes, with_absolute_links
+from tools.release.registry import Registry
+from tools.release.source import CHART, Source
 
 BUILT_HERE = "localhost/raftq"
 """The image repository in the chart's source files, which packaging replaces with the published one."""

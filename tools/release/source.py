@@ -17,7 +17,7 @@ from typing import NamedTuple
 import yaml
 
 from deploy.commands import Refused
-from deploy.release.archive import unpack
+from tools.release.archive import unpack
 
 CHART = Path("deploy", "helm", "raftq")
 _UNCONVERTED = ("core.autocrlf=false", "core.eol=lf", f"core.attributesFile={os.devnull}", "tar.umask=0002")

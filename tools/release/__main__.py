@@ -32,12 +32,12 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple, Self
 
 from deploy.commands import Refused, is_set
-from deploy.release.changelog import notes, with_absolute_links
-from deploy.release.chart import COMMIT, IMAGE, files_address, released_chart
-from deploy.release.image import published_image
-from deploy.release.plugin import ARCHIVE, plugin_archive, plugin_manifest
-from deploy.release.registry import PublishedChart, Registry, registry_address
-from deploy.release.source import Source, exported
+from tools.release.changelog import notes, with_absolute_links
+from tools.release.chart import COMMIT, IMAGE, files_address, released_chart
+from tools.release.image import published_image
+from tools.release.plugin import ARCHIVE, plugin_archive, plugin_manifest
+from tools.release.registry import PublishedChart, Registry, registry_address
+from tools.release.source import Source, exported
 
 REPOSITORY = Path(__file__).parents[2]
 NOTES, CHECKSUMS, PUSHED = "RELEASE_NOTES.md", "SHA256SUMS", "SHA256SUMS.registry"

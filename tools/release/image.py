@@ -15,8 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from deploy.commands import find_builder, run
-from deploy.release.registry import Registry
-from deploy.release.source import Source
+from tools.release.registry import Registry
+from tools.release.source import Source
 
 WANTED = ("linux/amd64", "linux/arm64")
 _EMULATORS = {"linux/amd64": "qemu-x86_64", "linux/arm64": "qemu-aarch64"}

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 import yaml
 
-from deploy.release.chart import released_chart
-from deploy.release.registry import Registry
-from deploy.release.source import Source
 from raftq_k8s.release import VERSION
 from tests.support import processes
 from tests.support.deploy.rendered_chart import CHART, Deployment
 from tests.support.paths import REPOSITORY
+from tools.release.chart import released_chart
+from tools.release.registry import Registry
+from tools.release.source import Source
 
 REGISTRY = Registry("ghcr.io/owner", plain_http=False)
 IMAGE, DIGEST = REGISTRY.image, f"sha256:{'0' * 64}"

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from deploy.portable_folder import LATER, PLACE, launcher
 from tests.support import processes
 from tests.support.paths import REPOSITORY
+from tools.image.portable_folder import LATER, PLACE, launcher
 
 
 def test_launcher_says_where_its_folder_must_be(tmp_path):

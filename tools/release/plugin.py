@@ -9,9 +9,9 @@ import hashlib
 import re
 from pathlib import Path
 
-from deploy.release.archive import packed
-from deploy.release.chart import as_yaml, files_address
-from deploy.release.source import Source
+from tools.release.archive import packed
+from tools.release.chart import as_yaml, files_address
+from tools.release.source import Source
 
 ARCHIVE = "kubectl-raftq.tar.gz"
 _LAUNCHER = "kubectl-raftq"
@@ -23,7 +23,7 @@ def plugin_archive(source: Source, wheel: Path) -> bytes:
     content = wheel.read_bytes()
     own = f"./{wheel.name} --hash=sha256:{hashlib.sha256(content).hexdigest()}\n"
     files = {
-        _LAUNCHER: source.read("deploy", "release", _LAUNCHER).encode(),
+        _LAUNCHER: source.read("tools", "release", _LAUNCHER).encode(),
         "LICENSE": source.read("LICENSE").encode(),
         "requirements.txt": (own + requirements(source.read("constraints.txt"))).encode(),
         wheel.name: content,

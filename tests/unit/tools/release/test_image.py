@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from deploy.commands import Refused, find_builder
-from deploy.release.image import platforms_of_docker, published_image
-from deploy.release.registry import Registry
-from deploy.release.source import Source
 from tests.support.paths import REPOSITORY
+from tools.release.image import platforms_of_docker, published_image
+from tools.release.registry import Registry
+from tools.release.source import Source
 
 DIGEST = f"sha256:{'0' * 64}"
 REGISTRY = Registry("ghcr.io/owner", plain_http=False)

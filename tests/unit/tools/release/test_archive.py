@@ -1,7 +1,7 @@
 import io
 import tarfile
 
-from deploy.release.archive import packed
+from tools.release.archive import packed
 
 
 def test_order_does_not_matter_and_all_else_is_fixed() -> None:

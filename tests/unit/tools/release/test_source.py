@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from deploy.commands import Refused
-from deploy.release.source import disagreement, exported, web_address
 from tests.support.committed_copy import git
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT
+from tools.release.source import disagreement, exported, web_address
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """Builds the image's folder `/raftq`, a self-contained `raftq run` for images without Python or with another C library.
 
-    python deploy/portable_folder.py FOLDER
+    python tools/image/portable_folder.py FOLDER
 
 The folder contains the running interpreter, its dynamic loader and shared libraries, and the modules that `raftq run`
 imports with `--election` or `--server`. It includes OpenSSL, but no CA certificates. These files refer to each other by

@@ -3,7 +3,7 @@ from collections.abc import Callable
 import pytest
 
 from deploy.commands import Refused
-from deploy.release.registry import Registry, is_not_found, registry_address
+from tools.release.registry import Registry, is_not_found, registry_address
 
 
 @pytest.mark.parametrize(
