@@ -28,26 +28,26 @@ class ControlLoop:
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
-        self._is_queued = False
+        self.is_queued = False
         self._waiter: asyncio.Future[None] | None = None
         self._failures = 0
         self._problems: dict[str, str] = {}
 
     def enqueue(self) -> None:
         """Wake the controller from `wait`. If it is not in `wait` now, its next call to `wait` returns immediately."""
-        self._is_queued = True
+        self.is_queued = True
         self._end_wait()
 
     def dequeue(self) -> None:
         """Discard earlier calls to `enqueue`. Call this before each reconciliation reads any state."""
-        self._is_queued = False
+        self.is_queued = False
 
     async def wait(self, seconds: float | None) -> bool:
         """Sleep until `enqueue` is called or `seconds` have passed. Return whether `enqueue` was called.
 
         If `seconds` is `None`, there is no timeout.
         """
-        if not self._is_queued:
+        if not self.is_queued:
             loop = asyncio.get_running_loop()
             self._waiter = loop.create_future()
             # Cheaper than a timeout that cancels this task: there may be thousands of calls per second.
@@ -57,7 +57,7 @@ class ControlLoop:
             finally:
                 if timer is not None:
                     timer.cancel()
-        return self._is_queued
+        return self.is_queued
 
     def _end_wait(self) -> None:
         if self._waiter is not None and not self._waiter.done():

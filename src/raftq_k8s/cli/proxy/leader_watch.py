@@ -11,7 +11,7 @@ import logging
 import math
 import socket
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from time import monotonic
 from typing import Any, TypeAlias
 
@@ -23,6 +23,7 @@ from raftq_k8s.cli.proxy.leader_choice import LeaderChoice, ListedMember
 from raftq_k8s.client import ClientError, Unreachable, errors, http
 from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S, parse_problem
+from raftq_k8s.control_loop import ControlLoop
 
 POLL_INTERVAL_S = 1.0
 POLL_TIMEOUT_S = 2.0
@@ -84,7 +85,7 @@ class LeaderWatch:
         self._choice = LeaderChoice(servers, POLL_INTERVAL_S + POLL_TIMEOUT_S if needs_confirmation else math.inf)
         self._resolved: dict[str, tuple[str, ...]] = {}
         self._errors: dict[str, str] = {}
-        self._changed = asyncio.Event()
+        self._changed = ControlLoop(log)
         self._next_warning = -math.inf
 
     async def run(self, publish: Callable[[Destination | None], None]) -> None:
@@ -99,7 +100,8 @@ class LeaderWatch:
                     tasks[work, agent] = group.create_task(work(agent))
                 publish(self._destination())
                 self._warn_if_unconfirmed()
-                await _wait_and_clear(self._changed, POLL_INTERVAL_S)
+                await self._changed.wait(POLL_INTERVAL_S)
+                self._changed.dequeue()
 
     def _jobs(self) -> set[_Job]:
         members = self._choice.members.values()
@@ -139,7 +141,7 @@ class LeaderWatch:
                     host = self._choice.pod_ip(member) or _host_of(member)
                     found = await loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
                     self._resolved[member], has_failed = tuple(str(each[4][0]) for each in found), False
-                    self._changed.set()
+                    self._changed.enqueue()
                 except (OSError, UnicodeError) as error:
                     if not has_failed:
                         log.warning("cannot resolve %s: %s; retrying", host, error)
@@ -157,7 +159,7 @@ class LeaderWatch:
         for attempt in itertools.count():
             try:
                 if urls := self._urls(agent):
-                    url, announced = urls[attempt % len(urls)], asyncio.Event()
+                    url, announced = urls[attempt % len(urls)], ControlLoop(log)
                     if self._needs_confirmation:
                         await self._poll(agent, url, announced)  # learn the addresses before forwarding to any
                         await run_until_first_ends(
@@ -171,7 +173,7 @@ class LeaderWatch:
                 self._errors[agent] = str(error)
             finally:
                 self._choice.agent_lost(agent, monotonic())
-                self._changed.set()
+                self._changed.enqueue()
             await asyncio.sleep(RETRY_DELAY_S)
 
     def _urls(self, agent: str) -> list[str]:
@@ -180,7 +182,7 @@ class LeaderWatch:
         hosts = (f"[{each}]" if ":" in each else each for each in self._addresses(agent))
         return [f"{self._scheme}://{host}:{agent.rpartition(':')[2]}" for host in hosts]
 
-    async def _read_stream(self, agent: str, url: str, announced: asyncio.Event) -> None:
+    async def _read_stream(self, agent: str, url: str, announced: ControlLoop) -> None:
         decoder, request = http.EventStreamDecoder(), http.HttpRequest("GET", "/v1/leader/events")
         async with aclosing(self._transport.stream(url, request, STREAM_IDLE_TIMEOUT_S)) as stream:
             async for part in stream:
@@ -188,23 +190,24 @@ class LeaderWatch:
                     if event.name == "leader":
                         leader = decode(event.data, _AnnouncedLeader)
                         self._leader_reported(agent, leader.address, leader.term)
-                        announced.set()
+                        announced.enqueue()
         raise Unreachable(f"{url} closed the event stream")
 
-    async def _keep_polling(self, agent: str, url: str, announced: asyncio.Event) -> None:
+    async def _keep_polling(self, agent: str, url: str, announced: ControlLoop) -> None:
         """Poll regularly and after each event, because a new leader may have a new IP address.
 
         Return when the agent has moved, because whatever still responds at `url` is then another agent.
         """
         while url in self._urls(agent):
-            await _wait_and_clear(announced, POLL_INTERVAL_S)
+            await announced.wait(POLL_INTERVAL_S)
+            announced.dequeue()
             await self._poll(agent, url, announced)
 
-    async def _poll(self, agent: str, url: str, announced: asyncio.Event) -> None:
+    async def _poll(self, agent: str, url: str, announced: ControlLoop) -> None:
         response = await self._transport.send(url, http.HttpRequest("GET", "/v1/members"), POLL_TIMEOUT_S)
         polled = decode(_body_of(response), _PolledMembers)
         self._choice.members_reported(agent, polled.members)
-        if not announced.is_set():  # otherwise the response may be older than the event
+        if not announced.is_queued:  # otherwise the response may be older than the event
             leader = next((each.http_address for each in polled.members if each.name == polled.leader), None)
             self._leader_reported(agent, leader, polled.term)
 
@@ -212,7 +215,7 @@ class LeaderWatch:
         if self._errors.pop(agent, None):
             log.info("following the agent %s", agent)
         self._choice.leader_reported(agent, leader, term, monotonic())
-        self._changed.set()
+        self._changed.enqueue()
 
 
 def _host_of(address: str) -> str:
@@ -225,13 +228,6 @@ def _body_of(response: http.HttpResponse) -> bytes:
         problem = parse_problem(response)
         raise Unreachable(f"{response.server}: {problem.detail or problem.title}")
     return response.body
-
-
-async def _wait_and_clear(event: asyncio.Event, timeout_s: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    event.clear()
 
 
 async def run_until_first_ends(*work: Coroutine[Any, Any, object]) -> None:

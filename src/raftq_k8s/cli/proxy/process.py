@@ -25,6 +25,7 @@ from raftq_k8s.cli.proxy.forwarder import ConnectionCount, Destination, Forwarde
 from raftq_k8s.cli.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
 from raftq_k8s.client.http import HttpTransport
 from raftq_k8s.client.tls import ServerTrust
+from raftq_k8s.open_files import open_file_limit, raise_open_file_limit
 from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.transport.dialer import HostPort
 
@@ -34,8 +35,6 @@ if TYPE_CHECKING:
 if sys.platform == "win32":
     from asyncio import run as run_loop
 else:
-    import resource
-
     from uvloop import run as run_loop
 
 MAX_CONNECTIONS = 4096
@@ -90,7 +89,9 @@ async def _run(options: ProxyOptions, remote: "RemoteCluster | None") -> None:
             loop.call_soon_threadsafe(unread.set)
 
     nonblocking_output.install_stdout(end_unread)
-    count, close_after_s = ConnectionCount(_reserve_files()), options.close_after_s or 0.0
+    raise_open_file_limit()
+    limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
+    count, close_after_s = ConnectionCount(limit), options.close_after_s or 0.0
     report, locate = print_event if options.json else log_event, remote.local_address if remote else HostPort
     token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
     trust = ServerTrust(
@@ -144,17 +145,6 @@ async def _listen(
         raise _CannotListen(f"cannot listen on {address.host}:{address.port}: {reason}") from None
     listeners.callback(server.close)
     return HostPort(*server.sockets[0].getsockname()[:2])
-
-
-def _reserve_files() -> int:
-    """Raise the limit on open files as far as needed and allowed. Return for how many connections it is enough."""
-    files = 2 * MAX_CONNECTIONS + _SPARE_FILES
-    if sys.platform != "win32":
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if soft != resource.RLIM_INFINITY and soft < files:
-            files = files if hard == resource.RLIM_INFINITY else min(files, hard)
-            resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
-    return max(1, (files - _SPARE_FILES) // 2)
 
 
 if __name__ == "__main__":
