@@ -5,7 +5,7 @@ cost several megabytes in every pod that does not use TLS.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 MAX_RESPONSE_BYTES = 1 << 20
@@ -34,11 +34,19 @@ class Response(NamedTuple):
 
 def encode_request(method: str, address: tuple[str, int], path: str, headers: Mapping[str, str], body: str) -> bytes:
     """Return the bytes of a request to the host and port in `address`."""
-    host, port = address
     content = body.encode()
-    fields = {"Host": f"[{host}]:{port}" if ":" in host else f"{host}:{port}", **headers}
-    lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
-    return "\r\n".join([*lines, f"Content-Length: {len(content)}", "", ""]).encode(errors="surrogateescape") + content
+    fields = {"Host": join_address(*address), **headers, "Content-Length": str(len(content))}
+    return encode_head(method, path, fields.items()) + content
+
+
+def encode_head(method: str, path: str, headers: Iterable[tuple[str, str]]) -> bytes:
+    lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers), "", ""]
+    return "\r\n".join(lines).encode(errors="surrogateescape")
+
+
+def join_address(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_response(received: bytes, *, is_closed: bool) -> Response | None:

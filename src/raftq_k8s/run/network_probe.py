@@ -17,8 +17,9 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urljoin, urlsplit
 
+from raftq_k8s.run.http_messages import encode_head, join_address
 from raftq_k8s.run.pod_address import find_pod_address
-from raftq_k8s.run.probes import DEFAULT_PORTS, Failure, HttpGet, TcpSocket, join_address
+from raftq_k8s.run.probes import DEFAULT_PORTS, Failure, HttpGet, TcpSocket
 
 if TYPE_CHECKING:
     import ssl
@@ -110,13 +111,11 @@ def _get(request: HttpGet, deadline: float) -> tuple[int, str]:
 
 def _encode(request: HttpGet) -> bytes:
     hosts = [value for name, value in request.headers if name == "Host"]
-    lines = [
-        f"GET {quote(request.path, safe=string.punctuation, errors='surrogateescape')} HTTP/1.1",
-        f"Host: {hosts[0] if hosts else join_address(request.host, request.port)}",
-        *(f"{name}: {value}" for name, value in request.headers if name != "Host"),
-        *([] if "Connection" in dict(request.headers) else ["Connection: close"]),
-    ]
-    return "\r\n".join([*lines, "", ""]).encode(errors="surrogateescape")
+    headers = [("Host", hosts[0] if hosts else join_address(request.host, request.port))]
+    headers += [each for each in request.headers if each[0] != "Host"]
+    if "Connection" not in dict(headers):
+        headers.append(("Connection", "close"))
+    return encode_head("GET", quote(request.path, safe=string.punctuation, errors="surrogateescape"), headers)
 
 
 def _read_head(response: io.BufferedIOBase) -> tuple[int, dict[str, str]]:

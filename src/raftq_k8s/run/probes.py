@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from raftq_k8s.run.agent_address import RELEASE
+from raftq_k8s.run.http_messages import join_address
 from raftq_k8s.run.pod_address import is_local
 from raftq_k8s.text_input import trim
 
@@ -253,8 +254,3 @@ def _health_check_action(target: str) -> HttpGet | TcpSocket:
     authority = join_address(host, port).removesuffix(f":{DEFAULT_PORTS[parts.scheme]}")
     headers = (("Host", authority), ("Accept-Encoding", "identity"), *RELEASE.items())
     return HttpGet(host, port, path, parts.scheme, headers, follows_redirects=False, target=target)
-
-
-def join_address(host: str, port: int) -> str:
-    """Return `HOST:PORT`, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
