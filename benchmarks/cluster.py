@@ -750,7 +750,7 @@ def _measure_web_slow_proxy(stage: Stage) -> Iterator[Figure]:
 
 def _measure_web_broken(stage: Stage) -> Iterator[Figure]:
     with web_example.installed(stage.access, stage.image) as example:
-        count = web.break_all(example, stage.idle_seconds)
+        count = example.break_all(stage.idle_seconds)
     yield figure(f"Raft elections in {stage.idle_seconds:g} s while no pod's application is ready", "", "1", [count])
 
 

@@ -8,10 +8,8 @@ import signal
 import time
 from collections.abc import Callable
 
-from tests.support import timeouts
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.web_example import CONTAINER, Visitors, WebExample
-from tests.support.waiting import eventually
 
 _CALM_S = 2.0
 """Time for kube-proxy to apply earlier changes, with its default `minSyncPeriod` of one second."""
@@ -55,16 +53,6 @@ def roll_out(example: WebExample, faults: Faults) -> int:
     """Return the number of failed connections."""
     _calm_leader(example)
     return _count_failures(example, example.release.restart)
-
-
-def break_all(example: WebExample, seconds: float) -> int:
-    """Make every server unready, the leader's first. Return the number of elections in the given time."""
-    release = example.release
-    first = release.wait_settled()
-    for pod in sorted(release.members, key=lambda name: name != first.name):
-        example.set_ready(pod, False)
-    time.sleep(seconds)
-    return eventually(release.leading, "a leader", timeouts.RECOVERY_S).term - first.term
 
 
 def _calm_leader(example: WebExample) -> str:

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.web import break_all
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
@@ -91,7 +90,7 @@ def test_outage_of_the_whole_api_moves_no_leader_whose_pod_stays_ready(
 def test_all_applications_broken_cause_no_chain_of_elections(
     release: Release, example: WebExample, figures: list[str]
 ) -> None:
-    elections = break_all(example, ALL_BROKEN_S)
+    elections = example.break_all(ALL_BROKEN_S)
     figures.append(f"elections in {ALL_BROKEN_S:g} s with all applications broken: {elections}")
     assert not any(pod.ready for pod in release.pods.values())
     assert elections <= 1  # the leader breaks first, and may hand over before Kubernetes has marked the followers

@@ -50,6 +50,15 @@ class WebExample:
         command = ("rm", "-f") if ready else ("touch",)
         self.release.kubectl("exec", pod, "--container", CONTAINER, "--", *command, "/tmp/unready")
 
+    def break_all(self, seconds: float) -> int:
+        """Make every server unready, the leader's first. Return the number of elections in the given time."""
+        release = self.release
+        first = release.wait_settled()
+        for pod in sorted(release.members, key=lambda name: name != first.name):
+            self.set_ready(pod, False)
+        time.sleep(seconds)
+        return eventually(release.leading, "a leader", timeouts.RECOVERY_S).term - first.term
+
     def marked_unready_at(self, pod: str, since: float) -> float | None:
         """Return the time at which the watch first showed the pod as not Ready, if it did."""
         changes = (each for each in self.release.watch.pods.history if isinstance(each, Changed))
