@@ -35,7 +35,7 @@ from raftq_k8s.run.probes import Probes, parse_probes, probes_of_health_check
 from raftq_k8s.run.program_health import HealthWatch
 from raftq_k8s.run.request_schedule import REPORT_MS, RETRY_MS, RequestSchedule
 from raftq_k8s.run.termination_log import TerminationLog
-from raftq_k8s.run.watchdog import PACKET_BYTES
+from raftq_k8s.run.watchdog_link import WatchdogLink, WatchdogReport
 
 _KEEPS_REPORT_MS = 600_000.0
 """Milliseconds for which `raftq run --on-outage keep` retries reporting the program's exit before it gives up.
@@ -81,7 +81,7 @@ class RunCandidate:
         self._state = state
         self._schedule = RequestSchedule(state)
         self._agents = agents
-        self._watchdog = watchdog
+        self._watchdog = WatchdogLink(watchdog)
         self._termination_log = termination_log
         self._request: ElectionRequest | None = None
         """The request that has been sent and not yet answered, if any."""
@@ -142,12 +142,11 @@ class RunCandidate:
         due_at = self._schedule.due_at if self._request is None else max(now, self._answer_by)
         if self._request is None and due_at <= now:
             due_at = now + RETRY_MS[-1]
-        ready, _, _ = select.select(
-            {self._watchdog, self._signals, self._answers}, [], [], max(0.0, min(due_at, self._exit_by) - now) / 1000
-        )
+        sockets = {self._watchdog.socket, self._signals, self._answers}
+        ready, _, _ = select.select(sockets, [], [], max(0.0, min(due_at, self._exit_by) - now) / 1000)
         if self._signals in ready:
             self._signals.recv(4096)
-        if self._watchdog in ready:
+        if self._watchdog.socket in ready:
             self._receive_report()
         if self._request is not None and self._answers in ready:
             self._receive_answer()
@@ -197,7 +196,7 @@ class RunCandidate:
         self._cluster = cluster or self._cluster
 
     def _forget_request(self) -> None:
-        self._request, self._answers = None, self._watchdog
+        self._request, self._answers = None, self._watchdog.socket
 
     def _failed(self, error: AgentUnavailable) -> None:
         if self._agents.begins_round:
@@ -252,7 +251,7 @@ class RunCandidate:
         if self._readiness is not None:
             self._readiness.publish()  # likewise, because a program that crashes at once must use up its trial
         if (order := self._state.order()) is not None:
-            self._watchdog.send(json.dumps(order).encode())
+            self._watchdog.send(order)
         self._follow_health()
         if self._request is not None and self._state.next_request(self._asked_at) != self._request:
             self._agents.drop()
@@ -294,10 +293,8 @@ class RunCandidate:
             self._signal_writer.send(b"\0")
 
     def _receive_report(self) -> None:
-        packet = self._watchdog.recv(PACKET_BYTES)
-        if not packet:  # the watchdog has exited, and the program with it
+        if (report := self._watchdog.receive()) is None:
             sys.exit(1)
-        report = json.loads(packet)
         if not self._state.ends_start(report):
             if report.get("running"):
                 self._started_at = boottime()
@@ -312,7 +309,7 @@ class RunCandidate:
             self._exit_code = report.get("exit", 0) or self._exit_code  # an unhealthy program's exit code 0 becomes 1
         self._change(self._schedule.ended)
 
-    def _log_exit(self, report: dict[str, Any]) -> None:
+    def _log_exit(self, report: WatchdogReport) -> None:
         """Log the program's exit. Add a hint if it failed to start, or exited on its own within 10 seconds."""
         ran_ms = boottime() - self._started_at
         if "error" in report:

@@ -39,7 +39,7 @@ from raftq_k8s.run.agent_connection import AgentConnection, load_tls
 from raftq_k8s.run.container import PROGRAM_HEADER, container_of_watchdog
 from raftq_k8s.run.http_messages import MalformedResponse, Response
 from raftq_k8s.run.image_variables import variables_for_command
-from raftq_k8s.run.watchdog import PACKET_BYTES
+from raftq_k8s.run.watchdog_link import WatchdogLink
 from raftq_k8s.text_input import trim
 
 _POLL_INTERVAL_S = 0.25
@@ -139,7 +139,7 @@ def _authorization(token_file: Path | None) -> dict[str, str]:
 class SidecarClient:
     def __init__(self, agent: ApplicationClient, watchdog: socket.socket) -> None:
         self._agent = agent
-        self._watchdog = watchdog
+        self._watchdog = WatchdogLink(watchdog)
         self._start = 0
         self._key = urandom(8).hex()
         """Random ID of the program's current run, or of its next run if it is not running."""
@@ -217,8 +217,7 @@ class SidecarClient:
         environment = variables_for_command() | environment
         # Agents of the first 0.1.0 release send only `ask_left_ms`.
         deadline = "renew_deadline_ms" if "renew_deadline_ms" in state else "ask_left_ms"
-        order = {"start": self._start, "terminate_at": asked_at + state[deadline], "kill_at": self._kill_at}
-        self._send(order | {"environment": environment})
+        self._watchdog.order_run(self._start, asked_at + state[deadline], self._kill_at, environment)
         if self._runs and state["state"] == "starting":
             self._agent.report(self._key, state="promoted", term=self._term)
 
@@ -226,7 +225,7 @@ class SidecarClient:
         self._wanted = False
         if self._may_run:
             self._stops += 1
-            self._send({"start": 0, "stop": self._stops, "kill_at": self._kill_at})
+            self._watchdog.order_stop(self._stops, self._kill_at)
 
     def _ended(self) -> None:
         """Record the program's exit, and try to report it to the agent.
@@ -253,9 +252,6 @@ class SidecarClient:
                 self._agent.report(key, state="stopped", term=term)
             self._unreported = None
 
-    def _send(self, order: dict[str, Any]) -> None:
-        self._watchdog.send(json.dumps(order).encode())
-
     def _receive_reports(self, duration_s: float) -> int | None:
         """Process messages from the watchdog for up to `duration_s` seconds.
 
@@ -263,12 +259,10 @@ class SidecarClient:
         """
         until = time.monotonic() + duration_s
         while (remaining_s := until - time.monotonic()) > 0:
-            if not select.select([self._watchdog], [], [], remaining_s)[0]:
+            if not select.select([self._watchdog.socket], [], [], remaining_s)[0]:
                 return None
-            packet = self._watchdog.recv(PACKET_BYTES)
-            if not packet:
-                return 1  # the watchdog has exited, and the program with it
-            report = json.loads(packet)
+            if (report := self._watchdog.receive()) is None:
+                return 1
             until = min(until, time.monotonic() + _AFTER_REPORT_S)
             if report["start"] == 0:
                 if report["stop"] == self._stops and not self._wanted:  # otherwise the report is stale
@@ -280,7 +274,7 @@ class SidecarClient:
                     print(f"raftq run: {report['error']}", file=sys.stderr, flush=True)
                 self._ended()
                 if self._ending or not report["asked"]:
-                    return int(report["exit"])
+                    return report["exit"]
                 self._wanted = False
         return None
 
