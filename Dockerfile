@@ -8,6 +8,15 @@
 # image, which needs Python 3.11 or later.
 ARG PYTHON_IMAGE=python:3.13-slim
 
+FROM ${PYTHON_IMAGE} AS launcher
+WORKDIR /build
+COPY tools/image/launcher.c tools/image/build_launcher.py tools/image/requirements.txt ./
+# The compiler is removed in the same step, because it would take 400 MB in the build cache.
+RUN python3 -m venv compiler \
+    && compiler/bin/pip install --no-cache-dir --quiet --no-compile --require-hashes --requirement requirements.txt \
+    && compiler/bin/python build_launcher.py /launcher \
+    && rm -r compiler
+
 FROM ${PYTHON_IMAGE} AS build
 WORKDIR /build
 # Install the sections `runtime` and `build` of constraints.txt into separate virtual environments. This layer is
@@ -33,6 +42,7 @@ RUN if [ -n "$COMMIT" ]; then echo "$COMMIT" > src/raftq_k8s/commit.txt; fi \
 RUN python3 -m compileall -q --invalidation-mode unchecked-hash /opt/raftq/lib
 COPY tools/image/portable_folder.py .
 RUN PATH=$PWD/tools/bin:$PATH /opt/raftq/bin/python portable_folder.py /raftq
+COPY --from=launcher /launcher/ /raftq/
 
 FROM ${PYTHON_IMAGE}
 LABEL org.opencontainers.image.title="raftq" \

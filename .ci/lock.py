@@ -9,8 +9,11 @@ two:
 - kubectl: the additional dependencies of the extra `kubectl`. The tests need them too, and the krew plugin contains
   this section and the runtime section
 
-The file is written only if the packages have wheels for every supported platform, because users need not have a
-compiler. With `--check`, the script checks the existing file for wheels and changes nothing.
+The script also pins the compiler of the image's launcher, in tools/image/requirements.txt. That package is large, and
+only the Dockerfile installs it.
+
+The files are written only if the packages have wheels for every supported platform, because users need not have a
+compiler. With `--check`, the script checks constraints.txt for wheels and changes nothing.
 """
 
 import argparse
@@ -23,6 +26,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 TARGET = ROOT / "constraints.txt"
 BUILD = ["hatchling", "editables", "patchelf", "setuptools", "wheel"]
+COMPILER = ["ziglang; platform_machine == 'x86_64' or platform_machine == 'aarch64'"]
 UNCAPPED = ["cryptography>=49; sys_platform != 'darwin' or platform_machine != 'x86_64'"]
 """uv prefers one version for all platforms, so the limit for Intel Macs would otherwise hold back the image too."""
 COMPILE = [str(Path(sys.prefix, "bin", "uv")), "pip", "compile", "--quiet"]
@@ -82,6 +86,12 @@ def newest_constraints() -> str:
     return text
 
 
+def lock_compiler() -> None:
+    entries = resolve("-", "--only-binary=:all:", requirements=COMPILER)["ziglang"]
+    header = "# The C compiler for launcher.c. Written by `make lock`; do not edit."
+    (ROOT / "tools/image/requirements.txt").write_text("\n".join([header, *entries, ""]))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="Write constraints.txt.")
     parser.add_argument("--check", action="store_true", help="only check that the existing pins have wheels")
@@ -91,6 +101,7 @@ def main() -> None:
         remedy = "If a wheel is missing, limit the package's version for that platform in pyproject.toml."
         sys.exit("\n\n".join([*problems, f"{TARGET.name} was not changed. {remedy}"]))
     if not only_check:
+        lock_compiler()
         TARGET.write_text(text)
 
 

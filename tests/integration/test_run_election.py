@@ -24,11 +24,12 @@ from tests.support.agents.kubelet_container import prefix
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import SINGLETON, Journal, children
 from tests.support.kube.cluster_authority import ClusterAuthority
-from tests.support.prerequisites import USER_NAMESPACES, needs_root
+from tests.support.prerequisites import C_COMPILER, USER_NAMESPACES, needs_root
 from tests.support.programs.fake_agent import FakeAgent
 from tests.support.programs.untrusted_server import untrusted_server
 from tests.support.running_process import alive
 from tests.support.waiting import until
+from tools.image.build_launcher import compile_launcher
 
 LEASE_S = 5.0
 STOP_TIMEOUT_S = 1.0
@@ -255,9 +256,11 @@ async def test_program_goes_on_when_the_leader_is_killed(cluster, wrappers):
 def other_image(tmp_path_factory):
     """Root directory with nothing but the folder for other images."""
     USER_NAMESPACES.require()  # a container that forbids them does not let root create a mount namespace either
+    C_COMPILER.require()
     root = tmp_path_factory.mktemp("image")
     command = [sys.executable, "tools/image/portable_folder.py", root / "raftq"]
     processes.run(command, check=True)
+    compile_launcher(root / "raftq/raftq", "cc")
     # Of another C library, as far as a loader can see: it needs one that is not there.
     library = root / "iconv.so"
     shutil.copy(next((root / "raftq/lib").glob("libm.so*")), library)

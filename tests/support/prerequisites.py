@@ -74,6 +74,7 @@ HELM_3 = Prerequisite("helm3 (Helm 3, to compare it with Helm 4) is not installe
 KUBECTL = Prerequisite("kubectl is not installed", _MAKE_TOOLS, _on_path("kubectl"))
 GIT = Prerequisite("git is not installed", "sudo apt-get install git", _on_path("git"))
 CURL = Prerequisite("curl is not installed", "sudo apt-get install curl", _on_path("curl"))
+C_COMPILER = Prerequisite("cc is not installed", "sudo apt-get install gcc", _on_path("cc"))
 CHROMIUM = Prerequisite("chromium is not installed", "sudo apt-get install chromium", _on_path("chromium"))
 PROMETHEUS = Prerequisite(
     "prometheus or promtool is not installed", "sudo apt-get install prometheus", _on_path("prometheus", "promtool")

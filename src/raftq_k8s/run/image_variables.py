@@ -1,7 +1,7 @@
 """Passes environment variables such as `LD_PRELOAD` to COMMAND, but hides them from the interpreter of `raftq run`.
 
 An image may use variables to preload a library or to choose a different allocator. They are meant for the image's C
-library, whereas the directory `/raftq` brings its own. The launcher in that directory (`tools/image/`)
+library, whereas the directory `/raftq` brings its own. The launcher in that directory (`tools/image/launcher.c`)
 therefore hides them before it starts an interpreter, by setting the highest bit of the first character of each name. No
 process of `raftq run` has them in its environment. They reach COMMAND as part of the order to start it.
 
