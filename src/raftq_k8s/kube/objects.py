@@ -148,7 +148,6 @@ class Container(msgspec.Struct, frozen=True, rename="camel"):
     restart_policy: str | None = None
     """The container's restart policy. `Always` makes an init container a sidecar."""
     image: str = ""
-    image_pull_policy: str | None = None
     env: tuple[EnvVar, ...] = ()
     env_from: tuple[EnvFromSource, ...] = ()
     volume_mounts: tuple[VolumeMount, ...] = ()
@@ -174,7 +173,6 @@ class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
     hostname: str | None = None
     hostname_override: str | None = None
     node_name: str | None = None
-    service_account_name: str | None = None
     volumes: tuple[PodVolume, ...] = ()
 
 
