@@ -9,6 +9,8 @@ from contextlib import suppress
 import aiohttp
 from aiohttp import web
 
+from tests.support.waiting import until
+
 NAMESPACE = "/api/v1/namespaces/shop"
 
 
@@ -65,6 +67,8 @@ class FakePodsApi:
         """Bytes of a response through the API after which the connection breaks."""
         self.unreachable = set()
         """Pods to which no port can be forwarded."""
+        self.stalled = set()
+        """Pods for which a request to forward a port gets no response."""
         self.rejected = set()
         """Values of Authorization with which no port is forwarded."""
         self.garbled = set()
@@ -84,6 +88,7 @@ class FakePodsApi:
     async def _start(self):
         application = web.Application()
         application.router.add_routes(self._more_routes())
+        application.router.add_get(NAMESPACE, self._read_namespace)
         application.router.add_get(f"{NAMESPACE}/pods", self._list)
         application.router.add_get(f"{NAMESPACE}/secrets/raftq-auth", self._read_secret)
         application.router.add_get(f"{NAMESPACE}/services/{{name}}", self._read_service)
@@ -122,6 +127,9 @@ class FakePodsApi:
         if kind == "log":
             return web.Response(text=self.lists[kind])
         return web.json_response({"items": self.lists[kind]})
+
+    async def _read_namespace(self, request):
+        return web.json_response({"metadata": identity("shop")})
 
     async def _read_service(self, request):
         name = request.match_info["name"]
@@ -166,7 +174,7 @@ class FakePodsApi:
         if name in self.redirects and path != "v1/tls":
             return web.Response(status=307, headers={"Location": f"{self.redirects[name]}/{path}"})
         url = f"{scheme or 'http'}://127.0.0.1:{self._http_port}/{path}"
-        sent = {key: value for key, value in request.headers.items() if key.startswith("Raftq-")}
+        sent = {key: value for key, value in request.headers.items() if key.startswith(("Raftq-", "If-"))}
         async with (
             aiohttp.ClientSession() as session,
             session.get(url, params=request.query, headers=sent, ssl=False) as response,
@@ -186,7 +194,9 @@ class FakePodsApi:
         self.connections.append(("portforward", request.match_info["pod"]))
         if request.headers.get("Authorization") in self.rejected:
             return web.Response(status=401)
-        if request.match_info["pod"] in self.unreachable:
+        if request.match_info["pod"] in self.stalled:
+            await until(lambda: request.transport is None, "the end of the connection")
+        if request.match_info["pod"] in self.unreachable | self.stalled:
             return web.Response(status=500)
         port = int(request.query["ports"]).to_bytes(2, "little")
         websocket = web.WebSocketResponse(protocols=["v4.channel.k8s.io"])

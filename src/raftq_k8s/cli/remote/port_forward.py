@@ -23,8 +23,19 @@ _TLS_HANDSHAKE = b"\x16"
 async def forward(api: RemoteClient, pod: str, port: int) -> int:
     """Start forwarding a free loopback port to `port` of the pod, and return the local port number.
 
-    Forwarding continues until the event loop stops.
+    Forwarding continues until `api` is closed.
     """
+    connections: set[asyncio.Task[None]] = set()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if api.is_closed:
+            writer.close()
+            return
+        # If asyncio created this task, it would log the task's cancellation as an error.
+        task = asyncio.create_task(serve(reader, writer))
+        connections.add(task)
+        task.add_done_callback(connections.discard)
+        task.add_done_callback(lambda _: writer.close())
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         request = b""
@@ -42,13 +53,10 @@ async def forward(api: RemoteClient, pod: str, port: int) -> int:
             # A TLS client would conclude from a plain response that the agent does not serve TLS.
             if port == HTTP_PORT and not request.startswith(_TLS_HANDSHAKE):
                 await _refuse(reader, writer, f"{pod}: {error}")
-        # Python 3.11 would log a cancelled handler as an error.
-        except (ConnectionError, asyncio.CancelledError):
+        except ConnectionError:
             pass
-        finally:
-            writer.close()
 
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    server = await asyncio.start_server(accept, "127.0.0.1", 0)
     local_port: int = server.sockets[0].getsockname()[1]
     return local_port
 
@@ -86,7 +94,7 @@ async def _refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, re
     """Send the local client a 503 response with `reason` as its detail. The client can then try another pod."""
     body = describe_problem(reason)
     head = "HTTP/1.1 503 Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
-    with suppress(ConnectionError):
+    with suppress(OSError):  # the client may have gone
         writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
         writer.write_eof()
         # Read the rest of the request, or the kernel would reset the connection before the client reads the response.

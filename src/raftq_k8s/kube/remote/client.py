@@ -78,6 +78,10 @@ class RemoteClient(KubeApi):
     async def __aexit__(self, *_: object) -> None:
         await self._http.close()
 
+    @property
+    def is_closed(self) -> bool:
+        return self._http.closed
+
     async def call(self, request: KubeRequest, decode: Callable[[bytes], _Decoded]) -> _Decoded:
         async with self.open(request, timeout_s=_TIMEOUT_S) as response:
             content = await response.read()
@@ -195,6 +199,10 @@ class RemoteClient(KubeApi):
         proxy = "" if self._proxy is None else f"the proxy {self._proxy.with_user(None)}"
         try:
             yield
+        except RuntimeError as error:  # aiohttp's error for a closed session
+            if not self.is_closed:
+                raise
+            raise KubeUnreachable("the connection to the Kubernetes API was closed") from error
         except aiohttp.WSServerHandshakeError as error:
             raise KubeUnreachable(
                 f"cannot connect to the pod through the Kubernetes API: status {error.status} {error.message}"
