@@ -6,10 +6,8 @@
 #
 # A cluster administrator applies this file once, and it covers all raftq installations in the Kubernetes cluster. It
 # needs Kubernetes 1.30 or later. The policies recognize the agents by their ServiceAccount, or by the names of their
-# pods.
-#
-# Warning: Names can also match another workload. Any pod NAME-SUFFIX is restricted like an agent when it updates the
-# Secret NAME-auth or the ConfigMap NAME-bootstrap.
+# pods. Pods, Secrets and ConfigMaps are checked only if they have the label app.kubernetes.io/name=raftq or
+# raftq.io/sidecar, so other workloads with similar names are not affected.
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -104,6 +102,10 @@ spec:
         operations: [UPDATE]
         resources: [secrets]
   matchConditions:
+    - name: object-of-the-chart-or-of-the-sidecar
+      expression: >-
+        has(oldObject.metadata.labels) && oldObject.metadata.labels.exists(k,
+          k == 'raftq.io/sidecar' || k == 'app.kubernetes.io/name' && oldObject.metadata.labels[k] == 'raftq')
     - name: by-a-pod-of-the-same-cluster
       expression: >-
         has(request.userInfo.extra) && 'authentication.kubernetes.io/pod-name' in request.userInfo.extra &&
@@ -114,6 +116,9 @@ spec:
       expression: >-
         has(object.immutable) == has(oldObject.immutable) && (!has(oldObject.data) || has(object.data) &&
         oldObject.data.all(k, size(oldObject.data[k]) == 0 || k in object.data && object.data[k] == oldObject.data[k]))
+    # Without the labels, this policy would not apply to the next update.
+    - message: a raftq agent must not change the labels of its Secret
+      expression: has(object.metadata.labels) && object.metadata.labels == oldObject.metadata.labels
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -136,6 +141,10 @@ spec:
         operations: [UPDATE]
         resources: [configmaps]
   matchConditions:
+    - name: object-of-the-chart-or-of-the-sidecar
+      expression: >-
+        has(oldObject.metadata.labels) && oldObject.metadata.labels.exists(k,
+          k == 'raftq.io/sidecar' || k == 'app.kubernetes.io/name' && oldObject.metadata.labels[k] == 'raftq')
     - name: by-a-pod-of-the-same-cluster
       expression: >-
         has(request.userInfo.extra) && 'authentication.kubernetes.io/pod-name' in request.userInfo.extra &&
@@ -152,6 +161,9 @@ spec:
         has(object.data) && 'cluster' in object.data && size(object.data['cluster']) > 0 &&
         'term' in object.data && object.data['term'].matches('^[0-9]{1,10}$') &&
         int(object.data['term']) >= variables.oldTerm
+    # Without the labels, this policy would not apply to the next update.
+    - message: a raftq agent must not change the labels of the bootstrap ConfigMap
+      expression: has(object.metadata.labels) && object.metadata.labels == oldObject.metadata.labels
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

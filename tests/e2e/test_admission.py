@@ -154,6 +154,35 @@ def test_agent_does_not_weaken_the_bootstrap_record(writer: AgentAccount, data: 
     assert writer.denial("configmaps", f"{NAME}-bootstrap", {"data": data}) == BOOTSTRAP_RECORD
 
 
+PROTECTED = [("secrets", f"{NAME}-auth", SECRET_VALUES), ("configmaps", f"{NAME}-bootstrap", BOOTSTRAP_RECORD)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("resource", "name", "rule"), PROTECTED)
+def test_agent_does_not_remove_the_label_that_the_policy_matches(
+    writer: AgentAccount, resource: str, name: str, rule: Rule
+) -> None:
+    assert writer.denial(resource, name, metadata(labels={"app.kubernetes.io/name": None})) == (rule[0], 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("resource", "name", "rule"), PROTECTED)
+@pytest.mark.parametrize("labels", [{}, {"app.kubernetes.io/name": "vault"}, {"raftq.io/sidecar": NAME}], ids=str)
+def test_matching_name_restricts_only_objects_with_a_label_of_raftq(
+    installed: Release, writer: AgentAccount, resource: str, name: str, rule: Rule, labels: dict[str, str]
+) -> None:
+    def set_labels(value: dict[str, str]) -> None:
+        patch = json.dumps([{"op": "add", "path": "/metadata/labels", "value": value}])
+        installed.kubectl("patch", resource, name, "--type=json", f"--patch={patch}")
+
+    original = installed.get(resource, name)["metadata"]["labels"]
+    set_labels(labels)
+    try:
+        assert writer.denial(resource, name, {"data": None}) == (rule if "raftq.io/sidecar" in labels else None)
+    finally:
+        set_labels(original)
+
+
 @pytest.mark.parametrize(("target", "accepted"), [(WRITER, True), (PEER, False), (None, False)])
 def test_agent_routes_clients_to_no_pod_but_its_own(
     installed: Release, writer: AgentAccount, target: str | None, accepted: bool
