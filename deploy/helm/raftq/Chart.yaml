@@ -7,6 +7,6 @@ appVersion: 0.4.0
 # persistentVolumeClaimRetentionPolicy is on by default from 1.27 on.
 kubeVersion: ">=1.27.0-0"
 keywords: [raft, leader-election, consensus, statefulset]
-annotations: # deploy/release/chart.py adds more annotations when it packages the chart
+annotations: # tools/release/chart.py adds more annotations when it packages the chart
   artifacthub.io/category: networking
   artifacthub.io/license: MIT

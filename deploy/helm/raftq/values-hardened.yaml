@@ -1,4 +1,4 @@
-# Values for a Kubernetes cluster that several teams share. docs/hardening.md explains how to use them.
+# Values for a Kubernetes cluster that several teams share. docs/security.md explains how to use them.
 # Add only the source of the certificate, which is either a cert-manager issuer or your own Secret:
 #
 #     helm install raftq CHART --namespace raftq --values values-hardened.yaml --set tls.issuerRef.name=ISSUER

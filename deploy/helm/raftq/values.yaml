@@ -106,7 +106,7 @@ proxy:
   # Port on which the proxy serves its metrics, over plain HTTP and without a token.
   metricsPort: 7481
   # Additional command-line options of the proxy. For example, `["--close-after=2"]` gives connections to a former
-  # leader 2 s to finish, instead of 1 s. Keep that time below `drainSeconds`.
+  # leader 2 s to finish, instead of 1 s. That time must not exceed `drainSeconds`.
   extraArgs: []
   # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply.
   resources: {}
@@ -209,7 +209,8 @@ tls:
   secretName: ""
   # The cert-manager issuer, for example `{name: my-issuer, kind: ClusterIssuer}`. The chart then creates a Certificate
   # for the Services, the pods and `localhost`, and the pods start once cert-manager has written its Secret. The issuer
-  # must provide `ca.crt`, as the CA and Vault issuers do, unless you set `tls.publicName`.
+  # must provide `ca.crt`, as the CA and Vault issuers do, unless you set `tls.publicName`. Do not use a SelfSigned
+  # issuer, because its first renewal locks out all clients.
   issuerRef: {}
   # Additional DNS names for the Certificate of `tls.issuerRef`, for example the host name of a load balancer.
   extraDnsNames: []
@@ -247,9 +248,9 @@ peers:
   # NAME-auth. For the method `tls`, the Secret needs the keys `tls.crt`, `tls.key` and `ca.crt`, and the certificate
   # must be valid for `*.NAME-headless.NAMESPACE.svc`.
   secretName: ""
-  # The cert-manager issuer for `peers.authentication=tls`, for example `{name: my-issuer, kind: Issuer}`. The chart
-  # then creates a Certificate, and the pods start once cert-manager has written the certificate's Secret (by default
-  # NAME-tls).
+  # The cert-manager issuer of the members' certificate, for example `{name: my-issuer, kind: Issuer}`. It must provide
+  # `ca.crt`, and should not be a SelfSigned issuer. The chart creates the Certificate (by default NAME-tls) even before
+  # you set `peers.authentication=tls`, so that it can be issued while the members still run (docs/tls.md).
   issuerRef: {}
 
 # NetworkPolicies for the agents' pods (docs/network-policies.md).
@@ -366,6 +367,10 @@ rbac:
   # yourself. Without them, a new raftq cluster cannot bootstrap. A running one still elects leaders and accepts writes,
   # but does not update the pod labels that the Services select.
   create: true
+  # Namespaces of singletons, in which the chart creates the Role NAME-programs. It lets the agents read every pod
+  # there, which speeds up the failover after repeated crashes, and which `--on-outage keep` needs (docs/rbac.md). The
+  # namespaces must already exist.
+  singletonNamespaces: []
   # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read (docs/rbac.md). It allows
   # listing pods and Services in the agents' namespace, and GET requests to the agents' port 7480 through the Kubernetes
   # API. It gives no access to Secrets or to other pods.

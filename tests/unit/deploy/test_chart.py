@@ -243,7 +243,7 @@ def test_examples_name_settings_that_there_are(file: Path) -> None:
     assert set(re.findall(r"\bRAFTQ_\w+", text)) <= variables
     assert set(re.findall(r"(?<![-\w])--[a-z][-a-z]+(?==)", text)) <= {
         each.flag for each in all_settings().values()
-    } | {"--replicas", "--close-after"}  # options of kubectl and of the proxy
+    } | {"--replicas", "--close-after", "--on-outage"}  # options of kubectl, the proxy and the wrapper
 
 
 def test_all_members_start_at_once_and_keep_their_volumes(deployment: Deployment) -> None:
@@ -925,6 +925,26 @@ def test_notes_forward_a_port_that_outlives_the_leader(
 
 def test_notes_of_a_default_installation(deployment: Deployment, tmp_path: Path, snapshot: Callable[..., None]) -> None:
     snapshot(deployment.template(chart=copy_with_notes(tmp_path / "chart")).notes())
+
+
+@pytest.mark.parametrize("unlabelled", [[], ["prometheusRule"], ["podMonitor", "prometheusRule"]], ids=str)
+def test_notes_name_the_missing_monitoring_labels(
+    deployment: Deployment, tmp_path: Path, unlabelled: list[str]
+) -> None:
+    kinds = ("podMonitor", "prometheusRule")
+    values = {each: {"enabled": True, "labels": {} if each in unlabelled else {"release": "a"}} for each in kinds}
+    notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), monitoring=values).notes()
+    assert [each for each in kinds if f"monitoring.{each}.labels.release" in notes] == unlabelled
+
+
+def test_agents_may_watch_the_pods_in_the_namespaces_of_singletons(deployment: Deployment) -> None:
+    chart = deployment.template(namespace="agents", rbac={"singletonNamespaces": ["shop", " shop", ""]})
+    role, binding = chart.one("Role", "raftq-programs"), chart.one("RoleBinding", "raftq-programs")
+    assert role["metadata"]["namespace"] == binding["metadata"]["namespace"] == "shop"
+    assert role["rules"] == [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list", "watch"]}]
+    assert binding["roleRef"]["name"] == "raftq-programs"
+    assert binding["subjects"] == [{"kind": "ServiceAccount", "name": "raftq", "namespace": "agents"}]
+    assert chart.pod() == deployment.template(namespace="agents").pod()
 
 
 def test_two_renderings_are_equal(deployment: Deployment) -> None:

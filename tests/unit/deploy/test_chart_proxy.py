@@ -113,3 +113,11 @@ def test_port_or_name_that_is_taken_is_refused(deployment: Deployment, key: str,
         render(deployment, proxy={"ports": [WEB_PORT | {key: value}, PORTS[1]]})
     assert "proxy.ports" in refused.value.chart_message
     assert str(value) in refused.value.chart_message
+
+
+@pytest.mark.parametrize("arguments", [["--close-after=3.5"], ["--close-after=1", "--close-after", "4", "--wait=1"]])
+def test_closing_delay_must_fit_into_the_drain_time(deployment: Deployment, arguments: list[str]) -> None:
+    proxy = {"ports": PORTS, "extraArgs": arguments}
+    with pytest.raises(Refused, match=r"--close-after.*drainSeconds"):
+        render(deployment, proxy=proxy)
+    assert proxy_of(render(deployment, proxy=proxy, drainSeconds=4))["args"][-1] == arguments[-1]

@@ -138,6 +138,7 @@ serviceAccount:
   annotations: {}
 rbac:
   create: true
+  singletonNamespaces: [default]
   cli:
     create: true
     subjects:

@@ -360,3 +360,10 @@ reordering it does not restart the pods.
 {{- range .Values.leaderServices.namespaces }}{{ $names = append $names (trim .) }}{{ end -}}
 {{- $names | compact | uniq | sortAlpha | default (list .Release.Namespace) | toJson -}}
 {{- end -}}
+
+{{/* Return the namespaces that get the Role NAME-programs, as a JSON list. */}}
+{{- define "raftq.singletonNamespaces" -}}
+{{- $names := list -}}
+{{- range .Values.rbac.singletonNamespaces }}{{ $names = append $names (trim .) }}{{ end -}}
+{{- $names | compact | uniq | sortAlpha | toJson -}}
+{{- end -}}

@@ -111,9 +111,21 @@ RAFTQ_CA_FILE: {secret: {{ include "raftq.httpCertificateSecret" . | quote }}, k
 {{- end -}}
 {{- end -}}
 
-{{/* Reject ports and names of the proxy that are already used in the pod. */}}
+{{/* Reject a --close-after with which connections would outlive a terminating application. The last one counts. */}}
+{{- define "raftq.validateCloseAfter" -}}
+{{- $drain := div (include "raftq.drainMilliseconds" .) 1000 -}}
+{{- with regexFindAll "--close-after[= ]+[^ ]+" (join " " .Values.proxy.extraArgs) -1 -}}
+{{- $seconds := regexReplaceAll "^--close-after[= ]+" (last .) "" | float64 -}}
+{{- if gt $seconds (float64 $drain) -}}
+{{- fail (printf "proxy.extraArgs: --close-after (%v s) exceeds the drain time (%d s), so a terminating application would stop before its connections have finished; lower --close-after, or raise drainSeconds" $seconds $drain) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Reject invalid options of the proxy, and ports and names that are already used in the pod. */}}
 {{- define "raftq.validateProxy" -}}
 {{- if .Values.proxy.ports -}}
+{{- include "raftq.validateCloseAfter" . -}}
 {{- $owners := dict "7400" "the agent" "7480" "the agent" "raft" "the agent" "http" "the agent" -}}
 {{- range .Values.proxy.ports -}}
 {{- /* Forwarding to the Raft port would also bypass the NetworkPolicy, which admits the proxies as members. */ -}}
