@@ -13,6 +13,7 @@ from deploy.commands import Refused, succeeds
 from deploy.install.cluster import Context
 from deploy.install.helm_upgrade import NAME, Upgrade
 from deploy.install.options import ImageName
+from raftq_k8s.cli.common.suggestions import KubeContext
 
 OLDEST_HELM = (3, 14)
 """The first Helm version that has `--reset-then-reuse-values`."""
@@ -115,7 +116,8 @@ class HelmRelease(NamedTuple):
 
     def next_steps(self) -> str:
         """Return commands that the user can copy."""
-        kubectl, name, label = f"kubectl --namespace {self.namespace}", self.statefulset, self.values["roleLabel"]
+        place = KubeContext(self.namespace, self.context.name)
+        kubectl, name, label = place.kubectl("").rstrip(), self.statefulset, self.values["roleLabel"]
         port = self.values["service"]["port"]
         scheme = "https" if (self.values.get("tls") or {}).get("only") else "http"
         instance = self.spec["selector"]["matchLabels"]["app.kubernetes.io/instance"]
@@ -131,10 +133,10 @@ The Service {name}-leader routes to the pod with the label {label}=leader. Try t
   {kubectl} port-forward service/{service} {port}
 
   # Check the health of the agents.
-  .venv/bin/raftq --namespace {self.namespace} doctor
+  .venv/bin/{place.raftq("doctor")}
 
   # Show the addresses of the Services, and any warnings about your values.
-  helm --namespace {self.namespace} get notes {NAME}
+  {place.helm(f"get notes {NAME}")}
 
 docs/quick-start.md continues with "Route an application". After a code change, run make deploy again."""
 

@@ -4,10 +4,12 @@ import json
 
 import pytest
 
+from raftq_k8s.run.election_client import DEFAULT_LEASE_S
 from tests.support.cluster import images
 from tests.support.cluster.adoption_shop import Shop
 from tests.support.cluster.cluster_access import CommandFailed, Image, Object, kubectl
 from tests.support.cluster.program_reports import PROGRAM, overlaps
+from tests.support.cluster.raftq_release import Release
 from tests.support.waiting import eventually
 
 SERVED = """
@@ -110,3 +112,28 @@ def test_program_whose_command_is_given_never_runs_twice(shopping: Shop, extra_i
     container = shopping.container(image=extra_image.name)
     del container["command"]
     guard_and_release(shopping, shopping.deployment("entrypoint", container), "--", "python3", "/worker.py")
+
+
+@pytest.mark.long
+def test_outage_options_reach_the_agents_and_the_chart_grants_their_permission(
+    shopping: Shop, installed: Release, image: Image
+) -> None:
+    workload = shopping.start(shopping.deployment("outage"))
+
+    def adopt(*options: str) -> None:
+        done = shopping.raftq("adopt", f"{shopping.namespace}/outage", "--yes", "--trial", "1", *options)
+        assert done.returncode == 0, done.stderr
+
+    def election() -> Object:
+        listed = json.loads(shopping.raftq("elections", "--json").stdout)["elections"]
+        return next(each for each in listed if each["name"] == "outage")
+
+    adopt("--lease", "30")
+    assert election()["stops_within_ms"] == 30_000
+    installed.upgrade(image, "--set", f"rbac.singletonNamespaces={{{shopping.namespace}}}")
+    adopt("--on-outage", "keep")
+    assert election()["stops_within_ms"] is None
+    eventually(lambda: election()["may_watch_pods"], "the permission to watch pods", every_s=1)
+    adopt("--on-outage", "stop")
+    assert election()["stops_within_ms"] == DEFAULT_LEASE_S * 1000
+    assert overlaps(shopping.reports.of(workload.name)) == []

@@ -75,13 +75,12 @@ NEED_A_CLUSTER = (
     ("docs/subchart.md", ""),
     ("docs/tls.md", "helm upgrade"),
     ("docs/tls.md", "kubectl"),
-    ("docs/tls.md", "vault"),
     ("docs/troubleshooting.md", "kubectl --namespace shop rollout"),
     ("docs/upgrade.md", ""),
     ("docs/wrapper.md", "helm upgrade"),
     ("docs/wrapper.md", "kubectl"),
 )
-"""Commands that need a Kubernetes cluster, and some a registry or Vault."""
+"""Commands that need a Kubernetes cluster, and some a registry."""
 
 TESTED_ELSEWHERE = {
     ("README.md", ""): "e2e/test_first_steps.py",
@@ -127,5 +126,8 @@ REUSED_VALUES = {
 MEASUREMENTS = (("docs/benchmarks.md", "python -m benchmarks"),)
 """They take half an hour of a quiet machine."""
 
-EXCEPTIONS = (*NEED_A_CLUSTER, *TESTED_ELSEWHERE, *MEASUREMENTS)
+NEED_VAULT = (("docs/tls.md", "vault write"),)
+"""They need a Vault server with a PKI secrets engine."""
+
+EXCEPTIONS = (*NEED_A_CLUSTER, *NEED_VAULT, *TESTED_ELSEWHERE, *MEASUREMENTS)
 """All other commands run in `integration/test_documented_commands.py`."""

@@ -6,13 +6,14 @@ Only the module of the requested command is imported, because most command modul
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from itertools import islice, pairwise
+from itertools import islice, pairwise, takewhile
 from pathlib import Path
 from typing import Annotated, Any, cast
 
 import typer
 
 from raftq_k8s.cli.common.output import Exit, Panel, allow_any_encoding, fail
+from raftq_k8s.cli.common.suggestions import CONNECTION_OPTIONS, NO_KUBECONFIG, KubeContext, select
 from raftq_k8s.release import release
 
 _UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__bases__[0])
@@ -72,6 +73,7 @@ def run(arguments: Sequence[str]) -> int:
     application = typer.main.get_command(load_application(next(iter(_without_options(arguments)), "")))
     arguments = cluster_options_first(application, arguments)
     path = _command_path(application, arguments)
+    select(_read_selection(application, arguments))
     try:
         return int(application(arguments or ["--help"], prog_name="raftq", standalone_mode=False, obj=path) or 0)
     except _UsageError as error:
@@ -84,6 +86,19 @@ def run(arguments: Sequence[str]) -> int:
         return Exit.USAGE
     except typer.Abort:
         return Exit.INTERRUPTED
+    finally:
+        select(NO_KUBECONFIG)
+
+
+def _read_selection(application: Any, arguments: Sequence[str]) -> KubeContext:
+    """Return the options of a command line that select a cluster, for the commands that messages suggest."""
+    moved, kept, _ = _split_options(application, arguments)
+    options = list(zip(moved[::2], moved[1::2], strict=False))
+    for word, following in pairwise([*takewhile(lambda word: word != "--", kept), ""]):
+        name, equals, value = word.partition("=")
+        if name in (*CONNECTION_OPTIONS, "--context"):  # `services create` has its own --context
+            options.append((name, value if equals else following))
+    return KubeContext.from_options(options)
 
 
 def load_application(command: str = "") -> typer.Typer:
@@ -186,7 +201,7 @@ _CLUSTER_OPTIONS = (
     *("--cluster", "--user", "--as", "--as-group"),
 )
 """The global options that select a cluster from the kubeconfig. Each of them takes a value."""
-_CLIENT_OPTIONS = ("--server", "--token-file", "--ca-file", "--json")
+_CLIENT_OPTIONS = (*CONNECTION_OPTIONS, "--json")
 """Common options of the commands that connect to a running cluster (see `client_options.py`)."""
 _PANEL = "Options for connecting through your kubeconfig"
 

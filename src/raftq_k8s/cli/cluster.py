@@ -9,6 +9,7 @@ from rich.table import Table
 
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, confirm, fail, format_milliseconds, format_seconds, print_result
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
@@ -149,8 +150,7 @@ async def pause(
     print_result(
         as_json,
         {"paused": reason},
-        "paused automatic leadership transfers, promotions and removals until you run raftq resume with the same "
-        "connection options",
+        f"paused automatic leadership transfers, promotions and removals until you run {selected().raftq('resume')}",
     )
 
 
@@ -224,7 +224,7 @@ async def recover(
         after = await _wait_for(client, lambda status: status.cluster == new)
         unfinished = (
             f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it has "
-            f"joined cluster {new}; to see why, run raftq status with the same connection options"
+            f"joined cluster {new}; to see why, run {selected().raftq('status')}"
         )
         done = f"{before.member} has joined cluster {new}"
     if after is None:

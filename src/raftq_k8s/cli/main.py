@@ -52,7 +52,7 @@ def main() -> None:
             if signal.getsignal(number) != signal.SIG_IGN:  # a shell script's background job ignores SIGINT
                 signal.signal(number, _exit)
         # Block all other signals until the watchdog has started. This also unblocks SIGTERM and SIGINT, because the
-        # launcher from `deploy/portable_folder.py` blocks every signal.
+        # launcher from `tools/image/launcher.c` blocks every signal.
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - ending)
         from raftq_k8s.run.command import main as run_program
 

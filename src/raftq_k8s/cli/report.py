@@ -27,6 +27,7 @@ from raftq_k8s.cli.common import findings
 from raftq_k8s.cli.common.client_options import CaFile, Servers, TokenFile, chosen_cluster, find_access, make_client
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.output import Exit, Panel, as_text, fail, format_bytes
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, selected
 from raftq_k8s.cli.doctor.command import examine
 from raftq_k8s.client import Client, ClientError, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
@@ -113,7 +114,7 @@ def report(
     if not any(path.startswith(_MEMBERS) for path in collected):
         message = (
             "no member responded, so the report is incomplete (see its README.txt and doctor.txt). Check the address "
-            "in --server. To connect through your kubeconfig, run raftq --namespace AGENTS_NAMESPACE report"
+            f"in --server. To connect through your kubeconfig, run {selected().fill_in(ANY_CLUSTER.raftq('report'))}"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 
@@ -182,7 +183,7 @@ No response from:
 {"".join(f"  {each}{chr(10)}" for each in missing) or "  (every member that was asked responded)" + chr(10)}
 Omitted: the replicated document, tokens, keys, passwords, commands, and the path and query of URLs.
 Logs of exited processes are not included. If an agent crashed, add the output of:
-  kubectl --namespace NAMESPACE logs --previous POD --container agent
+  {selected().kubectl("logs --previous POD --container agent")}
 """
 
 

@@ -1,7 +1,6 @@
 """`raftq services`: lists leader Services, routes one to another pod, or creates one."""
 
 import asyncio
-import shlex
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
@@ -14,6 +13,7 @@ from rich.text import Text
 from raftq_k8s.cli.common.client_options import AsJson, client_command, refuse_group_options, switched_on_or
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.workload_namespace import NamespaceOption, WorkloadName, explaining_namespaces, parse_workload
 from raftq_k8s.client import Client
 from raftq_k8s.controllers.services.reason import describe
@@ -157,12 +157,9 @@ def create(
     if apply:
         # If the Service has no namespace of its own, the global --namespace has named the Service's namespace.
         agents = given.get("namespace") if "namespace" in own else None
-        selection = {f"--{name}": getattr(options, name) for name in ("kubeconfig", "context", "cluster", "user")}
-        selection |= {"--namespace": agents or "AGENTS_NAMESPACE", "--release": release}
-        words = [word for option, value in selection.items() if value for word in (option, value)]
         text = (
             f"created the Service {service._replace(name=created['metadata']['name'])}; to see its active pod, run "
-            f"raftq {shlex.join(words)} services"
+            f"{selected().in_namespace(agents or '').raftq('services')}"
         )
     else:
         from raftq_k8s.cli.common.yaml_text import as_yaml

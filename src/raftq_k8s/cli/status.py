@@ -18,6 +18,7 @@ from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, format_milliseconds, format_seconds, print_result
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.history import describe_reason, format_duration
 from raftq_k8s.client import Client
 from raftq_k8s.raft.types import MemberId
@@ -84,11 +85,9 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
         yield Text(f"as seen by {view.asked}; the voters that it cannot reach may still have a quorum", style="dim")
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
-        yield Text(
-            f"paused{reason} (to end the pause, run raftq resume with the same connection options)", style="yellow"
-        )
+        yield Text(f"paused{reason} (to end the pause, run {selected().raftq('resume')})", style="yellow")
     if view.waiting_for is not None:
-        yield Text(f"{view.asked}: {view.waiting_for}", style="yellow")
+        yield Text(f"{view.asked}: {selected().fill_in(view.waiting_for)}", style="yellow")
     slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}
     if slow:
         yield Text(f"slow disks: {describe_slow_disks(slow)}", style="yellow")
@@ -116,7 +115,7 @@ def _routing_problems(view: ClusterView) -> RenderableType:
     grid = Table.grid(padding=(0, 1, 0, 0))
     for problem in view.routing_problems:
         grid.add_row("✗", Text(problem.message), style="bold red")
-    grid.add_row("→", "For advice, run raftq doctor with the same connection options.")
+    grid.add_row("→", Text(f"For advice, run: {selected().raftq('doctor')}"))
     return grid
 
 

@@ -18,7 +18,10 @@ from raftq_k8s.agent.startup_tasks import write_recovery_record
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.client_options import AsJson, client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result
-from raftq_k8s.client import Client, SnapshotStream
+from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.client import Client
+from raftq_k8s.client.errors import Unreachable
+from raftq_k8s.client.http import DATA_PATH, HttpRequest
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -30,6 +33,7 @@ from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
 _DAMAGED = (SnapshotDamaged, VolumeNotRecoverable, VolumeUnusable, WriteFailed)
+_APPLIED_INDEX = "x-raftq-applied-index"
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """File names that `raftq snapshot save` treats as standard output. For these names, it prints no summary line."""
 
@@ -52,35 +56,60 @@ async def save(
 
     The snapshot includes the replicated JSON document, and the client sessions
     that prevent duplicate writes. The snapshot comes from the first agent that
-    responds. If that agent is behind the leader, the latest writes are missing.
+    responds. If that agent has not caught up with a leader, the command still
+    saves the snapshot, but warns that writes may be missing.
     """
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():
             raise typer.BadParameter(
                 "cannot write a binary snapshot to a terminal; specify a file or use a pipe", param_hint="'FILE'"
             )
-        async with client.snapshot() as received:
-            await _write(received, sys.stdout.buffer)
+        await _download(client, sys.stdout.buffer)
         return 0
     if file.exists() and not force:
         raise typer.BadParameter(f"{file} already exists; choose another name or use --force", param_hint="'FILE'")
     try:
         with atomic_file(file) as opened:
-            async with client.snapshot() as received:
-                size = await _write(received, opened)
+            size, index, is_caught_up = await _download(client, opened)
     except OSError as error:
         return fail(f"cannot write {file}: {error.strerror}", Exit.FAILURE)
-    index = int(received.headers.get("x-raftq-applied-index", "0"))
-    result = {"file": str(file), "bytes": size, "applied_index": index}
+    result = {"file": str(file), "bytes": size, "applied_index": index, "caught_up": is_caught_up}
     print_result(as_json, result, f"{file}: {size:,} bytes, up to revision {index:,}")
     return 0
 
 
-async def _write(received: SnapshotStream, file: BinaryIO) -> int:
-    size = 0
-    async for chunk in received.chunks:
-        size += file.write(chunk)
-    return size
+async def _download(client: Client, file: BinaryIO) -> tuple[int, int, bool]:
+    """Write a snapshot to `file`, and warn unless it has every write that was acknowledged before this call.
+
+    Return its size in bytes, its revision, and whether it has all those writes.
+    """
+    latest, size = await _latest_revision(client), 0
+    async with client.snapshot() as received:
+        async for chunk in received.chunks:
+            size += file.write(chunk)
+    index = int(received.headers.get(_APPLIED_INDEX, "0"))
+    is_caught_up = latest is not None and index >= latest
+    if not is_caught_up:
+        fail(
+            f"warning: {received.server} could not confirm that it has caught up with a leader, so this snapshot (up "
+            f"to revision {index:,}) may lack writes or be empty. To find a member with newer data, "
+            f"run {selected().raftq('status')}",
+            0,
+        )
+    return size, index, is_caught_up
+
+
+async def _latest_revision(client: Client) -> int | None:
+    """Return a revision that includes all acknowledged writes, or `None` if no leader confirms one.
+
+    A member's own status cannot tell that it lags. A linearizable read can, and also waits for the member to catch up.
+    """
+    server = (await client.send(HttpRequest("GET", "/v1/status"))).server
+    try:
+        response = await client.send_once(HttpRequest("GET", DATA_PATH, headers={"If-None-Match": "*"}), server)
+    except Unreachable:
+        return None
+    return int(response.headers[_APPLIED_INDEX]) if _APPLIED_INDEX in response.headers else None
 
 
 class _Contents(NamedTuple):

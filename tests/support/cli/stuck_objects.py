@@ -4,8 +4,8 @@ import gzip
 import json
 from base64 import b64encode
 
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
-from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StatefulSet, StorageClass

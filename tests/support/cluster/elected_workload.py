@@ -61,7 +61,7 @@ class ElectedWorkload(DeployedPods):
 
 
 def let_agents_read_pods(shop: str, agents: str) -> None:
-    """Give those of the namespace `agents` the right that `docs/singletons.md` describes."""
+    """Give those of the namespace `agents` the right that `docs/rbac.md` describes."""
     role = "raftq-programs"
     kubectl("--namespace", shop, "create", "role", role, "--verb=get,list,watch", "--resource=pods")
     account = f"--serviceaccount={agents}:{NAME}"

@@ -8,6 +8,7 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.cli.app import run
+from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, select
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
@@ -79,3 +80,9 @@ def raftq(node, monkeypatch, capsys):
         return code, captured.out, captured.err
 
     return run_command
+
+
+@pytest.fixture(autouse=True)
+def no_selected_cluster():
+    """Forget the namespace that a `RemoteCluster` of an earlier test has selected outside of a command."""
+    select(NO_KUBECONFIG)

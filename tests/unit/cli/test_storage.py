@@ -1,4 +1,4 @@
-"""`raftq snapshot show` and `restore`, and `raftq storage check`."""
+"""`raftq snapshot` and `raftq storage check`."""
 
 import errno
 import json
@@ -9,10 +9,13 @@ import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
+from raftq_k8s import NoLeader, Raftq
 from raftq_k8s.agent.startup_tasks import RecoveryRecord, read_recovery_record
+from raftq_k8s.cli import storage
 from raftq_k8s.cli.app import run
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -166,3 +169,23 @@ def test_standard_output_by_its_name_gets_the_snapshot_alone(node, tmp_path):
     (tmp_path / "backup").write_bytes(processes.run(command, stdout=subprocess.PIPE, check=True).stdout)
     assert run(["snapshot", "show", str(tmp_path / "backup")]) == 0
     assert b"/dev/stdout" not in (tmp_path / "backup").read_bytes(), "the summary would name the file"
+
+
+@pytest.mark.parametrize("state", ["current", "behind", "leaderless"])
+def test_saving_warns_unless_the_member_has_caught_up(raftq, tmp_path, monkeypatch, state):
+    if state == "leaderless":
+        monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
+    elif state == "behind":
+        monkeypatch.setattr(storage, "_latest_revision", AsyncMock(return_value=1 << 40))
+    code, out, error = raftq("snapshot", "save", str(tmp_path / "backup"), "--json")
+    assert (code, json.loads(out)["caught_up"], error == "") == (0, state == "current", state == "current")
+    assert raftq("snapshot", "show", str(tmp_path / "backup"))[0] == 0
+
+
+def test_warning_stays_out_of_a_piped_snapshot(node, tmp_path, monkeypatch, capfdbinary):
+    monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
+    assert run(["snapshot", "save", "-", "--server", node.url]) == 0
+    captured = capfdbinary.readouterr()
+    assert node.url.encode() in captured.err
+    (tmp_path / "backup").write_bytes(captured.out)
+    assert run(["snapshot", "show", str(tmp_path / "backup")]) == 0

@@ -3,7 +3,7 @@
 import re
 from contextlib import nullcontext
 from functools import partial
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -11,8 +11,12 @@ from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.common.client_options import AsJson, run_work
 from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.common.wrapper_options import stop_signal_name
+from raftq_k8s.run.election_client import DEFAULT_LEASE_S, LEASE_RANGE_S
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S, TRIAL_RANGE_S
 from raftq_k8s.text_input import trim
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.adopt.outage import OutageChoice
 
 commands = typer.Typer()
 
@@ -48,6 +52,19 @@ def _parse_config_map(text: str) -> ConfigMapKey | None:
             f"{text!r} is neither NAME nor NAME/KEY, such as raftq-ca/ca.crt", param_hint="'--ca-configmap'"
         )
     return ConfigMapKey(found[1].lower(), *filter(None, [found[2]]))
+
+
+def _parse_outage(lease_s: float | None, on_outage: str) -> "OutageChoice":
+    from raftq_k8s.cli.adopt.outage import OutageChoice  # slow to import
+
+    if (mode := trim(on_outage).lower()) not in ("", "stop", "keep"):
+        raise typer.BadParameter(f"{on_outage!r} is neither stop nor keep", param_hint="'--on-outage'")
+    if mode == "keep" and lease_s is not None:
+        raise typer.BadParameter(
+            "cannot be combined with --on-outage keep, whose lease never expires: remove one of them",
+            param_hint="'--lease'",
+        )
+    return OutageChoice(lease_s, mode == "keep" if mode else None)
 
 
 @commands.command(
@@ -92,6 +109,22 @@ def adopt(
             f"continues. This test is called a trial. The default is {DEFAULT_TRIAL_S:g}.",
         ),
     ] = None,
+    lease: Annotated[
+        float | None,
+        typer.Option(
+            metavar="SECONDS",
+            help="How long the standby waits after the program's node is lost, from "
+            f"{LEASE_RANGE_S[0]:g} to {LEASE_RANGE_S[1]:g}. The default is {DEFAULT_LEASE_S:g}.",
+        ),
+    ] = None,
+    on_outage: Annotated[
+        str | None,
+        typer.Option(
+            metavar="MODE",
+            help="What the program does while no agent responds: stop (the default) or keep running (keep). With "
+            "keep, there is no automatic failover if the program's node is lost.",
+        ),
+    ] = None,
     ca_configmap: Annotated[
         str | None,
         typer.Option(
@@ -123,8 +156,8 @@ def adopt(
     program does not become ready, the exit code is 6.
 
     If the agents serve TLS, the singleton uses it. To switch an adopted
-    Deployment to TLS or to a new CA, run the command again. That is an
-    ordinary rollout.
+    Deployment to TLS or to a new CA, or to change an option such as --lease,
+    run the command again. That is an ordinary rollout.
     """
     from raftq_k8s.cli.adopt.workflow import AdoptWorkflow, Choices, run_workflow  # slow to import
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
@@ -132,21 +165,23 @@ def adopt(
     namespace, name = _parse_deployment(deployment)
     container = trim(container or "").lower() or None
     signal_name, config_map = _parse_signal(stop_signal or ""), _parse_config_map(ca_configmap or "")
-    if remove and (container or command or signal_name or config_map or trial is not None):
+    outage = _parse_outage(lease, on_outage or "")
+    if remove and (container or command or signal_name or config_map or trial is not None or outage.is_given):
         raise typer.BadParameter(
-            "cannot be combined with --container, --stop-signal, --trial, --ca-configmap or a command",
+            "cannot be combined with --container, --stop-signal, --trial, --lease, --on-outage, --ca-configmap or a "
+            "command",
             param_hint="'--remove'",
         )
-    least_s, most_s = TRIAL_RANGE_S
-    if trial is not None and not least_s <= trial <= most_s:
-        raise typer.BadParameter(f"must be between {least_s:g} and {most_s:g} seconds", param_hint="'--trial'")
+    for option, seconds, (least_s, most_s) in (("--trial", trial, TRIAL_RANGE_S), ("--lease", lease, LEASE_RANGE_S)):
+        if seconds is not None and not least_s <= seconds <= most_s:
+            raise typer.BadParameter(f"must be between {least_s:g} and {most_s:g} seconds", param_hint=f"'{option}'")
     options, release = ClusterOptions(**(context.obj or {})), context.find_root().params.get("release")
 
     async def work(workflow: AdoptWorkflow) -> int:
         if remove:
             return await (workflow.print_original() if only_print else workflow.remove())
         answer = workflow.print_manifest if only_print else workflow.adopt
-        return await answer(Choices(options, release, container, command or (), signal_name, config_map, trial))
+        return await answer(Choices(options, release, container, command or (), signal_name, config_map, trial, outage))
 
     if code := run_work(
         nullcontext(), partial(run_workflow, options, namespace, name, work, is_confirmed=yes, as_json=json)

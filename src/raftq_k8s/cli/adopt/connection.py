@@ -14,18 +14,17 @@ from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.adopt.snapshot import check_config_map, find_release
 from raftq_k8s.cli.common import client_options
-from raftq_k8s.cli.doctor.release.issue import KubeContext
+from raftq_k8s.cli.common.output import fail
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.programs.election_status import ElectionList
+from raftq_k8s.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 
 
 class AgentsConnection(NamedTuple):
     agents: AgentsInfo
     elections: Callable[[], Awaitable[ElectionList]]
     """Lists the elections in the Deployment's namespace, and possibly others. It raises `ClientError`."""
-    commands: KubeContext
-    """Builds the raftq commands that messages suggest, with the options that select these agents."""
 
 
 @asynccontextmanager
@@ -48,6 +47,9 @@ async def connect(
             # Only the name that the agents verify among themselves is certain to be in the certificate.
             server = f"https://{tls.server_name or f'{service.hostname}.svc'}:{service.port}"
             agents = msgspec.structs.replace(agents, server=server, ca=config_map.source if config_map else tls.ca)
+        if tls.self_signed:
+            problem = f"the agents' certificate {SELF_SIGNED_PROBLEM}, including this singleton"
+            fail(f"warning: {problem}; {SELF_SIGNED_REMEDY}", 0)
         if config_map is not None:
             if not tls.enabled:
                 raise CannotAdopt(
@@ -57,7 +59,6 @@ async def connect(
             await check_config_map(api, config_map)
         async with client_options.make_client(remote.servers, None) as client:
             elections = partial(client_options.read_elections, client, api.namespace)
-            commands = KubeContext(release.namespace, options.context, release_name or "", options.kubeconfig)
-            yield AgentsConnection(agents, elections, commands)
+            yield AgentsConnection(agents, elections)
     finally:
         await asyncio.to_thread(client_options.leave_cluster)

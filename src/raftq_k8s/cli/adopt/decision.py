@@ -33,11 +33,13 @@ from raftq_k8s.cli.adopt.injection import (
     remove_wrapper,
     wrapper_patch,
 )
+from raftq_k8s.cli.adopt.outage import UNCHANGED, OutageChoice
 from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.plan import Adoption, Advice, CannotAdopt, CommandMissing, Removal, Step, WorkloadSnapshot
 from raftq_k8s.cli.adopt.preflight import run_checks
 from raftq_k8s.cli.adopt.source import is_file_wrapped
 from raftq_k8s.cli.adopt.update import Update, find_tls_loss, plan_update
+from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, is_wrapper, words_of
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.resources import AUTOSCALERS
@@ -59,6 +61,7 @@ def decide(
     stop_signal: str = "",
     trial_s: float | None = None,
     keeps_args: bool = False,
+    outage: OutageChoice = UNCHANGED,
 ) -> Adoption | Advice | None:
     """Plan the adoption of a Deployment, or return `None` if it uses `raftq run` and no change is unfinished.
 
@@ -72,21 +75,27 @@ def decide(
                 "the Deployment is already adopted: to change its command, edit the part after `--` in the manifest"
             )
         return None
-    return decide_again(found, agents, container, command, stop_signal, trial_s, keeps_args)
+    return decide_again(found, agents, container, command, stop_signal, trial_s, keeps_args, outage)
 
 
 def decide_update(
-    found: WorkloadSnapshot, agents: AgentsInfo, stop_signal: str = "", trial_s: float | None = None
+    found: WorkloadSnapshot,
+    agents: AgentsInfo,
+    stop_signal: str = "",
+    trial_s: float | None = None,
+    outage: OutageChoice = UNCHANGED,
 ) -> tuple[Update, Advice | None]:
     """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt` or `InvalidRecord`.
 
     If another tool manages the Deployment and an update is due, also returns the step that the user must take.
     """
-    _check_options(agents, stop_signal, trial_s)
+    _check_options(agents, stop_signal, trial_s, outage)
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     assert wrapped is not None
     proposal = ProposedAdoption(found=found, original=found.deployment, container=wrapped, agents=agents)
-    update = plan_update(found.deployment, agents, stop_signal, trial_s, has_room_for_port=has_room_for_port(proposal))
+    update = plan_update(
+        found.deployment, agents, stop_signal, trial_s, outage, has_room_for_port=has_room_for_port(proposal)
+    )
     if not update.patch:
         return update, None
     if (writer := find_writer(found.deployment, update.container)) is not None:
@@ -104,6 +113,7 @@ def decide_again(
     stop_signal: str = "",
     trial_s: float | None = None,
     keeps_args: bool = False,
+    outage: OutageChoice = UNCHANGED,
 ) -> Adoption | Advice:
     """Plan the adoption of a Deployment. If the Deployment is already adopted, plan as if it were not.
 
@@ -121,7 +131,7 @@ def decide_again(
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     if wrapped is not None and (obstacle := find_tls_loss(wrapped, agents)) is not None:
         raise CannotAdopt(obstacle.removesuffix("."))
-    _check_options(agents, stop_signal, trial_s)
+    _check_options(agents, stop_signal, trial_s, outage)
     given = AdoptedProgram(
         _choose_container(found, original, container, record), tuple(command), keeps_args, stop_signal
     )
@@ -129,7 +139,8 @@ def decide_again(
     _check_not_nested(program.apply_to(find_container(original, program.container)))
     if wrapped is None and not agents.is_outdated:  # otherwise the wrapper's option is more recent than the record
         stop_signal = program.stop_signal
-    writer, chosen = _find_writer(found, program.container), chosen_options(found.deployment, stop_signal, trial_s)
+    writer = _find_writer(found, program.container)
+    chosen = outage.apply_to(chosen_options(found.deployment, stop_signal, trial_s))
     proposal = ProposedAdoption(
         found=found,
         original=original,
@@ -153,7 +164,7 @@ def decide_again(
         has_room_for_surge=result.has_room_for_surge,
         has_room_for_port=has_room_for_port(proposal),
     )
-    notes, leaders = result.as_notes("Fix this first."), find_leader_services(proposal)
+    notes, leaders = (*result.as_notes("Fix this first."), *outage.notes), find_leader_services(proposal)
     if writer is not None:
         stop, *start = plan_steps(original, patch, writer, find_scaler(found.own_autoscalers))
         return Advice(writer, (stop, *_follow_steps(proposal, leaders), *start), notes, merge(original, patch))
@@ -217,8 +228,8 @@ def _follow_steps(proposal: ProposedAdoption, leaders: Sequence[Manifest]) -> It
             name = each["metadata"]["name"]
             yield Step(
                 f"Annotate the leader Service {name}, so that it routes to the pod that runs the program. If that "
-                "Service has a source file, add the annotation there too. To annotate the live Service, run: kubectl "
-                f"--namespace {proposal.namespace} annotate service {name} {FOLLOW_ANNOTATION}={election}"
+                "Service has a source file, add the annotation there too. To annotate the live Service, run: "
+                + kubectl_in(proposal.namespace, f"annotate service {name} {FOLLOW_ANNOTATION}={election}")
             )
 
 
@@ -244,10 +255,11 @@ def _with_own_ca(agents: AgentsInfo, deployment: Manifest) -> AgentsInfo:
     return agents
 
 
-def _check_options(agents: AgentsInfo, stop_signal: str, trial_s: float | None) -> None:
-    if agents.is_outdated and (stop_signal or trial_s is not None):
+def _check_options(agents: AgentsInfo, stop_signal: str, trial_s: float | None, outage: OutageChoice) -> None:
+    given = {"--stop-signal": stop_signal, "--trial": trial_s is not None, "--on-outage keep": outage.keeps}
+    if agents.is_outdated and (option := next((name for name, value in given.items() if value), None)):
         raise CannotAdopt(
-            f"{'--stop-signal' if stop_signal else '--trial'} needs raftq run of version 0.3.0 or later, which is "
+            f"{option} needs raftq run of version 0.3.0 or later, which is "
             "copied from the agents' image: upgrade the agents' Helm release first"
         )
 

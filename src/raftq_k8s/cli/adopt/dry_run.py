@@ -12,6 +12,7 @@ from raftq_k8s.cli.adopt.injection import election_of
 from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.adopt.recreate import RecreateRollout
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound, KubeRejected
 from raftq_k8s.kube.resources import DEPLOYMENTS, ENDPOINT_SLICES, PODS, REPLICA_SETS, SERVICES
@@ -51,7 +52,7 @@ async def check_recreate(
     if verified and not await api.is_allowed("list", ENDPOINT_SLICES):
         notes.append(
             f"Your account is not allowed to list EndpointSlices, so raftq cannot verify that {', '.join(verified)} "
-            "will route to the program. Check that afterwards with raftq --namespace AGENTS_NAMESPACE services."
+            f"will route to the program. Check that afterwards with {selected().raftq('services')}."
         )
     return notes
 

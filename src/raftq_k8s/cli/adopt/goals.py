@@ -12,6 +12,7 @@ from raftq_k8s.cli.adopt.injection import find_container
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import PROBES, failure_s, read_probes
 from raftq_k8s.cli.adopt.readiness import patience_s, trial_s_of
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.wrapper_options import options_of
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.programs.election_status import ElectionStatus
@@ -306,7 +307,7 @@ def _find_missing_route(seen: Observation, holder: str) -> Obstacle | None:
         if holder not in pods:
             problem = (
                 f"the leader Service {service} does not route to the program in the pod {holder}: to find the cause, "
-                "run raftq --namespace AGENTS_NAMESPACE services, and check that the Helm value leaderServices covers "
+                f"run {selected().raftq('services')}, and check that the Helm value leaderServices covers "
                 "the Deployment's namespace"
             )
             return Obstacle(Stage.ROUTE, problem)

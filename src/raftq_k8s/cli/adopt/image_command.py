@@ -20,6 +20,7 @@ from raftq_k8s.cli.adopt.registry.client import RegistryClient, RegistryError
 from raftq_k8s.cli.adopt.registry.image_config import ImageConfig, read_configs
 from raftq_k8s.cli.adopt.registry.logins import find_logins
 from raftq_k8s.cli.adopt.registry.reference import ImageReference, locate_image_id, parse_image
+from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.common.wrapper_options import stop_signal_name
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
@@ -69,10 +70,10 @@ async def find_command(api: RemoteClient, deployment: Manifest, container: str, 
             f"{chosen.get('image')} ({error})"
         )
         if process:
+            show = kubectl_in(api.namespace, f"exec {min(names)} --container {container} -- cat /proc/1/cmdline")
             request += (
                 ". You can pass the command line of the container's PID 1, or the entrypoint script that started it. "
-                f"To see that command line, which may contain secrets, run: kubectl --namespace {api.namespace} exec "
-                f"{min(names)} --container {container} -- cat /proc/1/cmdline | tr '\\0' ' '"
+                f"To see that command line, which may contain secrets, run: {show} | tr '\\0' ' '"
             )
         raise CannotAdopt(request) from None
     _check_init_system(container, found.words or chosen["args"])

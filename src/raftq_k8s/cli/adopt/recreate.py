@@ -38,6 +38,7 @@ from raftq_k8s.cli.adopt.follow import follow_patch
 from raftq_k8s.cli.adopt.injection import RECORD, Record, election_of, read_record, with_record
 from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.source import bare_template
+from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.remote.client import RemoteClient
@@ -306,8 +307,8 @@ class RecreateRollout:
         name = pods[0].metadata.name if len(pods) == 1 else "POD"  # some of the pods may be on healthy nodes
         raise PodsRemain(
             f"timed out waiting for these pods to terminate: {_places(pods)}. If a pod's node is down, bring the node "
-            "back. Force-delete a pod only if you are sure that its node is powered off (kubectl --namespace "
-            f"{self.current['metadata']['namespace']} delete pod --force {name})"
+            "back. Force-delete a pod only if you are sure that its node is powered off "
+            f"({kubectl_in(self.current['metadata']['namespace'], f'delete pod --force {name}')})"
         )
 
     async def _ending_pods(self) -> list[Pod]:

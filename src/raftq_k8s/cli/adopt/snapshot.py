@@ -3,10 +3,13 @@
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.checks.nodes import depends_on_nodes
 from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt, WorkloadSnapshot
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import MANAGER_LABEL, Service
@@ -96,7 +99,7 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
     if not containers:
         raise KubeError(
             f"no agent pods were found for the Helm release {release} in the namespace {namespace}: to find the "
-            f"cause, run raftq --namespace {namespace} --release {release} doctor"
+            f"cause, run {replace(selected(), namespace=namespace, release=release).raftq('doctor')}"
         )
     port = next(each.port for each in service.spec.ports or () if each.name == "http")
     server = f"http://{service.metadata.name}.{namespace}:{port}"

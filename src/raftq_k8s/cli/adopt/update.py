@@ -19,9 +19,10 @@ from raftq_k8s.cli.adopt.injection import (
     trial_option,
     with_recorded_probes,
 )
+from raftq_k8s.cli.adopt.outage import UNCHANGED, OutageChoice, has_keep
 from raftq_k8s.cli.adopt.patches import Manifest, combine, merge
 from raftq_k8s.cli.adopt.probes import PROBES, describe_probes, health_check, probes_option
-from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_options, with_options
+from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_options, with_option, with_options
 from raftq_k8s.run.agent_address import uses_tls
 from raftq_k8s.run.election_client import ELECTION_NAME
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S
@@ -38,7 +39,7 @@ class Update(NamedTuple):
     """The patch for the Deployment. It is empty if there is nothing that `raftq adopt` can update."""
     notes: tuple[str, ...]
     keeps: bool
-    """Whether the singleton uses `--on-outage keep`."""
+    """Whether the singleton uses `--on-outage keep` after the update."""
 
 
 class _Change(NamedTuple):
@@ -54,10 +55,11 @@ def plan_update(
     agents: AgentsInfo,
     stop_signal: str = "",
     trial_s: float | None = None,
+    outage: OutageChoice = UNCHANGED,
     *,
     has_room_for_port: bool = True,
 ) -> Update:
-    """Plan the update of a Deployment that uses `raftq run`. Raises `InvalidRecord`.
+    """Plan the update of a Deployment that uses `raftq run`. Raises `CannotAdopt` or `InvalidRecord`.
 
     An empty `stop_signal`, or a `trial_s` of `None`, leaves that option as it is. `has_room_for_port` is whether
     all pods can open the wrapper's readiness port.
@@ -66,15 +68,14 @@ def plan_update(
     container = find_wrapped(template["spec"])
     assert container is not None
     present = read_options(container)
-    keeps = dict(present).get("--on-outage", "").strip().lower() == "keep"
     if not _uses_agents(container, agents):
         note = (
             "The Deployment was not updated. For an update, raftq run must have exactly one --server, which must point "
             f"to the agents at {agents.server}. If the singleton uses other agents, select them with --namespace and "
             f"--release. Otherwise, check the options and the CA certificate of raftq run by hand. {_STOP_FIRST}"
         )
-        is_due = agents.has_tls or stop_signal or trial_s is not None
-        return Update(container["name"], {}, (note,) if is_due else (), keeps)
+        is_due = agents.has_tls or stop_signal or trial_s is not None or outage.is_given
+        return Update(container["name"], {}, (note,) if is_due else (), has_keep(present))
     tls = _plan_tls(template, container, agents, present)
     if has_room_for_port or "--readiness-port" in dict(present):
         trials = _plan_trials(deployment, container, agents, tls.options, trial_s)
@@ -85,8 +86,9 @@ def plan_update(
             "add the probe, let the pods run on more nodes, and run raftq adopt again."
         )
         trials = _Change(tls.options, {}, (note,))
-    options = _with_option(trials.options, "--stop-signal", stop_signal) if stop_signal else trials.options
-    patch, notes = combine(tls.patch, trials.patch), [*tls.notes, *trials.notes]
+    options = with_option(trials.options, "--stop-signal", stop_signal) if stop_signal else trials.options
+    options = outage.apply_to(options)
+    patch, notes = combine(tls.patch, trials.patch), [*tls.notes, *trials.notes, *outage.notes]
     if options != present:
         patch = combine(patch, _pod_patch(containers=[{"name": container["name"], **with_options(container, options)}]))
         # The pods may still copy a wrapper of version 0.2.0, which rejects https and most of these options.
@@ -104,7 +106,9 @@ def plan_update(
             "needs to verify an update. Change the options of raftq run by hand. The agents' URL is "
             f"{agents.server}. {_STOP_FIRST}"
         ]
-    return Update(container["name"], {"spec": patch} if patch else {}, tuple(notes), keeps)
+    return Update(
+        container["name"], {"spec": patch} if patch else {}, tuple(notes), has_keep(options if patch else present)
+    )
 
 
 def _pod_patch(**fields: list[Manifest]) -> Manifest:
@@ -113,11 +117,6 @@ def _pod_patch(**fields: list[Manifest]) -> Manifest:
 
 def _copies_wrapper(template: Manifest) -> bool:
     return any(each["name"] == "raftq" for each in template["spec"].get("initContainers") or ())
-
-
-def _with_option(options: list[Option], name: str, value: str) -> list[Option]:
-    changed = [Option(name, value) if each.name == name else each for each in options]
-    return changed if name in dict(options) else [*changed, Option(name, value)]
 
 
 # --------------------------------------------------------------------------------------------------------------- trials
@@ -138,7 +137,7 @@ def _plan_trials(
             return _Change(options, {}, (obstacle,))
         change = _plan_readiness(deployment, container, agents, options)
     if trial_s is not None:
-        change = change._replace(options=_with_option(change.options, *trial_option(trial_s)))
+        change = change._replace(options=with_option(change.options, *trial_option(trial_s)))
     if change.options == options:
         return change
     patch = change.patch | readiness.deadline_patch(deployment["spec"], dict(change.options))
@@ -221,12 +220,12 @@ def _plan_tls(template: Manifest, container: Manifest, agents: AgentsInfo, optio
         return _Change(options, {}, (obstacle,))
     if not agents.has_tls:
         return _Change(options, {})
-    options = _with_option(options, "--server", agents.server)
+    options = with_option(options, "--server", agents.server)
     if (volume := agents_ca.find_volume(template["spec"], container)) is None:
         return _Change(options, {})
     ca = agents_ca.choose_ca(agents.ca, volume["projected"].get("sources") or [])
     if agents_ca.CA_OPTION in agents_ca.path_options(container, agents_ca.find_folder(container), ca):
-        options = _with_option(options, *agents_ca.CA_OPTION)
+        options = with_option(options, *agents_ca.CA_OPTION)
     else:
         options = [each for each in options if each != agents_ca.CA_OPTION]
     patch = _ca_patch(template, volume, ca)

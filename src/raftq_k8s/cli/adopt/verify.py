@@ -20,6 +20,7 @@ from raftq_k8s.cli.adopt.plan import Adoption
 from raftq_k8s.cli.adopt.recreate import POLL_S, ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.update import Update
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S
+from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.client import ClientError
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
@@ -187,7 +188,7 @@ async def _until_restored(
         metadata = rollout.current["metadata"]
         message = (
             f"the Deployment has its earlier pod template again, but {error}. Fix that cause, and then check with "
-            f"kubectl --namespace {metadata['namespace']} rollout status deployment {metadata['name']}"
+            + kubectl_in(metadata["namespace"], f"rollout status deployment {metadata['name']}")
         )
         raise ProgramDown(_with_notes(message, notes)) from error
 

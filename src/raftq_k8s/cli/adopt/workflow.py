@@ -16,6 +16,7 @@ from raftq_k8s.cli.adopt.dry_run import check_advice, check_recreate, check_upda
 from raftq_k8s.cli.adopt.follow import find_followers
 from raftq_k8s.cli.adopt.image_command import find_command
 from raftq_k8s.cli.adopt.injection import AgentsInfo, InvalidRecord, election_of, read_record
+from raftq_k8s.cli.adopt.outage import OutageChoice
 from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.plan import Adoption, Advice, CannotAdopt, CommandMissing, WorkloadSnapshot
 from raftq_k8s.cli.adopt.plan_table import draw_plan
@@ -32,9 +33,9 @@ from raftq_k8s.cli.adopt.verify import (
     update_program,
 )
 from raftq_k8s.cli.common.output import Exit, confirm, fail, print_result, show
+from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext, selected
 from raftq_k8s.cli.common.workload_namespace import resolve_namespace
 from raftq_k8s.cli.common.yaml_text import as_yaml
-from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
@@ -80,19 +81,18 @@ class Choices(NamedTuple):
     stop_signal: str
     ca_config_map: ConfigMapKey | None
     trial_s: float | None
+    outage: OutageChoice
 
 
 class AdoptWorkflow:
     """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
-    def __init__(
-        self, api: RemoteClient, name: str, *, cluster: ClusterOptions, is_confirmed: bool, as_json: bool
-    ) -> None:
+    def __init__(self, api: RemoteClient, name: str, *, is_confirmed: bool, as_json: bool) -> None:
         self._api = api
         self._namespace = api.namespace
         self._name = name
         self._title = f"{api.namespace}/{name}"
-        self._place = KubeContext(api.namespace, cluster.context, kubeconfig=cluster.kubeconfig)
+        self._place = selected().in_namespace(api.namespace)
         self._undo_command = self._place.kubectl(f"rollout undo deployment {name}")
         self._is_confirmed = is_confirmed
         self._as_json = as_json
@@ -126,7 +126,7 @@ class AdoptWorkflow:
                 raise CannotAdopt(
                     f"a singleton named {self._title} already runs in {each.holder}, which is not a current pod of "
                     "this Deployment: stop that singleton first. If it has already stopped, check its state with "
-                    f"{connection.commands.raftq('elections')}"
+                    f"{selected().raftq('elections')}"
                 )
         annotated = [each for each in find_followers(found.services, None) if each in plan.leader_services]
         followers = [*find_followers(found.services, self._name), *annotated]
@@ -148,7 +148,7 @@ class AdoptWorkflow:
         text = f"{self._title} now runs as a singleton in {started.holder}{others}"
         notes += later
         if has_unwrapped_file(plan.original):
-            command = connection.commands.raftq(f"adopt {self._title} --print")
+            command = selected().raftq(f"adopt {self._title} --print")
             later.append(
                 "Before the next kubectl apply, replace the Deployment in your manifest file with the output of: "
                 f"{command}"
@@ -166,10 +166,12 @@ class AdoptWorkflow:
             return await self._advise(RecreateRollout(self._api, found.deployment), plan, [*command_notes, *plan.notes])
         for note in command_notes:
             print(f"raftq: {note}", file=sys.stderr)
-        asks_for_change = choices.command or choices.stop_signal or choices.ca_config_map or choices.trial_s
+        asks_for_change = any(
+            (choices.command, choices.stop_signal, choices.ca_config_map, choices.trial_s, choices.outage.is_given)
+        )
         manifest = adopted_source(plan, plan.adopted if asks_for_change else found.deployment)
         # The file may be shared, so it does not name the user's own kubeconfig or context.
-        command = msgspec.structs.replace(connection.commands, context="", kubeconfig="").raftq(f"adopt {self._title}")
+        command = KubeContext(selected().namespace, release=selected().release).raftq(f"adopt {self._title}")
         warning = f"# Never apply this manifest over a Deployment without raftq run. Use `{command}` first."
         print_result(self._as_json, manifest, f"{warning}\n{as_yaml(manifest)}")
         present = election_of(found.deployment["spec"]["template"])
@@ -189,9 +191,8 @@ class AdoptWorkflow:
     async def print_original(self) -> int:
         """Print the manifest that `--remove` would restore (`--remove --print`), and return the exit code."""
         manifest = source_of(decide_removal(await read_workload(self._api, self._name)).original)
-        warning = (
-            f"# Never apply this manifest over an adopted Deployment. Use `raftq adopt {self._title} --remove` first."
-        )
+        command = NO_KUBECONFIG.raftq(f"adopt {self._title} --remove")  # the file may be shared
+        warning = f"# Never apply this manifest over an adopted Deployment. Use `{command}` first."
         print_result(self._as_json, manifest, f"{warning}\n{as_yaml(manifest)}")
         return 0
 
@@ -253,7 +254,9 @@ class AdoptWorkflow:
 
     async def _decide(
         self,
-        make_plan: Callable[[WorkloadSnapshot, AgentsInfo, str | None, Sequence[str], str, float | None, bool], _Plan],
+        make_plan: Callable[
+            [WorkloadSnapshot, AgentsInfo, str | None, Sequence[str], str, float | None, bool, OutageChoice], _Plan
+        ],
         found: WorkloadSnapshot,
         agents: AgentsInfo,
         choices: Choices,
@@ -261,7 +264,14 @@ class AdoptWorkflow:
         """Make a plan, with the image's command if the container has none. Also return the notes on that command."""
         try:
             plan = make_plan(
-                found, agents, choices.container, choices.command, choices.stop_signal, choices.trial_s, False
+                found,
+                agents,
+                choices.container,
+                choices.command,
+                choices.stop_signal,
+                choices.trial_s,
+                False,
+                choices.outage,
             )
         except CommandMissing as missing:
             container, writer = missing.container, missing.writer
@@ -285,7 +295,7 @@ class AdoptWorkflow:
                 "before version 0.3.0. When the program has to move to another pod, it will get SIGTERM.",
             )
         return make_plan(
-            found, agents, container, command.words, stop_signal, choices.trial_s, command.keeps_args
+            found, agents, container, command.words, stop_signal, choices.trial_s, command.keeps_args, choices.outage
         ), notes
 
     async def _advise(self, rollout: RecreateRollout, advice: Advice, notes: Sequence[str]) -> int:
@@ -303,7 +313,7 @@ class AdoptWorkflow:
         Cleaning up deletes the ReplicaSets that do not use the singleton's election, because a rollback to one of them
         could start a second instance of the program. Each change needs a confirmation.
         """
-        update, advice = decide_update(found, connection.agents, choices.stop_signal, choices.trial_s)
+        update, advice = decide_update(found, connection.agents, choices.stop_signal, choices.trial_s, choices.outage)
         stale = [each["metadata"]["name"] for each in await rollout.stale_replica_sets(rollout.current)]
         text = f"{self._title} is already adopted"
         if stale:
@@ -350,13 +360,15 @@ class AdoptWorkflow:
             return refused
         advice = (
             f"The Deployment {self._title} may have either its previous or its updated pod template. Check with "
-            f"{connection.commands.raftq('elections')} that its program runs. If the Deployment has the updated "
+            f"{selected().raftq('elections')} that its program runs. If the Deployment has the updated "
             f"template and you want the previous one, run: {self._undo_command}"
         )
         with self._continued(rollout, advice):
             started = await update_program(rollout, update, connection.elections, found.services, choices.trial_s)
         text = f"{self._title} was updated, and " + (f"now runs in {started.holder}" if started else "is scaled to 0")
-        print_result(self._as_json, {**result, "notes": notes}, "\n".join([text, _UPDATE_FILE]))
+        # The agents check their permission only once a singleton needs it.
+        later = [each for each in await self._check_keep(connection) if each not in notes] if update.keeps else []
+        print_result(self._as_json, {**result, "notes": notes + later}, "\n".join([text, _UPDATE_FILE, *later]))
         return 0
 
     async def _check_keep(self, connection: AgentsConnection) -> list[str]:
@@ -371,14 +383,14 @@ class AdoptWorkflow:
         remedy = describe_permission(self._place, connection.agents.account)
         return [
             f"{need}, but they lack that permission. They cannot see that a pod was deleted, so the program may then "
-            f"stay down until you run raftq elections release. To fix this, {remedy}"
+            f"stay down until you run {selected().raftq(f'elections release {self._title}')}. To fix this, {remedy}"
         ]
 
     @property
     def _how_to_resume(self) -> str:
         return (
             f"The Deployment {self._title} may be stopped. Run the same command again to resume. To restore the "
-            f"original Deployment, run this with the same kubeconfig context: raftq adopt {self._title} --remove"
+            f"original Deployment, run: {selected().raftq(f'adopt {self._title} --remove')}"
         )
 
     @contextmanager
@@ -445,9 +457,7 @@ async def run_workflow(
     try:
         async with RemoteClient(msgspec.structs.replace(options, namespace=namespace)) as api:
             namespace = namespace or await resolve_namespace(api, DEPLOYMENTS, name, options.namespace)
-            workflow = AdoptWorkflow(
-                api.in_namespace(namespace), name, cluster=options, is_confirmed=is_confirmed, as_json=as_json
-            )
+            workflow = AdoptWorkflow(api.in_namespace(namespace), name, is_confirmed=is_confirmed, as_json=as_json)
             return await work(workflow)
     except (CannotAdopt, InvalidRecord, KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"adopt failed for {name}, and did not change the Deployment: {error}", Exit.FAILURE)

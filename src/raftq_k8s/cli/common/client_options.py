@@ -14,6 +14,7 @@ import typer
 
 from raftq_k8s.cli.common.agent_access import AgentAccess, LocalTls, choose_access, find_local_tls
 from raftq_k8s.cli.common.output import Exit, broken_pipe_exit_code, discard_output, fail, fail_to_print
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import Client, ClientError, RequestRejected, errors
 from raftq_k8s.client.http import DEFAULT_ENDPOINT
 from raftq_k8s.client.tls import ServerTrust
@@ -221,7 +222,7 @@ def token_advice() -> str:
 
 def error_message(error: ClientError) -> str:
     """Return the message of an error, with the URL at which the agent was really reached."""
-    return str(error) if _remote is None else _remote.with_agent_urls(str(error))
+    return str(error) if _remote is None else selected().fill_in(_remote.with_agent_urls(str(error)))
 
 
 def client_command(
@@ -325,13 +326,12 @@ def _fail_with(error: ClientError) -> int:
     match error:
         case errors.Unreachable(response_timed_out=True):
             return fail(
-                f"{message}; the cluster may have no leader, so run raftq doctor with the same connection options",
-                Exit.UNAVAILABLE,
+                f"{message}; the cluster may have no leader, so run {selected().raftq('doctor')}", Exit.UNAVAILABLE
             )
         case errors.Unreachable(tls_failed=True):
             return fail(message, Exit.UNAVAILABLE)
         case errors.Unreachable():
-            advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use raftq --namespace NAME)"
+            advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use --namespace NAME)"
             return fail(f"{message}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
         case errors.Unavailable():
             return fail(f"{message}; try again", Exit.UNAVAILABLE)

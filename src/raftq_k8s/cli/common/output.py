@@ -18,6 +18,8 @@ from rich.console import Console, ConsoleOptions, OverflowMethod, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from raftq_k8s.cli.common.suggestions import selected
+
 
 class Exit(IntEnum):
     FAILURE = 1
@@ -195,7 +197,7 @@ def problem_paragraphs(problems: dict[str, str]) -> Table:
     """Draw one indented paragraph for each problem. `problems` maps the affected object's name to the message."""
     grid = Table.grid(padding=(0, 1, 0, 0))
     for subject, problem in problems.items():
-        grid.add_row("✗", Text.assemble((subject, "bold"), f": {problem}"), style="yellow")
+        grid.add_row("✗", Text.assemble((subject, "bold"), f": {selected().fill_in(problem)}"), style="yellow")
     return grid
 
 

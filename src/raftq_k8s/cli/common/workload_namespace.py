@@ -13,6 +13,7 @@ import typer
 
 from raftq_k8s.cli.common.client_options import chosen_cluster
 from raftq_k8s.cli.common.output import Exit, fail
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.client import RequestRejected, errors
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.text_input import trim
@@ -126,6 +127,6 @@ async def explaining_namespaces(
         arguments = shlex.join([*workload.arguments, *([pod] if pod else [])])
         message = (
             f"{error}; set the address with --server URL or RAFTQ_SERVER. To use your kubeconfig instead, put the "
-            f"namespace of the agents first: raftq --namespace AGENTS_NAMESPACE {command} {arguments}"
+            f"namespace of the agents first: {ANY_CLUSTER.raftq(f'{command} {arguments}')}"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE)) from None

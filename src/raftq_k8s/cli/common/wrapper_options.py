@@ -51,6 +51,12 @@ def options_of(container: Mapping[str, Any]) -> dict[str, str]:
     return dict(read_options(container)) if is_wrapper(words_of(container)) else {}
 
 
+def with_option(options: list[Option], name: str, value: str) -> list[Option]:
+    """Return `options` with one option set. An option that is already present keeps its position."""
+    changed = [Option(name, value) if each.name == name else each for each in options]
+    return changed if name in dict(options) else [*changed, Option(name, value)]
+
+
 def with_options(container: Mapping[str, Any], options: Sequence[Option]) -> dict[str, list[str]]:
     """Return the fields (`command`, `args` or both) that change when `options` replace those of `raftq run`."""
     words, command = words_of(container), container.get("command") or []

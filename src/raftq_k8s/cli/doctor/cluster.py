@@ -13,7 +13,8 @@ from raftq_k8s.cli.common.client_options import chosen_cluster, error_message, t
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.cli.status import describe_slow_disks
 from raftq_k8s.client import AgentStatus, Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
@@ -22,6 +23,7 @@ from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
+from raftq_k8s.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 
 HTTP_TIMEOUT_S = 3.0
 _MAX_CLOCK_DIFFERENCE_S = 2.0
@@ -77,7 +79,7 @@ def _advise_on_failure(error: ClientError) -> str:
         return f"check that the Kubernetes API server can reach the agents' pods, and {_READ_LOGS}"
     return (
         "check the agent's address (--server URL), check that the agent is running, and read its log; on "
-        "Kubernetes, run: raftq --namespace AGENTS_NAMESPACE doctor"
+        f"Kubernetes, run: {ANY_CLUSTER.raftq('doctor')}"
     )
 
 
@@ -85,6 +87,16 @@ async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext
     reports = await asyncio.gather(*(_fetch_report(client, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
     return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
+
+
+async def check_api_certificate(client: Client) -> list[Finding]:
+    """Warn if the certificate of the HTTP API is its own CA."""
+    try:
+        tls = decode((await client.send(HttpRequest("GET", "/v1/tls"))).body, ReleaseTls)
+    except ClientError:  # older agents lack this route, and other checks report an unreachable agent
+        return []
+    found = f"the certificate of the HTTP API {SELF_SIGNED_PROBLEM}"
+    return [Finding.warning("certificates", found, SELF_SIGNED_REMEDY)] if tls.self_signed else []
 
 
 async def _fetch_report(client: Client, member: MemberView) -> MemberTiming | None:
@@ -257,7 +269,7 @@ def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
     advice = (
         "Services that select the leader label might not route to the leader; read the agents' logs, and check each "
-        "agent with: kubectl --namespace AGENTS_NAMESPACE exec POD --container agent -- raftq doctor"
+        f"agent with: {ANY_CLUSTER.in_agent('doctor')}"
     )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:
         return Finding.error("label", f"an update of the leader label is still pending on {', '.join(pending)}", advice)

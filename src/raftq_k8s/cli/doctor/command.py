@@ -27,8 +27,9 @@ from raftq_k8s.cli.common.client_options import (
 )
 from raftq_k8s.cli.common.findings import Finding, Severity, draw
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
-from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_cluster, fetch_view
+from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_view
 from raftq_k8s.cli.doctor.environment import (
     check_certificates,
     check_cpu,
@@ -38,12 +39,14 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, PodFinding
+from raftq_k8s.cli.doctor.release.issue import PodFinding
+from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.client import Client
 from raftq_k8s.controllers import object_names
+from raftq_k8s.kube.errors import KubeError
 
 _CHECK_TIMEOUT_S = 15.0
 _ENDPOINTS_TIMEOUT_S = 8.0
@@ -79,7 +82,8 @@ def doctor(
     loop stalls, routing to the leader, singletons, leader Services and Kubernetes
     Leases. In an agent's pod, it also checks the agent's settings, volume, DNS,
     peers, certificates and RBAC permissions. With a kubeconfig, it also explains
-    why pods do not start, and checks your own Services that select the leader label.
+    why pods do not start, and checks your own Services that select the leader label,
+    and whether a Prometheus selects the PodMonitor and the PrometheusRule.
     The exit code is 1 if any check reports an error.
     """
     try:
@@ -104,15 +108,16 @@ async def examine(
         servers = _servers_to_ask(servers, planned.config)
     known = () if release is None else release.pod_findings
     of_release = () if release is None else release.findings
-    place = NO_KUBECONFIG if release is None else release.place
+    place = selected()
     async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local) as client:
         view = await fetch_view(client)
         if planned is not None:
-            checks += _environment_checks(planned)
+            checks += _environment_checks(planned, view)
         if isinstance(view, ClusterView):
             checks += _cluster_checks(view, client, planned, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
+        checks.append((MONITORING, _check_monitoring()))
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
     findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
@@ -121,13 +126,23 @@ async def examine(
     return tuple(replace(each, found=place.fill_in(each.found), advice=place.fill_in(each.advice)) for each in findings)
 
 
-def _environment_checks(planned: ResolvedConfig) -> Iterator[_Check]:
+async def _check_monitoring() -> list[Finding]:
+    if (remote := chosen_cluster()) is None:
+        return []
+    try:
+        return list(check_monitoring(await remote.read_monitoring()))
+    except KubeError as error:
+        return [Finding.skipped(MONITORING, f"the selectors of Prometheus are not checked: {error}")]
+
+
+def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding) -> Iterator[_Check]:
+    members = [each.name for each in view.members] if isinstance(view, ClusterView) and view.cluster else []
     yield "volume", asyncio.to_thread(check_volume, Path(planned.config.data))
     yield "cpu", asyncio.to_thread(check_cpu)
-    yield "DNS", check_dns(planned)
-    yield "peers", check_peers(planned)
+    yield "DNS", check_dns(planned, members)
+    yield "peers", check_peers(planned, members)
     yield "certificates", check_certificates(planned)
-    yield "kubernetes", check_kubernetes(planned)
+    yield "kubernetes", check_kubernetes(planned, members)
 
 
 def _cluster_checks(
@@ -137,6 +152,7 @@ def _cluster_checks(
     yield "routing", _check_routing(view, planned, known, place)
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         read_pod = None if (remote := chosen_cluster()) is None else remote.read_pod
+        yield "certificates", check_api_certificate(client)
         yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import list_installed
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, with_commands
+from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster

@@ -18,6 +18,7 @@ from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
 from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import parse_config_map
 from raftq_k8s.controllers.direct_route import OwnRoute
@@ -25,6 +26,7 @@ from raftq_k8s.discovery.source import DiscoveryFailed, DnsSource, local_cluster
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import CONFIG_MAPS, ENDPOINT_SLICES, PODS, SECRETS, STATEFUL_SETS, Resource
+from raftq_k8s.raft.types import MemberId
 from raftq_k8s.reloading_file import UnusableFile
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 
@@ -35,6 +37,7 @@ _MIN_FREE_BYTES = 512 << 20
 _MIN_FREE_SHARE = 0.1
 _MAX_THROTTLED_SHARE = 0.01
 _RENEW_BEFORE_S = 14 * 86_400
+_IGNORE_REMOVED = "; the current members are unknown, so ignore any member that you have removed"
 _CPU_STATISTICS = Path("/sys/fs/cgroup/cpu.stat")
 
 
@@ -49,7 +52,7 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
             cause = "the settings include neither peers nor service" if flags else "no agent settings were found"
             found = (
                 f"{cause}, so only the cluster is checked; to check an agent's environment on Kubernetes, run: "
-                "kubectl --namespace AGENTS_NAMESPACE exec POD --container agent -- raftq doctor"
+                f"{ANY_CLUSTER.in_agent('doctor')}"
             )
             return None, Finding.skipped("settings", found)
         planned = resolve(loaded)
@@ -132,38 +135,47 @@ def check_throttling(statistics: str) -> list[Finding]:
     return [Finding.ok("cpu", found)]
 
 
-async def check_dns(planned: ResolvedConfig) -> list[Finding]:
+def _members(planned: ResolvedConfig, current: Sequence[MemberId]) -> Sequence[MemberId]:
+    """Return the `current` members. If the agent has reported none, return those in its settings."""
+    return current or [*(planned.peers or planned.bootstrap_rule.expected)]
+
+
+async def check_dns(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -> list[Finding]:
+    """Check that the members' names resolve. `current` lists the members, and is empty if they are unknown."""
+    members = _members(planned, current)
     settings = planned.config
     if planned.peers:
-        missing = await _unresolved(planned)
+        missing = await _unresolved(planned, members)
         advice = "correct the host names in the peers setting, or their DNS records"
     else:
         dns = DnsSource(
             settings.service,
             settings.namespace,
-            expected=planned.bootstrap_rule.expected,
+            expected=members,
             domain=settings.cluster_domain or local_cluster_domain(),
             port=settings.raft_port,
         )
         try:
-            missing = sorted(set(planned.bootstrap_rule.expected) - {peer.member for peer in await dns.discover()})
+            missing = sorted(set(members) - {peer.member for peer in await dns.discover()})
         except DiscoveryFailed as error:
             return [
                 Finding.error("DNS", str(error), "check your NetworkPolicies, /etc/resolv.conf and the cluster's DNS")
             ]
         advice = (
             f"check that these pods exist, and that the Service {settings.service} is headless and sets "
-            "publishNotReadyAddresses; ignore any pod that you have removed by scaling down"
+            f"publishNotReadyAddresses{'' if current else _IGNORE_REMOVED}"
         )
     if missing:
         return [Finding.error("DNS", f"DNS returned no address for {', '.join(missing)}", advice)]
-    return [Finding.ok("DNS", "the addresses of all initial members resolve")]
+    return [Finding.ok("DNS", "the addresses of all members resolve")]
 
 
-async def _unresolved(planned: ResolvedConfig) -> list[str]:
+async def _unresolved(planned: ResolvedConfig, members: Sequence[MemberId]) -> list[str]:
     loop = asyncio.get_running_loop()
     missing = []
     for member, address in planned.peers.items():
+        if member not in members:
+            continue
         try:
             await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         except OSError:
@@ -171,14 +183,15 @@ async def _unresolved(planned: ResolvedConfig) -> list[str]:
     return missing
 
 
-async def check_peers(planned: ResolvedConfig) -> list[Finding]:
-    """Check that the Raft ports of the other initial members accept TCP connections."""
+async def check_peers(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -> list[Finding]:
+    """Check that the Raft ports of the other members accept TCP connections. `current` is as for `check_dns`."""
+    members = _members(planned, current)
     if planned.peers:
-        addresses = {member: (at.host, at.port) for member, at in planned.peers.items()}
+        addresses = {member: (at.host, at.port) for member, at in planned.peers.items() if member in members}
     else:
         settings = planned.config
         zone = f"{settings.service}.{settings.namespace}.svc.{settings.cluster_domain or local_cluster_domain()}"
-        addresses = {member: (f"{member}.{zone}", settings.raft_port) for member in planned.bootstrap_rule.expected}
+        addresses = {member: (f"{member}.{zone}", settings.raft_port) for member in members}
     others = {member: address for member, address in addresses.items() if member != planned.name}
     if not others:
         return []
@@ -187,7 +200,7 @@ async def check_peers(planned: ResolvedConfig) -> list[Finding]:
     if failed:
         advice = (
             "check that these agents are running, and that firewalls and NetworkPolicies allow traffic to the Raft "
-            "port; ignore any member that you have removed"
+            f"port{'' if current else _IGNORE_REMOVED}"
         )
         return [Finding.error("peers", "; ".join(failed), advice)]
     return [Finding.ok("peers", f"the Raft ports of {', '.join(others)} accept connections")]
@@ -235,8 +248,8 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
 def check_expiry(expires_at: float, now_s: float) -> Finding:
     """Check whether a certificate has expired or expires soon. Both arguments are in seconds since the epoch."""
     remaining_s = expires_at - now_s
-    subject = "this member's certificate for the Raft port"
-    renew = "renew the certificate; the agents load the new file without a restart"
+    subject = "this member's certificate for the Raft port, or one of its CAs,"
+    renew = "renew the certificate or the CA; the agents load the new file without a restart"
     if remaining_s <= 0:
         return Finding.error("certificates", f"{subject} expired {format_seconds(-remaining_s)} ago", renew)
     found = f"{subject} expires in {format_seconds(remaining_s)}"
@@ -245,7 +258,7 @@ def check_expiry(expires_at: float, now_s: float) -> Finding:
     return Finding.ok("certificates", found)
 
 
-async def check_kubernetes(planned: ResolvedConfig) -> list[Finding]:
+async def check_kubernetes(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -> list[Finding]:
     if not planned.kubernetes:
         return [
             Finding.skipped(
@@ -264,13 +277,13 @@ async def check_kubernetes(planned: ResolvedConfig) -> list[Finding]:
             )
         ]
     try:
-        found = [await check_rights(api, planned), await check_bootstrap_record(api, planned)]
+        found = [await check_rights(api, planned, current), await check_bootstrap_record(api, planned)]
         return found if planned.direct_route is None else [*found, await check_direct_route(api, planned.direct_route)]
     finally:
         await api.close()
 
 
-async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
+async def check_rights(api: KubeClient, planned: ResolvedConfig, current: Sequence[MemberId] = ()) -> Finding:
     """Check that the agent's service account has the RBAC permissions for its own pods and objects.
 
     The permissions for the direct route, leader Services and Kubernetes Leases are not checked here. The check uses
@@ -278,7 +291,7 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
     """
     needed: list[tuple[str, Resource[Any], str]] = [
         *((verb, PODS, "") for verb in ("list", "watch")),
-        *((verb, PODS, name) for name in planned.bootstrap_rule.expected for verb in ("get", "patch")),
+        *((verb, PODS, name) for name in _members(planned, current) for verb in ("get", "patch")),
         ("get", STATEFUL_SETS, planned.name_prefix),
         *((verb, CONFIG_MAPS, object_names.bootstrap_record(planned.name_prefix)) for verb in ("get", "patch")),
     ]

@@ -9,8 +9,9 @@ from collections.abc import Iterator, Sequence
 from raftq_k8s.api import routing_health
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, PodFinding, with_commands
+from raftq_k8s.cli.doctor.release.issue import PodFinding, with_commands
 from raftq_k8s.node.handover import StayReason
 
 _GUIDE = "docs/route-to-leader.md"

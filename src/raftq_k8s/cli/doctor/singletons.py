@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, read_options
-from raftq_k8s.cli.doctor.release.issue import KubeContext, with_commands
+from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.cli.doctor.workloads import check_feature
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
@@ -30,7 +31,10 @@ from raftq_k8s.programs.trials import revision_of
 SINGLETONS: Final = "singletons"
 _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"
 _READ_TIMEOUT_S: Final = 5.0
-_STUCK: Final = "no standby starts until you make sure that the program has stopped and run raftq elections release"
+_STUCK: Final = (
+    "no standby starts until you make sure that the program has stopped and run "
+    f"{ANY_CLUSTER.raftq('elections release NAMESPACE/NAME')}"
+)
 _TRUNCATED: Final = 58
 """Length to which Kubernetes truncates the name of a ReplicaSet in the names of its pods."""
 
@@ -156,8 +160,8 @@ def describe_permission(place: KubeContext, account: str | None) -> str:
         f"rolebinding raftq-programs --role=raftq-programs --serviceaccount={account or _UNKNOWN_ACCOUNT}",
     )
     return with_commands(
-        "create or update the Role raftq-programs and its RoleBinding, which let the agents read every pod in that "
-        "namespace:",
+        f"add {place.namespace} to the Helm value rbac.singletonNamespaces, which lets the agents read every pod in "
+        "that namespace. Alternatively, create or update the Role raftq-programs and its RoleBinding yourself:",
         # The Role may exist with fewer verbs, and `kubectl create` alone would then fail.
         (f"{kubectl(f'create {each} --dry-run=client --output=yaml')} | {kubectl('apply -f -')}" for each in objects),
     )

@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import TypeVar
 
 from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.suggestions import kubectl_in, selected
 from raftq_k8s.cli.services import describe_problem
 from raftq_k8s.client import ClientError, RequestRejected
 from raftq_k8s.controllers.leases.status import LeaseList
@@ -17,7 +18,6 @@ from raftq_k8s.controllers.services.status import ServiceList
 SERVICES = "services"
 LEASES = "leases"
 
-_IN_A_POD = "(in an agent's pod, leave out --namespace)"
 
 _T = TypeVar("_T")
 
@@ -43,15 +43,14 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
         yield Finding.error(
             SERVICES,
             f"in the namespace {namespace}: {problem}",
-            "to list the leader Services that the agents have found so far, run raftq --namespace AGENTS_NAMESPACE "
-            f"services {_IN_A_POD}",
+            f"to list the leader Services that the agents have found so far, run {selected().raftq('services')}",
         )
     working = 0
     for each in found.services:
         name, described = f"{each.namespace}/{each.name}", describe_problem(each)
         advice = (
-            f"for details, run raftq --namespace AGENTS_NAMESPACE services {_IN_A_POD}, or run: kubectl --namespace "
-            f"{each.namespace} describe service {each.name}"
+            f"for details, run {selected().raftq('services')}, or run: "
+            f"{kubectl_in(each.namespace, f'describe service {each.name}')}"
         )
         if described is None and each.advice is None:
             working += 1
@@ -66,7 +65,7 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
 def check_leases(found: LeaseList) -> Iterator[Finding]:
     advice = (
         "if the Lease holder crashes before this is fixed, a standby may have to wait until the Lease expires; for "
-        f"details, run raftq --namespace AGENTS_NAMESPACE leases {_IN_A_POD}"
+        f"details, run {selected().raftq('leases')}"
     )
     working = 0
     for each in found.leases:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import NamedTuple
 
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
 from raftq_k8s.cli.proxy.relay import RelayEnd
 from raftq_k8s.transport.dialer import HostPort
@@ -44,7 +45,7 @@ class DropReason(StrEnum):
 
 
 _ADVICE = {
-    DropReason.NO_LEADER: "no leader is known; run raftq doctor",
+    DropReason.NO_LEADER: "no leader is known; run {doctor}",
     DropReason.UNREACHABLE: "the leader did not accept it in time; check that the application listens on the leader's "
     "address, and that no firewall or NetworkPolicy blocks the port",
     DropReason.LIMIT: "the proxy has reached its limit of {limit} connections; make the clients open fewer connections",
@@ -191,7 +192,7 @@ class Forwarder:
         self.dropped[reason] += 1
         if self._loop.time() >= self._next_warning.get(reason, -math.inf):
             self._next_warning[reason] = self._loop.time() + _WARNING_INTERVAL_S
-            advice = _ADVICE[reason].format(limit=self._count.limit)
+            advice = _ADVICE[reason].format(limit=self._count.limit, doctor=selected().raftq("doctor"))
             log.warning("dropped a connection for port %d (%d so far): %s", self.port, self.dropped[reason], advice)
 
 

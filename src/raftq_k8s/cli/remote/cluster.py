@@ -26,6 +26,7 @@ from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
 from raftq_k8s.cli.common.agent_access import AgentAccess
 from raftq_k8s.cli.common.installations import installation_of, list_installed
 from raftq_k8s.cli.common.output import fail
+from raftq_k8s.cli.common.suggestions import select, selected
 from raftq_k8s.cli.remote import port_forward
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_release_tls
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, read_agent_token
@@ -43,6 +44,7 @@ from raftq_k8s.run.agent_address import SET_TOKEN
 if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
     from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+    from raftq_k8s.cli.doctor.release.monitoring import Monitoring
 
 _AGENT_CONTAINER = "agent"
 
@@ -118,6 +120,7 @@ class RemoteCluster(AbstractResolver):
         thread = _ApiThread(options)
         self._api, self._run, self._wait_for, self.disconnect = thread.api, thread.run, thread.wait_for, thread.close
         self._namespace = self._api.namespace
+        select(selected().in_namespace(self._namespace))
         self._ports: dict[tuple[str, int], int] = {}
         self._has_found_token = False
         try:
@@ -141,8 +144,8 @@ class RemoteCluster(AbstractResolver):
         if not releases:
             selection = f" for --release {self._release}" if self._release else ""
             advice = (
-                "put the namespace of the agents before the subcommand (raftq --namespace AGENTS_NAMESPACE …), or run "
-                "raftq doctor with the same connection options"
+                "put --namespace with the namespace of the agents before the subcommand, or run "
+                f"{selected().raftq('doctor')}"
             )
             if self._release and (others := await list_installed(self._api, PODS)):
                 found = ", ".join(sorted({installation_of(pod.metadata) for pod in others}))
@@ -165,15 +168,19 @@ class RemoteCluster(AbstractResolver):
         """Find out from the Kubernetes objects why the agent pods are not ready."""
         from raftq_k8s.cli.common.findings import Finding, Severity
         from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis, diagnose
-        from raftq_k8s.cli.doctor.release.issue import KubeContext
         from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 
         try:
             seen = self._run(ReleaseReader(self._api, self._release).read())
         except KubeError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
-        place = KubeContext(self._namespace, self._options.context, kubeconfig=self._options.kubeconfig)
-        return diagnose(seen, place, self._release)
+        return diagnose(seen, selected(), self._release)
+
+    async def read_monitoring(self) -> "Monitoring":
+        """Read the installation's PodMonitors and PrometheusRules, and what selects them. Raises `KubeError`."""
+        from raftq_k8s.cli.doctor.release.reading import ReleaseReader
+
+        return await self._wait_for(ReleaseReader(self._api, self._release).read_monitoring())
 
     async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
         """Read the Services that select the leader label, or return `None` if there are no pods.

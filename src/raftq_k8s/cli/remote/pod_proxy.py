@@ -21,7 +21,7 @@ _COPIED_HEADERS = (
     *("Content-Type", "Date", "ETag", "Location", "Retry-After"),
     *("X-Raftq-Applied-Index", "X-Raftq-Cluster", "X-Raftq-Term"),
 )
-_RELAYED_HEADERS = ("Last-Event-ID", SERVICE_ACCOUNT_HEADER)
+_RELAYED_HEADERS = ("If-None-Match", "Last-Event-ID", SERVICE_ACCOUNT_HEADER)
 FOR_ADMINISTRATORS = (
     "this command is for administrators of the agents, so ask one to run it. An administrator needs permission to "
     "get and create pods/portforward in the agents' namespace. The administrator must also be allowed to get the "
@@ -53,6 +53,8 @@ async def read(api: RemoteClient, pod: str, port: int, *, uses_tls: bool = False
             if uses_tls and copied.get("Location", "").startswith("https://"):
                 # The client follows the redirect to another of these servers, which uses TLS on its behalf.
                 copied["Location"] = copied["Location"].replace("https", "http", 1)
+            if response.status == HTTPStatus.NOT_MODIFIED:
+                return web.Response(status=response.status, headers=copied)
             copy = web.StreamResponse(status=response.status, headers=copied)
             copy.enable_chunked_encoding()
             await copy.prepare(request)

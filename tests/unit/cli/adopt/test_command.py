@@ -16,7 +16,11 @@ from raftq_k8s.cli.adopt.injection import election_of, find_container
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.app import run
+from raftq_k8s.cli.common.wrapper_options import read_options
+from raftq_k8s.cli.remote.cluster import RemoteCluster
+from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.kube.errors import error_for_status
+from raftq_k8s.tls_files import SELF_SIGNED_REMEDY
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.fake_shop import FakeShop
@@ -323,7 +327,7 @@ def test_file_that_the_server_applies_is_mentioned_in_json(open_shop, capsys):
     open_shop(deployment(metadata={"managedFields": [written_by("kubectl", operation="Apply")]}))
     assert run(["adopt", "shop/jobs", "--yes", "--json"]) == 0
     notes = json.loads(capsys.readouterr().out)["notes"]
-    assert sum("raftq adopt shop/jobs --print" in each for each in notes) == 1
+    assert sum("raftq --namespace shop adopt shop/jobs --print" in each for each in notes) == 1
     assert any("kubectl rollout undo" in each for each in notes)
 
 
@@ -398,7 +402,7 @@ def test_mistake_is_explained(shop, capsys, arguments, code, named, snapshot):
 def test_service_of_the_pods_is_a_reason_to_refuse(shop, capsys):
     shop.world.services = [service()]
     assert run(["adopt", "shop/jobs", "--yes"]) == 1
-    assert "raftq services create shop/jobs --apply" in capsys.readouterr().err
+    assert "raftq --namespace shop services create shop/jobs --apply" in capsys.readouterr().err
 
 
 def test_one_of_several_releases_of_the_agents_must_be_chosen(shop, capsys, snapshot):
@@ -432,7 +436,9 @@ def test_interruption_says_how_to_go_on(shop, capsys):
 
     shop.world.after_request = scale_up
     assert run(["adopt", "shop/jobs", "--yes"]) == 4
-    assert re.search("Do not use kubectl rollout undo.*raftq adopt shop/jobs --remove", capsys.readouterr().err)
+    assert re.search(
+        "Do not use kubectl rollout undo.*raftq --namespace shop adopt shop/jobs --remove", capsys.readouterr().err
+    )
 
 
 @pytest.fixture(scope="module")
@@ -602,3 +608,55 @@ def test_denied_pod_of_a_chart_is_an_obstacle_in_the_advice(open_shop, capsys):
     advice = json.loads(capsys.readouterr().out)
     assert advice.keys() == {"writer", "steps", "notes"}
     assert re.match("Fix this first.*denied by a policy", advice["notes"][0])
+
+
+def outage_options(manifest):
+    options = read_options(find_container(manifest, "jobs"))
+    return " ".join(word for each in options if each.name in ("--lease", "--on-outage") for word in each)
+
+
+def test_lease_and_outage_mode_are_set_and_replace_each_other(shop):
+    for given, code, expected in [
+        ("--lease 5", 0, "--lease 5"),
+        ("--trial 5", 0, "--lease 5"),
+        ("--on-outage Keep", 0, "--on-outage keep"),
+        ("--lease 20", 1, "--on-outage keep"),
+        ("--lease 20 --on-outage stop", 0, "--lease 20"),
+    ]:
+        assert run(["adopt", "shop/jobs", "--yes", *given.split()]) == code
+        assert outage_options(shop.world.deployment) == expected
+    assert shop.world.most_programs == 1
+
+
+def test_printed_manifest_has_the_new_outage_mode(shop, capsys):
+    assert run(["adopt", "shop/jobs", "--yes", "--lease", "5"]) == 0
+    capsys.readouterr()
+    assert run(["adopt", "shop/jobs", "--print", "--on-outage", "keep"]) == 0
+    assert outage_options(yaml.safe_load(capsys.readouterr().out)) == "--on-outage keep"
+
+
+def test_plan_for_keep_names_the_permission(shop, capsys):
+    assert run(["adopt", "shop/jobs", "--on-outage", "keep"]) == 2
+    assert "rbac.singletonNamespaces" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "given", ["--lease 4", "--lease nan", "--on-outage wait", "--lease 5 --on-outage keep", "--remove --on-outage stop"]
+)
+def test_invalid_outage_options_change_nothing(shop, capsys, given):
+    assert run(["adopt", "shop/jobs", "--yes", *given.split()]) == 2
+    assert given.split()[0] in capsys.readouterr().err
+    assert shop.world.deployment["metadata"]["generation"] == 1
+
+
+def test_refusal_suggests_a_command_for_the_chosen_context(shop, capsys):
+    shop.world.deployment["spec"]["paused"] = True
+    assert run(["adopt", "shop/jobs", "--context=here", "--user", "me"]) == 1
+    assert "kubectl --context here --user me --namespace shop rollout resume" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("self_signed", [True, False])
+def test_certificate_that_is_its_own_ca_gets_a_warning(shop, ca, capsys, monkeypatch, self_signed):
+    monkeypatch.setattr(RemoteCluster, "agent_tls", lambda _: ReleaseTls(True, ca=ca, self_signed=self_signed))
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    assert (SELF_SIGNED_REMEDY in capsys.readouterr().err) == self_signed

@@ -42,7 +42,7 @@ def test_unreachable_server_is_exit_code_3(raftq, monkeypatch, closed_address):
     code, out, err = raftq("data", "get", "colour", "--server", f"http://{closed_address}")
     assert (code, out) == (3, "")
     assert err.startswith(f"raftq: http://{closed_address}: connection refused")
-    assert all(each in err for each in ("--server", "RAFTQ_SERVER", "raftq --namespace"))
+    assert all(each in err for each in ("--server", "RAFTQ_SERVER", "--namespace"))
     assert "raftq doctor" not in err
 
 

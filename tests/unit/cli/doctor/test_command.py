@@ -2,15 +2,18 @@
 
 import json
 import re
+from unittest.mock import Mock
 
 import pytest
 
 from raftq_k8s.api.routing_health import RoutingProblem
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor import command
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
-from raftq_k8s.cli.doctor.release.issue import KubeContext
+from raftq_k8s.client import Client
+from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.kube.client import KubeClientConfig
 from tests.support.cli.cluster_views import cluster
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -53,3 +56,22 @@ async def test_pod_checks_the_endpoints_of_the_leader_service_if_it_may(monkeypa
         kube.refuse = lambda request: status
         found = await command._check_routing(view, planned._replace(kubernetes=True), (), KubeContext())
     assert [(each.check, each.state) for each in found] == [("routing", Severity.ERROR), ("endpoints", state)]
+
+
+def test_removed_member_is_not_checked(raftq, tmp_path, closed_address):
+    peers = f"a-0=127.0.0.1:7400,a-1={closed_address}"
+    _, out, _ = raftq("doctor", "--json", "--", "--name", "a-0", "--data", str(tmp_path), "--peers", peers)
+    states = {each["check"]: each["state"] for each in json.loads(out)["findings"]}
+    assert (states["DNS"], states.get("peers")) == ("ok", None)
+
+
+@pytest.mark.parametrize(("body", "states"), [(b'{"self_signed": true}', ["warning"]), (b"{}", [])])
+def test_certificate_that_is_its_own_ca_gets_a_warning(raftq, monkeypatch, body, states):
+    send = Client.send
+
+    async def report_tls(client, request, *arguments):
+        return Mock(body=body) if request == HttpRequest("GET", "/v1/tls") else await send(client, request, *arguments)
+
+    monkeypatch.setattr(Client, "send", report_tls)
+    findings = json.loads(raftq("doctor", "--json")[1])["findings"]
+    assert [each["state"] for each in findings if each["check"] == "certificates"] == states

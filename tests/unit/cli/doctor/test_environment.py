@@ -187,3 +187,14 @@ def test_without_settings_only_the_cluster_is_checked(monkeypatch):
 def test_given_settings_without_peers_are_not_reported_as_absent():
     planned, finding = check_settings(["--name", "raftq-0"])
     assert (planned, "peers" in finding.found) == (None, True)
+
+
+async def test_current_members_replace_the_initial_ones(monkeypatch):
+    source = Mock(discover=AsyncMock(return_value=[Mock(member="raftq-0")]))
+    monkeypatch.setattr("raftq_k8s.cli.doctor.environment.DnsSource", Mock(return_value=source))
+    monkeypatch.setattr(asyncio, "open_connection", AsyncMock(side_effect=ConnectionRefusedError))
+    options = "--name raftq-0 --service raftq-headless --namespace n --initial-cluster-size 3"
+    planned, _ = check_settings(options.split())
+    for check in (check_dns, check_peers):
+        [finding] = await check(planned, ["raftq-0", "raftq-3"])
+        assert [each for each in range(4) if f"raftq-{each}" in finding.found] == [3]

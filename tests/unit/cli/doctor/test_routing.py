@@ -5,8 +5,8 @@ import pytest
 from raftq_k8s.api.cluster_view import LabelReport
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
 from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
-from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.node.handover import StayReason
 from tests.support.cli.cluster_views import cluster, routed
@@ -60,7 +60,7 @@ def test_only_the_actual_obstacle_to_a_handover_gets_advice(blocked):
 
 def test_commands_reach_the_cluster_that_was_examined():
     view = cluster(by_member={0: UNREADY, 1: UNREADY}, routing_problems=problems(**UNREADY, handover_blocked="paused"))
-    place = diagnose(seen([pod(0)]), KubeContext("shop", "test"), "mail").place
+    place = KubeContext("shop", "test", "mail")
     found = check_routing(view, None, diagnosed(NOT_READY, 0, 1), place)
     assert [line.strip() for each in found for line in each.advice.splitlines() if line.startswith(" ")] == [
         "kubectl --context test --namespace shop describe pod raftq-0",

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.release.issue import KubeContext
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_trials, check_wrappers
 from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, TrialStatus

@@ -386,7 +386,7 @@ def test_doctor_tells_why_there_are_no_pods(api, capsys):
     assert re.search("none.*pods=0", found[0]["found"])
     assert re.search("list persistentvolumeclaims.*shop", found[1]["found"])
     assert run(["-n", "shop", "status"]) == 3
-    assert "raftq doctor" in capsys.readouterr().err
+    assert "raftq --namespace shop doctor" in capsys.readouterr().err
 
 
 def test_doctor_quotes_the_log_of_an_agent_that_cannot_run(api, capsys):
@@ -406,3 +406,19 @@ def test_variables_are_advised_only_if_the_secret_does_not_replace_them(api, cap
     api.secret = None
     assert run(command) == 1
     assert "RAFTQ_TOKEN" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("readable", "states"), [(0, []), (1, ["skipped"]), (2, ["warning"])])
+def test_doctor_checks_the_selectors_of_prometheus_if_it_may(api, capsys, readable, states):
+    lists = [("podmonitors", [pod("raftq")]), ("prometheuses", [{"metadata": {"namespace": "a", "name": "b"}}])]
+    api.pods.pop()  # the unready pod would end the diagnosis early
+    api.lists.update(lists[:readable])
+    run(["-n", "shop", "doctor", "--json"])
+    findings = json.loads(capsys.readouterr().out)["findings"]
+    assert [each["state"] for each in findings if each["check"] == "monitoring"] == states
+
+
+def test_snapshot_through_the_pod_proxy_is_known_to_be_current(api, capsys, tmp_path):
+    api.allowed = {("get", "proxy")}
+    assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "backup"), "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["caught_up"]

@@ -144,7 +144,10 @@ def test_chart_gets_the_unique_tag_and_keeps_earlier_values(machine, capsys):
     printed = capsys.readouterr().out
     assert all(named in printed.splitlines()[0] for named in ("kind-dev", SERVER))
     assert "raftq-0 leader" in printed
-    assert "kubectl --namespace shop delete pod --selector app.kubernetes.io/instance=raftq,role=leader" in printed
+    assert (
+        "kubectl --context kind-dev --namespace shop delete pod --selector app.kubernetes.io/instance=raftq,role=leader"
+        in printed
+    )
 
 
 def test_every_request_goes_to_the_context_that_was_shown(machine):

@@ -11,6 +11,7 @@ from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import describe_probes
 from raftq_k8s.cli.adopt.source import has_unwrapped_file
 from raftq_k8s.cli.common.pod_shutdown import pre_stop_s, time_to_stop_s
+from raftq_k8s.cli.common.suggestions import kubectl_in, selected
 
 _WRAPPER_MB: Final = 30
 _SMALL_LIMIT: Final = parse_quantity("128M")
@@ -43,10 +44,8 @@ def describe_pause(deployment: Manifest) -> str | None:
     if not deployment["spec"].get("paused"):
         return None
     namespace, name = deployment["metadata"]["namespace"], deployment["metadata"]["name"]
-    return (
-        f"the Deployment's rollout is paused: resume it first (kubectl --namespace {namespace} rollout resume "
-        f"deployment {name})"
-    )
+    resume = kubectl_in(namespace, f"rollout resume deployment {name}")
+    return f"the Deployment's rollout is paused: resume it first ({resume})"
 
 
 def check_reserved_names(proposal: ProposedAdoption) -> Iterator[Concern]:
@@ -148,6 +147,5 @@ def check_manifest_file(proposal: ProposedAdoption) -> Iterator[Concern]:
         yield warning(
             "Your manifest file does not use raftq run yet, so the next kubectl apply would remove it and could run "
             "two instances of the program. After the adoption, replace the Deployment in that file with the output of "
-            "the following command (with the same connection options): "
-            f"raftq adopt {proposal.namespace}/{proposal.name} --print"
+            f"the following command: {selected().raftq(f'adopt {proposal.namespace}/{proposal.name} --print')}"
         )

@@ -13,6 +13,7 @@ from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, refus
 from raftq_k8s.cli.adopt.follow import followed_by
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import PROBES
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.label_selectors import selects
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, INGRESSES
@@ -53,8 +54,8 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
             yield refusal(
                 f"the Service {name} selects the Deployment's pods, so it would also route to the standby pod, where "
                 "the program does not run. To fix this: (1) Create a leader Service, which routes to only one pod "
-                f"(raftq services create {proposal.namespace}/{name} --apply). (2) Point your clients at the leader "
-                f"Service. (3) Run raftq adopt again{alternative if is_unclear else ''}"
+                f"({selected().raftq(f'services create {proposal.namespace}/{name} --apply')}). (2) Point your "
+                f"clients at the leader Service. (3) Run raftq adopt again{alternative if is_unclear else ''}"
             )
 
 
@@ -95,8 +96,8 @@ def check_leader_services(proposal: ProposedAdoption) -> Iterator[Concern]:
         else:
             yield refusal(
                 f"the leader Service {name} has no endpoint, although the Deployment has a ready pod. In the values of "
-                f"the agents' Helm release, make sure that {remedy}. For other causes, run raftq --namespace "
-                "AGENTS_NAMESPACE services"
+                f"the agents' Helm release, make sure that {remedy}. For other causes, run "
+                f"{selected().raftq('services')}"
             )
 
 

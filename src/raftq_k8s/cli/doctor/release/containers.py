@@ -12,6 +12,7 @@ import msgspec
 
 from raftq_k8s import log_markers
 from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
 from raftq_k8s.cli.doctor.release.snapshot import AGENT
 from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Terminated
@@ -26,7 +27,7 @@ _STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
     "if a Secret, ConfigMap or key is missing, create it, or correct its name in your Helm values. If the "
     "missing object belongs to the chart, upgrade the Helm release or apply your manifests again. For other errors, "
-    "see: kubectl describe pod POD"
+    f"see: {ANY_CLUSTER.kubectl('describe pod POD')}"
 )
 _OBSTACLES = {
     "FailedMount": _MISSING,
@@ -100,7 +101,7 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
             "If it is about the volume, see docs/storage.md",
         )
     advice = "read the full log (without --previous if the container has not restarted)"
-    return Issue("container", found, f"{advice}: kubectl logs POD --previous --container {name}")
+    return Issue("container", found, f"{advice}: {ANY_CLUSTER.kubectl(f'logs POD --previous --container {name}')}")
 
 
 def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Issue:
@@ -109,10 +110,10 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
         return Issue(
             "node",
             "the pod's node is not ready",
-            "check the node (kubectl get nodes); the pod recovers when the node does",
+            f"check the node ({ANY_CLUSTER.kubectl('get nodes')}); the pod recovers when the node does",
         )
     if said is None or name != AGENT:
-        advice = f"read the container's log: kubectl logs POD --container {name}"
+        advice = f"read the container's log: {ANY_CLUSTER.kubectl(f'logs POD --container {name}')}"
         return Issue(
             WAITS,
             f"the {name} container is running but not ready",

@@ -10,20 +10,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
-from raftq_k8s.cli.doctor.release.issue import (
-    CHART_HINT,
-    NO_KUBECONFIG,
-    WAITS,
-    Issue,
-    KubeContext,
-    PodFinding,
-    with_commands,
-)
+from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAITS, Issue, PodFinding, with_commands
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_missing_rules
-from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_scheduling
+from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.kube.objects import Pod
 
@@ -40,8 +33,6 @@ class Diagnosis(NamedTuple):
     """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
     """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
-    place: KubeContext = NO_KUBECONFIG
-    """The kubeconfig context, namespace and Helm release to use in the commands that `raftq doctor` suggests."""
 
 
 def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
@@ -70,7 +61,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
         )
     if not findings and not seen.releases:
         findings.append(_describe_absence(seen, place, release))
-    return Diagnosis(tuple(findings), seen.has_agents, of_pods, replace(place, release=release or ""))
+    return Diagnosis(tuple(findings), seen.has_agents, of_pods)
 
 
 def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
@@ -142,7 +133,7 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
         if _rank(trouble) == least:
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
-            remedy = trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0])
+            remedy = place.fill_in(trouble.advice.replace("POD", names[0]))
             if release.is_sidecar and trouble.check != WAITS:
                 remedy += f". These agents are sidecars, so patches take the place of Helm values ({_SIDECAR_GUIDE})"
             if trouble.replaces_claim:
@@ -180,21 +171,23 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
         for name in release.missing_pods:
             trouble = check_creation(release.events.of(release.statefulset.metadata))
             if release.is_sidecar and trouble == check_creation(()):  # no Event shows a failure
-                advice = f"check the rollout: kubectl rollout status statefulset {release.name}"
+                advice = f"check the rollout: {ANY_CLUSTER.kubectl(f'rollout status statefulset {release.name}')}"
                 trouble = Issue(WAITS, "the pod does not exist, or has no agent yet", advice)
             yield name, trouble
         if not release.wanted_pods:
             name = release.statefulset.metadata.name
             advice = (
                 "scale the StatefulSet back to its previous size. If the Helm value replicaCount is 0, raise that "
-                f"value. Otherwise run: kubectl scale statefulset {name} --replicas=PREVIOUS_SIZE"
+                f"value. Otherwise run: {ANY_CLUSTER.kubectl(f'scale statefulset {name} --replicas=PREVIOUS_SIZE')}"
             )
             yield name, Issue("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 
 
 def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
-    if pod.metadata.deletion_timestamp is not None:
-        advice = "wait for the pod to terminate; if its node is lost, see docs/failures.md#pod-and-node-failures"
+    if lost := check_node(pod):
+        yield lost
+    elif pod.metadata.deletion_timestamp is not None:
+        advice = "wait for the pod to terminate; if its node is lost, see docs/guarantees.md#pod-and-node-failures"
         yield Issue(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
     elif unscheduled := check_scheduling(pod):
         yield unscheduled
@@ -202,11 +195,14 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
         yield Issue(
             WAITS,
             "the kubelet has not started the pod yet",
-            "wait a moment, or check the pod's node: kubectl get nodes",
+            f"wait a moment, or check the pod's node: {ANY_CLUSTER.kubectl('get nodes')}",
             severity=Severity.WARNING,
         )
     else:
         events = release.events.of(pod.metadata)
+        if not pod.unready_containers:
+            advice = f"check its node and its readiness gates: {ANY_CLUSTER.kubectl('describe pod POD')}"
+            yield Issue(WAITS, "the pod is not ready, although its containers are", advice)
         for container in pod.unready_containers:
             log = release.logs.get((pod.metadata.name, container.name), "")
             issue = check_image(container, events) or check_container(container, events, log)

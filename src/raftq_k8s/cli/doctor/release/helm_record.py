@@ -13,7 +13,8 @@ from collections.abc import Iterable
 import msgspec
 
 from raftq_k8s.cli.common.findings import Finding, Severity
-from raftq_k8s.cli.doctor.release.issue import CHART_HINT, KubeContext, quote, with_commands
+from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.doctor.release.issue import CHART_HINT, quote, with_commands
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import ObjectMeta
 

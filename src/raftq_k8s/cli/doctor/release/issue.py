@@ -1,15 +1,12 @@
-"""Types that describe a problem with one object of a Helm release, and helpers that build the suggested commands.
+"""Types that describe a problem with one object of a Helm release.
 
 Each check examines a single object, and uses the same wording for all objects with the same cause. `diagnosis.py`
 groups identical results, and adds the commands that carry out the advice.
 """
 
 import re
-import shlex
 from collections.abc import Iterable
 from typing import NamedTuple
-
-import msgspec
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 
@@ -37,8 +34,8 @@ class Issue(NamedTuple):
     advice: str
     """Text that tells the user how to fix the problem.
 
-    Before it is shown, `POD` is replaced with the name of the first affected object, and each kubectl command gets the
-    namespace and context.
+    Before it is shown, `POD` is replaced with the name of the first affected object, and the commands of
+    `ANY_CLUSTER` get the namespace and context.
     """
     values: tuple[str, ...] = ()
     """Helm values that fix the problem, in the syntax of `helm upgrade --set`."""
@@ -59,52 +56,6 @@ class PodFinding(NamedTuple):
     pods: tuple[str, ...]
     unready_container: str = ""
     """Name of the application container, if the problem is that it runs but is not ready. Otherwise empty."""
-
-
-class KubeContext(msgspec.Struct, frozen=True):
-    """Builds the kubectl, helm and raftq commands that `raftq doctor` suggests, for a given context and namespace."""
-
-    namespace: str = ""
-    """The namespace of the agents, or an empty string if no kubeconfig was used."""
-    context: str = ""
-    """The kubeconfig context that the user selected, or an empty string for the current context."""
-    release: str = ""
-    """Value of the option `--release`, if it was given."""
-    kubeconfig: str = ""
-    """Value of the option `--kubeconfig`, if it was given."""
-
-    def kubectl(self, command: str) -> str:
-        """Return a kubectl command. If the namespace is unknown, the command has the placeholder AGENTS_NAMESPACE."""
-        placeholder = "" if self.namespace else " --namespace AGENTS_NAMESPACE"
-        return f"kubectl{self._options('--context')}{placeholder} {command}"
-
-    def helm(self, command: str) -> str:
-        return f"helm{self._options('--kube-context')} {command}"
-
-    def raftq(self, command: str) -> str:
-        release = f" --release {self.release}" if self.release else ""
-        return f"raftq{self._options('--context')}{release} {command}"
-
-    def fill_in(self, text: str) -> str:
-        """Replace the placeholder AGENTS_NAMESPACE in the commands of `text`, if the namespace is known."""
-        if not self.namespace:
-            return text
-        text = text.replace("kubectl --namespace AGENTS_NAMESPACE ", self.kubectl(""))
-        text = text.replace("raftq --namespace AGENTS_NAMESPACE ", self.raftq(""))
-        return text.replace("AGENTS_NAMESPACE", self.namespace)
-
-    def _options(self, context_option: str) -> str:
-        options = {"--kubeconfig": self.kubeconfig, context_option: self.context, "--namespace": self.namespace}
-        return "".join(f" {name} {shlex.quote(value)}" for name, value in options.items() if value)
-
-    def upgrade(self, release: str, values: Iterable[str] = ()) -> str:
-        """Return a `helm upgrade` command that sets `values`. The user must replace CHART with the chart's location."""
-        chosen = ",".join(values)
-        option = f" --set '{chosen}'" if "[" in chosen else f" --set {chosen}" if chosen else ""
-        return self.helm(f"upgrade {release} CHART --reuse-values{option}")
-
-
-NO_KUBECONFIG = KubeContext()
 
 
 def with_commands(advice: str, commands: Iterable[str]) -> str:

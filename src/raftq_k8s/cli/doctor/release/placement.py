@@ -15,6 +15,7 @@ Kubernetes reports each of these causes in a different place:
 import re
 from collections.abc import Sequence
 
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StorageClass
 
@@ -30,7 +31,7 @@ def check_creation(events: Sequence[Event]) -> Issue:
         return Issue(
             "pods",
             "found neither the pod nor an Event that explains its absence",
-            "wait a moment, or inspect the StatefulSet: kubectl describe statefulset",
+            f"wait a moment, or inspect the StatefulSet: {ANY_CLUSTER.kubectl('describe statefulset')}",
         )
     answer = _REJECTED.sub("", quote(message.partition("failed error: ")[2] or message))
     if quota := re.search(r"exceeded quota: (\S+), requested: (\S+), used: (\S+), limited: (\S+)", answer):
@@ -64,7 +65,8 @@ def check_creation(events: Sequence[Event]) -> Issue:
         )
     if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
         found = f"the ServiceAccount {account[1]} does not exist"
-        advice = f"create the ServiceAccount (kubectl create serviceaccount {account[1]}), or let the chart create it"
+        create = ANY_CLUSTER.kubectl(f"create serviceaccount {account[1]}")
+        advice = f"create the ServiceAccount ({create}), or let the chart create it"
         return Issue("pods", found, advice, ("serviceAccount.create=true",))
     if webhook := re.search(r'failed calling webhook "([^"]+)"', answer):
         found = f"the call to the admission webhook {webhook[1]} failed: {answer}"
@@ -151,7 +153,11 @@ def _names(classes: Sequence[StorageClass] | None) -> list[str]:
 def _advise(classes: Sequence[StorageClass] | None) -> str:
     if classes is not None and not classes:
         return "the Kubernetes cluster has no StorageClass at all, so install a storage driver that provides one"
-    choice = f" to {' or '.join(_names(classes))}" if classes else " to a class that `kubectl get storageclass` lists"
+    choice = (
+        f" to {' or '.join(_names(classes))}"
+        if classes
+        else f" to a class that `{ANY_CLUSTER.kubectl('get storageclass')}` lists"
+    )
     return f"set the Helm value persistence.storageClass{choice}"
 
 
@@ -168,7 +174,10 @@ _CURES = (
         "free up CPU or memory on the nodes, add nodes, or lower the pod's requests (the Helm value "
         "resources.requests, and any requests in extraContainers)",
     ),
-    (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
+    (
+        r"Too many pods|were unschedulable",
+        f"add nodes, or uncordon any cordoned nodes ({ANY_CLUSTER.kubectl('uncordon NODE')})",
+    ),
     (
         r"pod (?:anti-)?affinity",
         "add nodes, relax the rules in the Helm value affinity, or lower replicaCount (see docs/operations.md#scale)",
@@ -191,6 +200,25 @@ The first match wins. Taints come last, because most clusters have tainted contr
 """
 
 
+def check_node(pod: Pod) -> Issue | None:
+    """Return an issue if a pod is not ready because its node has stopped reporting to Kubernetes.
+
+    Kubernetes then changes only the condition `Ready`, so the containers still look ready. A kubelet would also give a
+    reason, such as `ReadinessGatesNotReady`. The Event `NodeNotReady` is of less use, because it expires after an hour.
+    """
+    ready = pod.condition("Ready")
+    if ready is None or ready.status == "True" or ready.reason not in ("", "NodeNotReady"):
+        return None
+    if pod.unready_containers or not pod.status.container_statuses:
+        return None
+    return Issue(
+        "node",
+        f"the pod's node {pod.spec.node_name} is not ready or cannot be reached",
+        f"check the node ({ANY_CLUSTER.kubectl(f'describe node {pod.spec.node_name}')}); the pod recovers when the "
+        "node does. If the node is lost for good, see docs/guarantees.md#pod-and-node-failures",
+    )
+
+
 def check_scheduling(pod: Pod) -> Issue | None:
     scheduled = pod.condition("PodScheduled")
     if scheduled is None or scheduled.status == "True":
@@ -199,18 +227,19 @@ def check_scheduling(pod: Pod) -> Issue | None:
         return Issue(
             "node",
             "a scheduling gate prevents the pod from being scheduled",
-            "find out which controller added the gate: kubectl get pod POD --output yaml",
+            f"find out which controller added the gate: {ANY_CLUSTER.kubectl('get pod POD --output yaml')}",
         )
     if re.search(r"persistentvolumeclaim|binding volumes", scheduled.message, re.IGNORECASE):
         return Issue(
             WAITS,
             "the pod is waiting for its volume",
-            "check that its PVC exists, is bound, and is not used by another pod: kubectl describe pvc",
+            f"check that its PVC exists, is bound, and is not used by another pod: "
+            f"{ANY_CLUSTER.kubectl('describe pvc')}",
         )
     reasons = _reasons(scheduled.message)
     advice = next(
         (cure for pattern, cure in _CURES if re.search(pattern, reasons)),
-        "inspect the pod's Events: kubectl describe pod POD",
+        f"inspect the pod's Events: {ANY_CLUSTER.kubectl('describe pod POD')}",
     )
     return Issue("node", f"the pod cannot be scheduled on any node: {reasons}", advice)
 

@@ -12,9 +12,10 @@ import msgspec
 
 from raftq_k8s.cli.common.installations import installation_of, list_installed
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
+from raftq_k8s.cli.doctor.release.monitoring import NAMESPACES, POD_MONITOR, PROMETHEUSES, RULE, Monitoring
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
-from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import Pod, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
@@ -64,6 +65,21 @@ class ReleaseReader:
         return ReleaseSnapshot(
             releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied))
         )
+
+    async def read_monitoring(self) -> Monitoring:
+        """Read the PodMonitors and PrometheusRules, and if there are any, what selects them. Raises `KubeError`."""
+        objects = []
+        for kind in (POD_MONITOR, RULE):
+            # Even without the CRD, most accounts get a 403, so that status is no sign that monitoring is in use.
+            with suppress(KubeNotFound, KubeForbidden):
+                objects += [(kind, each) for each in await list_installed(self._api, kind.resource, self._release)]
+        if not objects:
+            return Monitoring()
+        try:
+            servers = await self._api.in_namespace("").list(PROMETHEUSES)
+        except KubeNotFound:
+            return Monitoring(objects)
+        return Monitoring(objects, servers, (await self._api.get(NAMESPACES, self._api.namespace)).labels)
 
     async def _look_closer(self, releases: list[ReleaseObjects]) -> list[ReleaseObjects]:
         """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""

@@ -2,11 +2,12 @@
 
 import re
 
+import pytest
 from msgspec.structs import replace
 
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record
-from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import StatefulSet
@@ -168,3 +169,18 @@ def test_diagnosis_in_another_namespace_keeps_the_chosen_release():
 def test_refusal_in_the_message_of_an_application_is_not_blamed_on_the_agents_role():
     crashed = container({"terminated": {"exitCode": 1, "message": "GET /bucket: 403"}}, name="web")
     assert "rbac.create" not in only(findings([pod(0, container(RUNNING), crashed)]))
+
+
+@pytest.mark.parametrize("fields", [{}, {"deletionTimestamp": "2026-01-05T09:06:00Z"}], ids=["running", "evicted"])
+def test_pod_on_a_lost_node_is_an_error(fields):
+    lost = pod(1, container(RUNNING, ready=True), **fields)
+    lost["status"]["conditions"][0]["status"] = "False"
+    [found] = findings([ready_pod(0), lost])
+    assert (found.state.value, found.check) == ("error", "node")
+    assert "kubectl --namespace shop describe node worker-1" in found.advice
+
+
+def test_readiness_gate_is_not_taken_for_a_lost_node():
+    gated = ready_pod(0)
+    gated["status"]["conditions"][0] |= {"status": "False", "reason": "ReadinessGatesNotReady"}
+    assert [each.check for each in findings([gated])] == ["ready"]

@@ -1,0 +1,121 @@
+"""Builds every kubectl, helm and raftq command that the CLI suggests.
+
+A suggested command repeats the options with which the user has selected a cluster. Without them, a copied command would
+act on the kubeconfig's current context, which may be another cluster. `selected()` returns these options.
+
+The agents do not know the user's options, so their messages have commands with the placeholder AGENTS_NAMESPACE, as
+`ANY_CLUSTER` builds them. `KubeContext.fill_in` completes such commands.
+"""
+
+import re
+import shlex
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeAlias
+
+import msgspec
+
+_Options: TypeAlias = tuple[tuple[str, str], ...]
+
+_PLACEHOLDER: Final = "AGENTS_NAMESPACE"
+_HELM_NAMES: Final = {"--context": "--kube-context", "--as": "--kube-as-user", "--as-group": "--kube-as-group"}
+_UNKNOWN_TO_HELM: Final = ("--cluster", "--user")
+_OVERRIDES: Final = (*_UNKNOWN_TO_HELM, "--as", "--as-group")
+_LOGIN: Final = re.compile(r"[^/]*@")
+"""The user name and password in a URL, which messages must not repeat."""
+CONNECTION_OPTIONS: Final = ("--server", "--token-file", "--ca-file")
+
+
+class KubeContext(msgspec.Struct, frozen=True):
+    """The options that select a raftq cluster. Each is empty if the user has not given it."""
+
+    namespace: str = ""
+    """The namespace of the agents."""
+    context: str = ""
+    release: str = ""
+    kubeconfig: str = ""
+    overrides: _Options = ()
+    """The options that override parts of the context, such as `--cluster`, with their values."""
+    connection: _Options = ()
+    """The options that follow the name of a raftq command, such as `--server`, with their values."""
+
+    @classmethod
+    def from_options(cls, options: Sequence[tuple[str, str]]) -> "KubeContext":
+        """Read the selection from pairs of a command line option and its value."""
+        last = {"--namespace" if name == "-n" else name: value for name, value in options}
+        return cls(
+            namespace=last.get("--namespace", ""),
+            context=last.get("--context", ""),
+            release=last.get("--release", ""),
+            kubeconfig=last.get("--kubeconfig", ""),
+            overrides=tuple(each for each in options if each[0] in _OVERRIDES),
+            connection=tuple(
+                (name, _LOGIN.sub("", value) if name == "--server" else value)
+                for name, value in options
+                if name in CONNECTION_OPTIONS
+            ),
+        )
+
+    def in_namespace(self, namespace: str) -> "KubeContext":
+        """Return a copy for another namespace. An empty `namespace` becomes the placeholder AGENTS_NAMESPACE."""
+        return msgspec.structs.replace(self, namespace=namespace or _PLACEHOLDER)
+
+    def kubectl(self, command: str) -> str:
+        """Return a kubectl command. If the namespace is unknown, the command has the placeholder AGENTS_NAMESPACE."""
+        return f"kubectl{_join(self.in_namespace(self.namespace)._options())} {command}"
+
+    def helm(self, command: str) -> str:
+        """Return a helm command. Helm lacks `--cluster` and `--user`, so with these, the context is a placeholder."""
+        lacking = [name[2:].upper() for name in _UNKNOWN_TO_HELM if name in dict(self.overrides)]
+        context = f"CONTEXT_WITH_THIS_{'_AND_'.join(lacking)}" if lacking else self.context
+        options = msgspec.structs.replace(self, context=context)._options()
+        renamed = [(_HELM_NAMES.get(name, name), value) for name, value in options if name not in _UNKNOWN_TO_HELM]
+        return f"helm{_join(renamed)} {command}"
+
+    def raftq(self, command: str) -> str:
+        return f"raftq{_join([*self._options(), ('--release', self.release)])} {command}{_join(self.connection)}"
+
+    def upgrade(self, release: str, values: Iterable[str] = ()) -> str:
+        """Return a `helm upgrade` command that sets `values`. The user must replace CHART with the chart's location."""
+        return self.helm(f"upgrade {release} CHART --reuse-values{_join([('--set', ','.join(values))])}")
+
+    def in_agent(self, command: str) -> str:
+        """Return a kubectl command that runs a raftq command in an agent's pod. The user must replace POD."""
+        return self.kubectl(f"exec POD --container agent -- raftq {command}")
+
+    def fill_in(self, text: str) -> str:
+        """Complete the commands in `text` that have the placeholder AGENTS_NAMESPACE, if the namespace is known."""
+        if not self.namespace:
+            return text
+        text = text.replace(ANY_CLUSTER.kubectl(""), self.kubectl(""))
+        text = text.replace(ANY_CLUSTER.raftq(""), msgspec.structs.replace(self, connection=()).raftq(""))
+        return text.replace(_PLACEHOLDER, self.namespace)
+
+    def _options(self) -> _Options:
+        chosen = ("--kubeconfig", self.kubeconfig), ("--context", self.context)
+        return *chosen, *self.overrides, ("--namespace", self.namespace)
+
+
+def _join(options: Iterable[tuple[str, str]]) -> str:
+    return "".join(f" {name} {shlex.quote(value)}" for name, value in options if value)
+
+
+NO_KUBECONFIG: Final = KubeContext()
+ANY_CLUSTER: Final = KubeContext(_PLACEHOLDER)
+
+_selected = NO_KUBECONFIG
+
+
+def select(place: KubeContext) -> None:
+    """Record which cluster the running command acts on."""
+    global _selected
+    _selected = place
+
+
+def selected() -> KubeContext:
+    """Return the options with which the user has selected a cluster for the running command."""
+    return _selected
+
+
+def kubectl_in(namespace: str, command: str) -> str:
+    """Return a kubectl command for a workload's namespace in the selected Kubernetes cluster."""
+    return _selected.in_namespace(namespace).kubectl(command)

@@ -1,0 +1,112 @@
+"""Suggested commands act on the cluster that the user has named."""
+
+import ast
+import re
+
+import pytest
+
+from raftq_k8s.cli.common import suggestions
+from raftq_k8s.cli.common.output import as_text, problem_paragraphs
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext, selected
+from tests.support.paths import REPOSITORY
+
+CLI = REPOSITORY / "src" / "raftq_k8s" / "cli"
+COMMAND = re.compile(
+    r"(?<![\w./-])(?:(?:kubectl|helm) (?:[a-z{-]|$)"
+    r"|raftq (?:-|\{|$|(?:adopt [{A-Z-])|(?:status|history|services|elections|leases|members|transfer|drain|pause"
+    r"|resume|recover|data|doctor|report|proxy|snapshot save)\b))"
+)
+MENTIONS = (
+    # These texts name a command or a version, and give nothing to copy.
+    *("next kubectl apply", "kubectl drain could", "With kubectl set image,", "kubectl rollout undo cannot"),
+    *("not use kubectl rollout undo,", "not run kubectl rollout undo", "with kubectl rollout undo, helm rollback or"),
+    *("helm command", "usual helm upgrade", "later helm upgrade", "running helm upgrade", "raftq doctor again"),
+    *("findings of raftq doctor", "output of raftq status", "output of raftq history", "use raftq data put --text"),
+    *("Collected by raftq {}", "because raftq {}"),
+    # These commands reach no cluster.
+    *("kubectl kustomize", "helm plugin install", "raftq recover --help"),
+)
+EXEMPT = (
+    "common/suggestions.py",
+    "app.py",  # compares the names of commands
+    "certs.py",  # rejects the options that select a cluster
+)
+
+
+def texts(node):
+    """Yield the strings in a syntax tree, except for docstrings and help. Values in f-strings become `{}`."""
+    match node:
+        case ast.Expr(value=ast.Constant()) | ast.keyword(arg="help" | "epilog"):
+            pass
+        case ast.Constant(value=str(text)):
+            yield text
+        case ast.JoinedStr(values=parts):
+            yield "".join(each.value if isinstance(each, ast.Constant) else "{}" for each in parts)
+            yield from (text for each in parts if isinstance(each, ast.FormattedValue) for text in texts(each))
+        case ast.List(elts=[ast.Constant(value="kubectl" | "helm" as program), *_]):
+            yield f"{program} {{}}"
+        case _:
+            yield from (text for each in ast.iter_child_nodes(node) for text in texts(each))
+
+
+def hand_built(source):
+    mentions = "|".join(map(re.escape, MENTIONS))
+    return [text for text in texts(ast.parse(source)) if COMMAND.search(re.sub(mentions, "", text))]
+
+
+@pytest.mark.slow
+def test_no_module_builds_a_command_by_hand():
+    sources = {each.relative_to(CLI).as_posix(): each.read_text() for each in CLI.rglob("*.py")}
+    assert sources.keys() > {*EXEMPT}
+    found = {name: built for name, source in sources.items() if name not in EXEMPT and (built := hand_built(source))}
+    assert not found, f"build these commands with suggestions.selected(): {found}"
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        'f"(kubectl --namespace " f"{namespace} delete pod --force {name})"',
+        '"see: kubectl get nodes"',
+        '"run helm " + arguments',
+        'f"run raftq adopt {name} --remove"',
+        'f"run raftq {options} services"',
+        '"run raftq resume"',
+        'shlex.join(["kubectl", "get", "pods"])',
+    ],
+)
+def test_hand_built_command_is_recognized(expression):
+    assert hand_built(f"advice = {expression}")
+
+
+def test_each_program_gets_its_own_spelling_of_the_options():
+    place = KubeContext.from_options(
+        [("-n", "a"), ("--kubeconfig", "my file"), ("--context", "live"), ("--as", "me"), ("--release", "mail")]
+    )
+    assert place.kubectl("get") == "kubectl --kubeconfig 'my file' --context live --as me --namespace a get"
+    assert place.helm("list") == "helm --kubeconfig 'my file' --kube-context live --kube-as-user me --namespace a list"
+    assert place.raftq("x") == "raftq --kubeconfig 'my file' --context live --as me --namespace a --release mail x"
+
+
+def test_helm_does_not_get_a_context_whose_cluster_was_overridden():
+    place = KubeContext.from_options([("--context", "live"), ("--cluster", "test")])
+    assert place.helm("list") == "helm --kube-context CONTEXT_WITH_THIS_CLUSTER list"
+    assert "--context live --cluster test" in place.kubectl("get")
+
+
+def test_password_in_a_url_is_not_repeated():
+    place = KubeContext.from_options([("--server", "https://me:secret@a:7480")])
+    assert place.raftq("status") == "raftq status --server https://a:7480"
+
+
+def test_command_in_a_message_of_the_agents_is_completed(monkeypatch):
+    monkeypatch.setattr(suggestions, "_selected", KubeContext("a", "live"))
+    shown = as_text(problem_paragraphs({"shop/jobs": ANY_CLUSTER.raftq("elections release shop/jobs")}))
+    assert "raftq --context live --namespace a elections release shop/jobs" in shown
+
+
+def test_suggested_command_repeats_the_server_and_works(raftq, node):
+    options = ["--server", node.guarded_url, "--token-file", str(node.token_file)]
+    _, shown, _ = raftq("pause", *options)
+    assert raftq("resume", *options)[0] == 0
+    assert shown.rpartition("raftq ")[2].split() == ["resume", *options]
+    assert selected() == NO_KUBECONFIG
