@@ -42,6 +42,15 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
                 f"raftq version is too old. Check that {member.name} is running with that volume ID, and upgrade it "
                 f"if it does not support protocol version {version}"
             )
+    if isinstance(change, membership.RaiseClusterVersion):
+        # A committed version cannot be lowered again, and a member that does not support it is shut out.
+        known = [versions for name, versions in state.protocol_versions.items() if name in after.incarnations]
+        newest = min(each.newest for each in (state.config.supported_versions, *known))
+        if change.version > newest:
+            raise ChangeRejected(
+                f"cannot raise the cluster version to {change.version}: a member supports only versions up to "
+                f"{newest}; choose a lower version, or upgrade all members first"
+            )
     if isinstance(change, membership.PromoteLearner) and not has_caught_up(state, leader, change.member.name, now):
         raise ChangeRejected(f"cannot promote {change.member.name}: it has not caught up with the leader's log yet")
     if after.halves != state.configuration.halves and not is_quorum(_available_members(state, leader, now), after):

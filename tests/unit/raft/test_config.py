@@ -107,6 +107,15 @@ def test_version_that_prevents_a_return_to_the_previous_release_waits_for_a_requ
     assert {cluster[name].state.cluster_version for name in "abc"} == {2}
 
 
+@pytest.mark.parametrize("leader", ["a", "c"])
+def test_version_that_a_member_does_not_support_cannot_be_forced(leader: str) -> None:
+    cluster = cluster_of(a=NEW, b=NEW, c=OLD)
+    cluster.elect(leader)
+    cluster.advance(1000)
+    with pytest.raises(ChangeRejected, match="up to 1"):
+        cluster.change(leader, RaiseClusterVersion(2))
+
+
 def test_63_unknown_member_holds_version_back() -> None:
     cluster = cluster_of(a=NEW, b=NEW, c=NEW)
     cluster.nodes["c"].crash()
