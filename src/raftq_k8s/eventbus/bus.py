@@ -15,14 +15,17 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
-from typing import TypeAlias, TypeVar
+from typing import Annotated, TypeAlias, TypeVar
 
 import msgspec
 
+from raftq_k8s.node import arguments
 from raftq_k8s.node.errors import BadMessage, UnknownEvent
 from raftq_k8s.raft.types import MemberId, Milliseconds
 
 _T = TypeVar("_T")
+_Time: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] | float
+"""Peers ignore a message that contains an integer outside of this range."""
 
 _log = logging.getLogger(__name__)
 
@@ -74,7 +77,8 @@ class ServiceStarted(msgspec.Struct):
 
 
 class ServiceCrashed(msgspec.Struct):
-    reason: str = ""
+    reason: object = ""
+    """Text, or anything else that can be logged, such as an exception."""
 
 
 class AckNode(msgspec.Struct):
@@ -82,6 +86,14 @@ class AckNode(msgspec.Struct):
     time: int | float = 0
     leave: bool = False
     """Whether the node is leaving the cluster permanently."""
+
+
+def check_node(event: RaftEvent, node: RaftNode | AckNode) -> RaftNode:
+    """Return a copy of a node that the application has reported. Raises `BadMessage` if peers could not accept it."""
+    return RaftNode(
+        arguments.convert(f"the id in the {event} message", node.id, MemberId, "a string"),
+        arguments.convert(f"the time in the {event} message", node.time, _Time, "milliseconds since the epoch"),
+    )
 
 
 def event_named(name: str) -> RaftEvent:
@@ -96,8 +108,8 @@ def parse_message(event: RaftEvent, message: object, shape: type[_T]) -> _T:
     """Convert a dict, or an object with matching attributes, to `shape`. Raises `BadMessage` if it does not match."""
     try:
         return msgspec.convert(message, shape, from_attributes=True)
-    except msgspec.ValidationError as error:
-        raise BadMessage(f"{event}: {error}") from None
+    except (msgspec.ValidationError, UnicodeError) as error:
+        raise BadMessage(f"invalid {event} message: {error}") from None
 
 
 Listener: TypeAlias = Callable[..., Awaitable[None] | None]

@@ -1,10 +1,11 @@
 """Configuration of a node: the public `RaftqOptions`, and the Raft settings and size limits derived from them."""
 
-from typing import Protocol
+from typing import Annotated, Protocol
 
 import msgspec
 
 from raftq_k8s.eventbus.bus import RaftNode
+from raftq_k8s.node import arguments
 from raftq_k8s.node.snapshots import DEFAULT_SNAPSHOT_BOUNDS, SnapshotBounds
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.config import RaftConfig
@@ -19,6 +20,17 @@ This is enough for member names of up to 120 characters.
 """
 
 _MIN_MESSAGE_BYTES = 4096
+
+_DURATION = Annotated[int, msgspec.Meta(le=1 << 53)] | Annotated[float, msgspec.Meta(le=1 << 53)]
+"""A number of milliseconds. The limit excludes infinity and NaN, and `RaftConfig` checks the lower bounds."""
+_NUMERIC_OPTIONS = {
+    "heartbeat": (_DURATION, "a number of milliseconds"),
+    "minimum_election_time": (_DURATION, "a number of milliseconds"),
+    "maximum_election_time": (_DURATION, "a number of milliseconds"),
+    "replace_dead_after": (Annotated[float, msgspec.Meta(ge=0)] | None, "a number of milliseconds, or None"),
+    "max_voters": (int, "an integer"),
+    "max_message_bytes": (int, "an integer"),
+}
 
 _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entries=256)
 _PERSIST_AGENT_KEPT_ENTRIES = 64
@@ -83,6 +95,11 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     """
 
     def __post_init__(self) -> None:
+        for name, (kind, expected) in _NUMERIC_OPTIONS.items():
+            msgspec.structs.force_setattr(self, name, arguments.convert(name, getattr(self, name), kind, expected))
+        for name in ("bootstrap", "lease_reads"):
+            msgspec.structs.force_setattr(self, name, arguments.flag(getattr(self, name)))
+        arguments.require_methods("persist_agent", self.persist_agent, "persist", "restore")
         if self.max_message_bytes < _MIN_MESSAGE_BYTES:
             raise ValueError(f"max_message_bytes must be at least {_MIN_MESSAGE_BYTES}, not {self.max_message_bytes}")
 

@@ -2,15 +2,21 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Any
 
-from raftq_k8s.node import errors
+from raftq_k8s.node import arguments, errors
 from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transport import ProposalUnknown
-from raftq_k8s.raft.membership import ConfigurationChange
+from raftq_k8s.raft.membership import ConfigurationChange, Member, PromoteLearner, RemoveMember, ReplaceVoters
 from raftq_k8s.renamed import deprecated_aliases
+
+_EXPECTED_CHANGE = (
+    "a membership change, such as AddLearner(Member(name, incarnation)) with two strings, or RemoveMember(name) with "
+    "the name of a current member"
+)
 
 
 class Members:
@@ -26,8 +32,10 @@ class Members:
         running = self._running()
         return running.driver.members(running.clock()) if running else ()
 
-    async def change(self, change: ConfigurationChange, timeout_s: float) -> None:
+    async def change(self, change: ConfigurationChange, timeout_s: float | None) -> None:
         """Change the membership, and wait until the change is committed.
+
+        In place of a `Member`, a current member may be given by its name or its `MemberStatus`.
 
         `ReplaceVoters` takes two steps, and this call returns after the first. The replaced voters count towards the
         quorum until the leader has completed the second step.
@@ -36,15 +44,29 @@ class Members:
         if the change may still take effect or may have done so, for example after `timeout_s` seconds without a result.
         """
         running = self._running() or errors.raise_not_started()
+        match change:
+            case RemoveMember(member) | PromoteLearner(member):
+                change = type(change)(self._find(member))
+            case ReplaceVoters(voters) if isinstance(voters, Iterable) and not isinstance(voters, str):
+                change = ReplaceVoters(tuple(map(self._find, voters)))
+        change = arguments.convert("change", change, ConfigurationChange, _EXPECTED_CHANGE)
+        timeout_s = arguments.timeout(timeout_s)
         errors.result_of(await running.request(running.driver.change, change, timeout_s, ProposalUnknown()))
 
-    async def raise_version(self, version: int, timeout_s: float) -> bool:
+    def _find(self, member: object) -> Any:
+        """Return the `Member` for a status or for the name of a current member. Return anything else unchanged."""
+        found = next((status for status in self.statuses() if status.name == member), member)
+        return Member(found.name, found.incarnation) if isinstance(found, MemberStatus) else found
+
+    async def raise_version(self, version: int, timeout_s: float | None) -> bool:
         """Try to raise the cluster version to `version`. Return whether that succeeded within `timeout_s` seconds.
 
         Call this on the leader. Once the version is raised, no member can run a raftq release that does not support it.
         A timeout does not withdraw the request, so this node may still raise the version later.
         """
         running = self._running() or errors.raise_not_started()
+        version = arguments.convert("version", version, int, "an integer")
+        timeout_s = arguments.timeout(timeout_s)
         running.enqueue(partial(running.driver.request_version, version))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import os
 import secrets
 import time
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from raftq_k8s.boottime import boottime
 from raftq_k8s.eventbus import bus
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.eventbus.transport import EventBusTransport
-from raftq_k8s.node import errors
+from raftq_k8s.node import arguments, errors
 from raftq_k8s.node.actions import Token, TransferOutcome
 from raftq_k8s.node.config import NodeConfig, RaftqOptions, default_snapshot_bounds, event_bus_limits, stream_limits
 from raftq_k8s.node.driver import Driver
@@ -26,11 +27,20 @@ from raftq_k8s.node.members import Members
 from raftq_k8s.node.proposals import Proposal
 from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.snapshots import SnapshotBounds
-from raftq_k8s.node.status import NO_LEADERSHIP, UNSTARTED, Failover, NodeStatus, RaftRole, TransferCause, role_of
+from raftq_k8s.node.status import (
+    NO_LEADERSHIP,
+    UNSTARTED,
+    Failover,
+    MemberStatus,
+    NodeStatus,
+    RaftRole,
+    TransferCause,
+    role_of,
+)
 from raftq_k8s.node.trace import RecordingDriver
 from raftq_k8s.node.transport import ProposalRejected, ProposalUnknown, Transport
 from raftq_k8s.raft.bootstrap import BootstrapRule, RecordLookup
-from raftq_k8s.raft.membership import BootstrapRecord
+from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Index, Instant, MemberId, Term
@@ -43,6 +53,8 @@ from raftq_k8s.storage.volume import Volume
 
 _REPLICATE_ELECTION_TIMEOUTS = 10
 """How long `replicateData` waits for its write to be committed, as a multiple of the maximum election timeout."""
+
+_EXPECTED_COMMAND = 'a command with valid fields and with JSON text in bytes, such as PutKey("size", b"7")'
 
 _log = logging.getLogger(__name__)
 
@@ -68,7 +80,10 @@ class _Stage(Enum):
 
 
 class Raftq:
-    """One node of a cluster. Create it, subscribe to events, then dispatch `serviceStarted`."""
+    """One node of a cluster. Create it, subscribe to events, then dispatch `serviceStarted`.
+
+    For an invalid argument, every method raises `BadMessage` and has no effect. A timeout of `None` means no limit.
+    """
 
     def __init__(
         self,
@@ -90,6 +105,16 @@ class Raftq:
         `bootstrap_rule` overrides `options.bootstrap`. `http_address` (`host:port`) is advertised to the other members.
         If `trace` is set, all inputs of the node, including commands, are recorded in that file for replay.
         """
+        if not all(hasattr(options, field) for field in RaftqOptions.__struct_fields__):
+            raise arguments.invalid("options", options, "a RaftqOptions object")
+        if not isinstance(trace, str | os.PathLike | None):
+            raise arguments.invalid("trace", trace, "the path of a file")
+        arguments.require_methods("volume", volume, "open", "close")
+        arguments.require_methods("transport", transport, "start", "send", "connected", "close")
+        arguments.require_function("clock", clock)
+        bootstrap_rule = arguments.convert("bootstrap_rule", bootstrap_rule, BootstrapRule | None, "a BootstrapRule")
+        http_address = arguments.convert("http_address", http_address or "", str, "a string of the form host:port")
+        snapshots = arguments.convert("snapshots", snapshots, SnapshotBounds | None, "a SnapshotBounds object")
         if volume is None and options.persist_agent is None:
             raise ValueError(
                 "cannot create a node without storage: pass volume=SqliteVolume(directory, member), or "
@@ -107,7 +132,7 @@ class Raftq:
         self._volume = volume
         self._bootstrap_rule = bootstrap_rule
         self._http_address = http_address
-        self._trace = trace
+        self._trace = Path(trace) if trace else None
         self._snapshot_bounds = snapshots or default_snapshot_bounds(options)
         self._clock = clock
         self._event_bus = bus.EventBus()
@@ -170,7 +195,9 @@ class Raftq:
         The listener is called with the event's message. A synchronous listener must not block. A coroutine listener may
         be slow, but misses events if it falls behind.
         """
-        return self._event_bus.subscribe(bus.event_named(event), listener)
+        known = bus.event_named(event)
+        arguments.require_function("listener", listener, "message")
+        return self._event_bus.subscribe(known, listener)
 
     async def dispatch(self, event: RaftEvent | str, message: Any = None) -> None:
         """Pass an event to the node, and await every listener of that event.
@@ -182,7 +209,7 @@ class Raftq:
         known = bus.event_named(event)
         match known:
             case RaftEvent.SERVICE_STARTED:
-                await self._start(bus.parse_message(known, message, bus.ServiceStarted).node)
+                await self._start(bus.check_node(known, bus.parse_message(known, message, bus.ServiceStarted).node))
             case RaftEvent.SERVICE_CRASHED:
                 self._log(
                     "stopping because serviceCrashed was dispatched: "
@@ -192,7 +219,8 @@ class Raftq:
             case RaftEvent.REPLICATE_DATA:
                 await self._replicate(message)
             case RaftEvent.ACK_NODE:
-                self._acknowledge(bus.parse_message(known, message, bus.AckNode))
+                report = bus.parse_message(known, message, bus.AckNode)
+                self._acknowledge(bus.check_node(known, report), leave=report.leave)
             case (
                 RaftEvent.VOTE_REQUEST_RECEIVED
                 | RaftEvent.VOTE_RESPONSE_RECEIVED
@@ -213,7 +241,7 @@ class Raftq:
         try:
             text = validate_document(encode_value(data))
         except (TypeError, ValueError, RecursionError, InvalidJson) as error:
-            raise errors.BadMessage(f"replicateData requires a JSON value: {error}") from None
+            raise errors.BadMessage(f"replicateData requires a JSON value as its message: {error}") from None
         leadership = self.leadership()
         if leadership.role != "leader":
             raise errors.NotLeader(leadership.leader)
@@ -227,18 +255,18 @@ class Raftq:
                 f"cannot replicate the data: the document would exceed its size limit of {result.limit_bytes} bytes"
             )
 
-    def _acknowledge(self, node: bus.AckNode) -> None:
+    def _acknowledge(self, node: RaftNode, *, leave: bool) -> None:
         running = self._running
-        if node.leave and running:
+        if leave and running:
             running.enqueue(partial(running.driver.remove_member, node.id))
         if self._node is not None and node.id == self._node.id:
             if not node.time and running:
                 running.enqueue(running.driver.resign)
             return
-        seen = self._known_nodes[node.id] = RaftNode(node.id, node.time)
+        self._known_nodes[node.id] = node
         if self._event_bus_transport is not None:
             if node.time:
-                self._event_bus_transport.peer_discovered(seen)
+                self._event_bus_transport.peer_discovered(node)
             else:
                 self._event_bus_transport.peer_away(node.id)
 
@@ -260,35 +288,35 @@ class Raftq:
 
     @overload
     async def submit(
-        self, command: commands.Operation | commands.PutKeyIf, timeout_s: float
+        self, command: commands.Operation | commands.PutKeyIf, timeout_s: float | None
     ) -> commands.Applied | commands.DocumentRejection: ...
 
     @overload
     async def submit(
-        self, command: commands.Transaction, timeout_s: float
+        self, command: commands.Transaction, timeout_s: float | None
     ) -> commands.TransactionApplied | commands.DocumentRejection: ...
 
     @overload
     async def submit(
-        self, command: commands.DocumentCommand | commands.SessionCommand, timeout_s: float
+        self, command: commands.DocumentCommand | commands.SessionCommand, timeout_s: float | None
     ) -> commands.DocumentResult: ...
 
     @overload
-    async def submit(self, command: commands.FlagCommand, timeout_s: float) -> commands.Recorded: ...
+    async def submit(self, command: commands.FlagCommand, timeout_s: float | None) -> commands.Recorded: ...
 
     @overload
     async def submit(
-        self, command: commands.ElectionCommand, timeout_s: float, *, only_in: Term
+        self, command: commands.ElectionCommand, timeout_s: float | None, *, only_in: Term
     ) -> commands.Recorded: ...
 
     @overload
-    async def submit(self, command: commands.OpenSession, timeout_s: float) -> commands.SessionOpened: ...
+    async def submit(self, command: commands.OpenSession, timeout_s: float | None) -> commands.SessionOpened: ...
 
     @overload
-    async def submit(self, command: commands.CloseSession, timeout_s: float) -> commands.SessionClosed: ...
+    async def submit(self, command: commands.CloseSession, timeout_s: float | None) -> commands.SessionClosed: ...
 
     async def submit(
-        self, command: commands.Command, timeout_s: float, *, only_in: Term | None = None
+        self, command: commands.Command, timeout_s: float | None, *, only_in: Term | None = None
     ) -> errors.SubmitResult:
         """Submit a command to the leader, wait until it is committed, and return its result.
 
@@ -302,15 +330,25 @@ class Raftq:
         Commands for client sessions can also raise `TooManySessions`, `SessionExpired`, `ReplyForgotten` or
         `SequenceReused`. See those classes for what is known about an earlier attempt.
         """
-        encoded = commands.encode(command)  # before registering the call, because invalid Unicode raises here
+        timeout_s = arguments.timeout(timeout_s)
+        if only_in is not None:
+            only_in = arguments.convert("only_in", only_in, Term, "a Raft term (an integer)")
+        try:
+            encoded = commands.encode(command)  # the driver validates these bytes, as it does for forwarded commands
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise arguments.invalid("command", command, _EXPECTED_COMMAND) from error
         running = self._running or errors.raise_not_started()
         token, deadline, outcome = running.new_call(timeout_s, ProposalUnknown())
         running.submit(Proposal(token, encoded, deadline, only_in))
-        result = errors.result_of(await outcome)
+        try:
+            result = errors.result_of(await outcome)
+        except errors.BadMessage:  # look for the cause only now, so that a valid write does not pay for it
+            arguments.convert("command", command, commands.Command, _EXPECTED_COMMAND)
+            raise
         self.histograms.commit.observe(timeout_s - (deadline - self._clock()) / 1000.0)
         return result
 
-    async def read(self, timeout_s: float) -> None:
+    async def read(self, timeout_s: float | None) -> None:
         """Wait until `state` is up to date, for a linearizable read.
 
         `state` then contains every write that any node had acknowledged when this call began.
@@ -318,11 +356,11 @@ class Raftq:
         Raises `Overloaded`, or `NoLeader` if the read is not complete within `timeout_s` seconds.
         """
         running = self._running or errors.raise_not_started()
-        token, deadline, outcome = running.new_call(timeout_s, ProposalRejected("no-leader"))
+        token, deadline, outcome = running.new_call(arguments.timeout(timeout_s), ProposalRejected("no-leader"))
         running.enqueue(lambda _: running.driver.read(token, deadline))
         errors.result_of(await outcome)
 
-    async def lease_read(self, timeout_s: float) -> None:
+    async def lease_read(self, timeout_s: float | None) -> None:
         """Wait until `state` is up to date, like `read`.
 
         If this node holds the leader lease, the call can return without contacting other members.
@@ -330,6 +368,7 @@ class Raftq:
         If this node does not hold the leader lease, this is the same as `read`. The lease is safe only if the members'
         clocks run at nearly the same rate.
         """
+        timeout_s = arguments.timeout(timeout_s)
         running = self._running
         if running is None or running.is_stopped or not running.driver.can_read_by_lease(self._clock()):
             await self.read(timeout_s)
@@ -337,6 +376,8 @@ class Raftq:
     async def next_applied(self, index: Index) -> Index:
         """Wait until the last applied log index is higher than `index`, and return that applied index."""
         running = self._running or errors.raise_not_started()
+        if not isinstance(index, int):  # a watch calls this for every write
+            index = arguments.convert("index", index, int | float, "a log index (an integer)")
         while running.driver.applied_index <= index:
             await running.wait(running.applied_waiters)
         return running.driver.applied_index
@@ -363,7 +404,7 @@ class Raftq:
         return self._running.driver.failovers.recent(self._clock(), time.time()) if self._running else ()
 
     async def transfer_leadership(
-        self, target: MemberId | None, timeout_s: float, *, cause: TransferCause = TransferCause.REQUESTED
+        self, target: MemberId | None, timeout_s: float | None, *, cause: TransferCause | str = TransferCause.REQUESTED
     ) -> MemberId:
         """Transfer leadership to `target`, and return the name of the new leader.
 
@@ -375,10 +416,16 @@ class Raftq:
         after at most one maximum election timeout.
         """
         running = self._running or errors.raise_not_started()
+        name = target.get("id", target) if isinstance(target, dict) else target
+        if isinstance(name, RaftNode | Member | MemberStatus):
+            name = name.id if isinstance(name, RaftNode) else name.name
+        target = arguments.convert("target", name, MemberId | None, "a member's name (a string), or None")
+        timeout_s = arguments.timeout(timeout_s)
+        known_cause = arguments.convert("cause", cause, TransferCause | None, f"one of {', '.join(TransferCause)}")
 
         def start(token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
             running.driver.transfer_leadership(token, target, deadline, now)
-            running.driver.failovers.transfer_cause = cause
+            running.driver.failovers.transfer_cause = known_cause
             self.on_transfer()
 
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
@@ -395,7 +442,7 @@ class Raftq:
         If this node is already the leader, it remains the leader.
         """
         running = self._running or errors.raise_not_started()
-        running.enqueue(partial(running.driver.set_eligible, eligible))
+        running.enqueue(partial(running.driver.set_eligible, arguments.flag(eligible)))
 
     def observe_term(self, term: Term) -> None:
         """Tell this node about a Raft term from an external source, such as a pod annotation.
@@ -404,6 +451,9 @@ class Raftq:
         is ignored.
         """
         running = self._running or errors.raise_not_started()
+        if isinstance(term, int):  # an implausible term is not an error, even if it has more than 64 bits
+            term = Term(min(max(term, 0), 1 << 63))
+        term = arguments.convert("term", term, Term, "a Raft term (an integer)")
         running.enqueue(partial(running.driver.observe_term, term))
 
     # -------------------------------------------------------------------------------------------------------- bootstrap
@@ -427,6 +477,7 @@ class Raftq:
         ConfigMap.
         """
         running = self._running or errors.raise_not_started()
+        lookup = arguments.convert("lookup", lookup, RecordLookup, "NoRecord, RecordFound or RecordUnavailable")
         running.enqueue(lambda _: running.driver.observe_bootstrap(lookup))
 
     # --------------------------------------------------------------------------------------------------- start and stop
@@ -447,6 +498,8 @@ class Raftq:
             raise errors.NotStarted("this node was stopped: create a new Raftq to start again")
         if self._stage is _Stage.STARTED:
             raise errors.BadMessage("cannot start this node twice: serviceStarted was already dispatched")
+        if not isinstance(now := self._clock(), int | float):
+            raise arguments.invalid("the result of clock", now, "a number of milliseconds")
         self._stage = _Stage.STARTED
         self._node = node
         async with self._start_or_close:

@@ -74,7 +74,7 @@ class SqliteVolume:
     Do not call `open` and `close` concurrently. The other methods are thread-safe.
     """
 
-    def __init__(self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
+    def __init__(self, directory: Path | str, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
         """Create a volume for `member` in `directory`, without opening it.
 
         The volume sets aside `reserve_bytes` of disk space, so that the member can still vote and compact its log when
@@ -82,7 +82,7 @@ class SqliteVolume:
         writes.
         """
         self.location = str(directory)
-        self._directory = directory
+        self._directory = Path(directory)
         self._member = member
         self._reserve_bytes = reserve_bytes
         self._space = DiskSpace()

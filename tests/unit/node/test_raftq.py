@@ -762,7 +762,7 @@ def test_next_applied_returns_or_raises_when_the_node_stops() -> None:
 def test_command_that_cannot_be_encoded_leaves_no_call_behind() -> None:
     async def scenario() -> None:
         raft = await leading(alone())
-        with pytest.raises(UnicodeEncodeError):
+        with pytest.raises(BadMessage):
             await raft.submit(PutKey("\ud800", b"1"), 5)
         assert raft._running is not None
         assert not raft._running._calls
