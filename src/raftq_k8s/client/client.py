@@ -12,10 +12,11 @@ from aiohttp.abc import AbstractResolver
 from raftq_k8s.client import http, leading, models, retries
 from raftq_k8s.client.errors import ProblemDetails, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.client.fencing_token import FencingToken
-from raftq_k8s.client.http import HttpRequest, HttpResponse, HttpTransport, key_path
+from raftq_k8s.client.http import HttpRequest, HttpResponse, key_path
 from raftq_k8s.client.models import Change, Value, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety, resuming_events
 from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
+from raftq_k8s.client.shared_transport import SharedTransport, current_loop
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.client.uploads import upload
 from raftq_k8s.controllers.leases.status import LeaseList
@@ -53,12 +54,14 @@ class SnapshotStream(NamedTuple):
     chunks: AsyncIterator[bytes]
     """The bytes of the snapshot, in chunks.
 
-    If the connection breaks, the `async with` block raises `Unreachable`. Discard the partial snapshot in that case.
+    If the connection breaks, the iteration raises `Unreachable`. Discard the partial snapshot in that case.
     """
 
 
 class Client(WriteMethods):
-    """An asyncio client for a raftq cluster. Use it as an async context manager.
+    """An asyncio client for a raftq cluster. Tasks, threads and forked processes may share it.
+
+    Use it as an async context manager to keep the connections of the current event loop open between requests.
 
     Each request, including its retries, is limited to `timeout_s` seconds, and raises `ClientError` if it fails.
     Watches, snapshot downloads, `lead` and calls that send several requests, such as an upload, can run for longer.
@@ -93,19 +96,16 @@ class Client(WriteMethods):
         self._token = http.BearerToken(token)
         self._trust = ServerTrust([*self._endpoints], ca_file=ca_file, ca_pem=ca_pem, server_name=server_name)
         self._timeout_s = timeout_s
-        self._resolver = resolver
-        self._opened: RetryingTransport | None = None
+        shared = SharedTransport(self._token, resolver, self._trust)
+        self._transport = RetryingTransport(shared, self._endpoints, timeout_s)
         self._highest_term = 0
 
     async def __aenter__(self) -> "Client":
-        transport = HttpTransport(self._token, self._resolver, self._trust)
-        self._opened = RetryingTransport(transport, self._endpoints, self._timeout_s)
+        self._transport.http.acquire(current_loop())
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._opened is not None:
-            await self._opened.http.close()
-            self._opened = None
+        await self._transport.http.release(current_loop())
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> Value | None:
         """Return the value of a key with its revision, or `None` if the key does not exist."""
@@ -155,7 +155,7 @@ class Client(WriteMethods):
         except http.NoResponse as error:
             if request.method != "GET":
                 raise RequestOutcomeUnknown(str(error)) from error
-            raise Unreachable(str(error), response_timed_out=error.timed_out) from error
+            raise error.as_unreachable() from error
 
     async def replace(self, document: Any, *, if_revision: int | None = None) -> int:
         """Replace the whole document, and return the new revision.
@@ -242,7 +242,8 @@ class Client(WriteMethods):
                     yield None if seen.id is None else decode(event.data, models.LeaderInfo)
 
     def _is_current(self, term: int) -> bool:
-        self._highest_term = max(term, self._highest_term)
+        if term > self._highest_term:  # a call of `max` would let another thread run between the read and the write
+            self._highest_term = term
         return term == self._highest_term
 
     async def status(self, server: str | None = None) -> models.AgentStatus:
@@ -328,9 +329,9 @@ class Client(WriteMethods):
         cancelled when 30% of the lease is left. The call retries for as long as the agents are unreachable or refuse
         it, and logs the cause to a child of the logger `raftq_k8s.client`.
 
-        Each call is a separate candidate with its own connection, for which the client need not be open and `resolver`
-        is not used. If /var/run/secrets/raftq/token is mounted, it replaces the client's API token. The file `ca.crt`
-        beside it is the default for `ca_file`.
+        Each call is a separate candidate with its own connection, which does not use `resolver`. If
+        /var/run/secrets/raftq/token is mounted, it replaces the client's API token. The file `ca.crt` beside it is the
+        default for `ca_file`.
 
         Raises `ValueError` or `TypeError` for invalid arguments, and `TokenUnreadable` if the API token cannot be read
         at the start.
@@ -409,10 +410,8 @@ class Client(WriteMethods):
                         raise error
                     case _:
                         raise Unreachable(f"cannot download a snapshot: {server} responded with status {head.status}")
-        except http.RequestNotSent as error:
+        except (http.RequestNotSent, http.NoResponse) as error:
             raise error.as_unreachable() from error
-        except http.NoResponse as error:
-            raise Unreachable(str(error), response_timed_out=error.timed_out) from error
 
     async def drain(self) -> None:
         """Prepare the first server in `servers` for shutdown.
@@ -459,17 +458,14 @@ class Client(WriteMethods):
     async def _call(self, request: HttpRequest, safety: RetrySafety, *, only_leader: bool = False) -> HttpResponse:
         return await self._transport.call(request, safety, only_leader=only_leader)
 
-    @property
-    def _transport(self) -> RetryingTransport:
-        if self._opened is None:
-            raise RuntimeError("the client is not open: use it inside `async with Client(...) as client`")
-        return self._opened
-
 
 async def _chunks(stream: AsyncIterator[bytes | HttpResponse]) -> AsyncGenerator[bytes, None]:
-    async for chunk in stream:
-        assert isinstance(chunk, bytes)
-        yield chunk
+    try:
+        async for chunk in stream:
+            assert isinstance(chunk, bytes)
+            yield chunk
+    except http.NoResponse as error:
+        raise error.as_unreachable() from error
 
 
 class _ListedValue(msgspec.Struct):

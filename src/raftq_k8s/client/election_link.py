@@ -7,6 +7,7 @@ decides on each of them, so a process whose loop hangs stops renewing its lease 
 
 import asyncio
 import base64
+import codecs
 import contextlib
 import selectors
 import socket
@@ -29,6 +30,10 @@ from raftq_k8s.run.agent_connection import Selector
 from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused, Remedies
 from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.run.pod_identity import find_projected_token
+
+# `getaddrinfo` would import this codec in the link's thread. A process that is forked at that moment inherits the held
+# import lock, and hangs when it needs the codec, as Flask does for every request.
+codecs.lookup("idna")
 
 _IDLE_S = 1.0
 _REMEDIES = Remedies(

@@ -63,6 +63,9 @@ class NoResponse(Exception):
         cause = self.__cause__
         return isinstance(cause, TimeoutError) and not isinstance(cause, aiohttp.ConnectionTimeoutError)
 
+    def as_unreachable(self) -> Unreachable:
+        return Unreachable(str(self), response_timed_out=self.timed_out)
+
 
 class HttpRequest(NamedTuple):
     method: str
@@ -304,8 +307,8 @@ class Endpoints:
         return self._servers[0]
 
     def next(self, only_leader: bool) -> str:
-        if only_leader and self.leader is not None:
-            return self.leader
+        if only_leader and (leader := self.leader) is not None:  # read once, because another thread may reset it
+            return leader
         return self._servers[self._turn % len(self._servers)]
 
     def suggest_leader(self, server: str, now: float) -> None:

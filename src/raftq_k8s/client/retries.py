@@ -24,7 +24,8 @@ import msgspec
 
 from raftq_k8s.client import errors, http
 from raftq_k8s.client.errors import ClientError, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
-from raftq_k8s.client.http import HttpRequest, HttpResponse, HttpTransport, NoResponse, RequestNotSent
+from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent
+from raftq_k8s.client.shared_transport import SharedTransport
 from raftq_k8s.control_loop import backoff
 from raftq_k8s.run.agent_address import PROBLEM_PREFIX, describe_other_server
 
@@ -254,7 +255,7 @@ class RetryBudget:
 class RetryingTransport:
     """An HTTP transport that retries a failed request on the next server, if that is safe, until the call times out."""
 
-    def __init__(self, transport: HttpTransport, endpoints: http.Endpoints, timeout_s: float) -> None:
+    def __init__(self, transport: SharedTransport, endpoints: http.Endpoints, timeout_s: float) -> None:
         self.http = transport
         self.endpoints = endpoints
         self.timeout_s = timeout_s
@@ -368,7 +369,7 @@ class _StreamUnavailable(Exception):
 
 
 async def _read_events(
-    transport: HttpTransport, server: str, request: HttpRequest
+    transport: SharedTransport, server: str, request: HttpRequest
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
     """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
 

@@ -22,6 +22,7 @@ from raftq_k8s.client.errors import ClientError, InvalidResponse, RequestRejecte
 from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse, key_path
 from raftq_k8s.client.models import TransactionResult, WriteResult, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety
+from raftq_k8s.client.shared_transport import LoopIdentity, current_loop
 from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state.json_text import encode_value
 
@@ -183,11 +184,12 @@ def _encode_condition(condition: Condition) -> dict[str, Any]:
 class WriteSession(WriteMethods):
     """A session in which writes are retried automatically, and never take effect twice.
 
-    Use it as `async with client.session() as session`.
+    Use it as `async with client.session() as session`. Only the tasks of one event loop may share a session.
     """
 
     def __init__(self, transport: RetryingTransport) -> None:
         self._transport = transport
+        self._loop: LoopIdentity | None = None
         self._id: int | None = None
         self._opening = asyncio.Lock()
         self._last_sequence = 0
@@ -234,6 +236,13 @@ class WriteSession(WriteMethods):
         return self._last_sequence
 
     async def _open(self) -> int:
+        loop = current_loop()
+        self._loop = self._loop or loop
+        if self._loop != loop:  # two writes could get the same sequence number, and one of them would be dropped
+            raise RuntimeError(
+                "this session belongs to another event loop or process: share the Client instead, and call "
+                "`client.session()` where you write"
+            )
         async with self._opening:
             if self._id is None:
                 opened = await self._call(HttpRequest("POST", "/v1/sessions"))

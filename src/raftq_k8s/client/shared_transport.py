@@ -1,0 +1,87 @@
+"""Lets any number of tasks, threads and forked processes share one `Client`.
+
+A connection belongs to the event loop and the process that opened it, so each of them has its own pool. A pool stays
+open while an `async with` block or a request uses it. Only the thread of its event loop touches it, so there is no lock
+that a fork could copy while it is held. A forked process neither uses nor closes the pools of its parent.
+"""
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, nullcontext
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from aiohttp import ThreadedResolver
+from aiohttp.abc import AbstractResolver
+
+from raftq_k8s.client.http import BearerToken, HttpRequest, HttpResponse, HttpTransport
+from raftq_k8s.client.tls import ServerTrust
+
+LoopIdentity: TypeAlias = tuple[int, asyncio.AbstractEventLoop]
+
+_IMPORTING_PROCESS = os.getpid()
+
+
+def current_loop() -> LoopIdentity:
+    """Return a value that identifies the running event loop, and differs in a forked process."""
+    return os.getpid(), asyncio.get_running_loop()
+
+
+@dataclass
+class _Pool:
+    transport: HttpTransport
+    users: int = 0
+
+
+class SharedTransport:
+    """Sends each request through the `HttpTransport` of the caller's event loop."""
+
+    def __init__(self, token: BearerToken, resolver: AbstractResolver | None, trust: ServerTrust) -> None:
+        self._token = token
+        self._resolver = resolver
+        self._trust = trust
+        self._pools: dict[LoopIdentity, _Pool] = {}
+
+    def acquire(self, loop: LoopIdentity) -> HttpTransport:
+        """Return the connections of the running event loop, and keep them open until the matching `release`."""
+        if (pool := self._pools.get(loop)) is None:
+            pool = self._pools[loop] = _Pool(self._create_transport())
+        pool.users += 1
+        return pool.transport
+
+    async def release(self, loop: LoopIdentity) -> None:
+        if (pool := self._pools.get(loop)) is not None:
+            pool.users -= 1
+            if not pool.users:
+                del self._pools[loop]
+                await pool.transport.close()
+
+    async def send(self, server: str, request: HttpRequest, timeout_s: float) -> HttpResponse:
+        loop = current_loop()
+        transport = self.acquire(loop)
+        try:
+            return await transport.send(server, request, timeout_s)
+        finally:
+            await self.release(loop)
+
+    async def stream(
+        self, server: str, request: HttpRequest, idle_timeout_s: float
+    ) -> AsyncGenerator[bytes | HttpResponse, None]:
+        # A stream does not count as a user of the pool. Otherwise, a watch that its caller has left with `break` would
+        # keep all connections open beyond the `async with` block.
+        pool = self._pools.get(current_loop())
+        async with (
+            self._create_transport() if pool is None else nullcontext(pool.transport) as transport,
+            aclosing(transport.stream(server, request, idle_timeout_s)) as parts,
+        ):
+            async for part in parts:
+                yield part
+
+    def _create_transport(self) -> HttpTransport:
+        resolver = self._resolver
+        if resolver is None and os.getpid() != _IMPORTING_PROCESS:
+            # The default resolver (pycares) cleans up in a thread that does not survive a fork. Without that thread,
+            # every pool would leak a thread and several file descriptors.
+            resolver = ThreadedResolver()
+        return HttpTransport(self._token.copy(), resolver, self._trust)
