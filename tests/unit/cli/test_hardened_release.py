@@ -135,7 +135,7 @@ def test_pod_that_cannot_be_reached_makes_way_for_the_next(api):
 def test_token_is_not_sent_if_no_agent_reports_its_tls_settings(api, capsys):
     api.unreachable = {"raftq-0", "raftq-1"}
     assert run(["-n", "shop", "resume"]) == 3
-    assert re.search("raftq-0.*500.*raftq doctor", capsys.readouterr().err)
+    assert re.search("raftq-0.*500.*raftq --namespace shop doctor", capsys.readouterr().err)
     assert len(api.connections) == 2
 
 

@@ -11,6 +11,7 @@ from http import HTTPStatus
 
 import msgspec
 
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import ClientError
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.client.models import decode
@@ -74,8 +75,8 @@ async def read_release_tls(pods: Sequence[Pod], listen: Callable[[str], Awaitabl
                 task.cancel()
             await asyncio.wait(asking)
     raise KubeError(
-        f"no agent reported its TLS settings ({names[0]}: {asking[0].result()}); to find the cause, run raftq doctor "
-        "with the same connection options"
+        f"no agent reported its TLS settings ({names[0]}: {asking[0].result()}); to find the cause, run "
+        f"{selected().raftq('doctor')}"
     )
 
 
