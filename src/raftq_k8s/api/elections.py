@@ -39,7 +39,7 @@ from raftq_k8s.programs.limits import LimitReached
 from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.programs.trials import Outcome, TrialReport, Trials
 from raftq_k8s.raft.types import MemberId, Milliseconds
-from raftq_k8s.run.election_client import ELECTION_NAME, KEEPS_MS, TRIALS_HEADER
+from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS, TRIALS_HEADER
 
 SHORTEST_LEASE: Final = 5000
 CLUSTER_HEADER: Final = "Raftq-Cluster"
@@ -301,7 +301,8 @@ class ElectionApi:
         if report.key is None:
             pod, container = await self._callers.identify(request, report.namespace, report.pod, report.container)
             namespace = pod.namespace
-        await self._call(request, StopCall(_named(request, namespace), report.token, digest, container))
+        failed = request.headers.get(FAILED_HEADER) == "true"
+        await self._call(request, StopCall(_named(request, namespace), report.token, digest, container, failed))
         return json_response({"members": self._members(request)})
 
     # ---------------------------------------------------------------------------------------------------------- members

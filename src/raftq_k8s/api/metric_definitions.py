@@ -61,6 +61,12 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
         ),
+        MetricInfo(
+            "raftq_leader_change_timestamp_seconds",
+            "gauge",
+            "Unix times of the last 3 leader changes that this agent observed, even before a restart",
+            ("term", "leader", "reason"),
+        ),
         # Members
         MetricInfo(
             "raftq_tolerable_failures",
@@ -122,12 +128,13 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_certificate_expiry_timestamp_seconds",
             "gauge",
-            "Unix time at which this member's TLS certificate expires; absent without TLS between members",
+            "Unix time at which this member's TLS certificate or one of its CAs first expires; absent without TLS "
+            "between members",
         ),
         MetricInfo(
             "raftq_http_certificate_expiry_timestamp_seconds",
             "gauge",
-            "Unix time at which the HTTP API's TLS certificate expires; absent without one",
+            "Unix time at which the HTTP API's TLS certificate or one of its CAs first expires; absent without TLS",
         ),
         # Log and volume
         MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
@@ -221,6 +228,7 @@ METRICS: Mapping[str, MetricInfo] = {
             "gauge",
             "Pods that had the leader label when this agent last read them; normally 1",
         ),
+        MetricInfo("raftq_member_labelled", "gauge", "1 if a pod has the leader label, otherwise 0", ("member",)),
         MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
         MetricInfo(
             "raftq_leader_endpoints",
@@ -285,8 +293,8 @@ METRICS: Mapping[str, MetricInfo] = {
             "raftq_election_held",
             "gauge",
             "1 if the singleton (NAMESPACE/NAME) may be running, otherwise 0. With --on-outage keep, it is 0 after 10 "
-            "seconds without a lease renewal. Absent if there is no holder or standby. Reported only by the Raft "
-            "leader",
+            "seconds without a lease renewal. Absent if there is no holder or standby, except for 6 minutes after a "
+            "failure. Reported only by the Raft leader",
             ("election",),
         ),
         MetricInfo(
@@ -303,6 +311,12 @@ METRICS: Mapping[str, MetricInfo] = {
         ),
         MetricInfo(
             "raftq_election_starts_total", "counter", "Starts of a singleton that this agent allowed", ("election",)
+        ),
+        MetricInfo(
+            "raftq_election_failures_total",
+            "counter",
+            "Failed exits of a singleton that this agent recorded",
+            ("election",),
         ),
         MetricInfo(
             "raftq_api_requests_total",

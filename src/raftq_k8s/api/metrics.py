@@ -37,7 +37,7 @@ from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
+from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.hooks import ApplicationCondition
@@ -48,6 +48,8 @@ from raftq_k8s.storage.disk_space import free_bytes, used_bytes
 
 _REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 2.5)
 _DISK_TIMEOUT_S = 0.5
+_LEADER_CHANGES = 3
+"""Number of leader changes to export. A rollout can cause several between two scrapes."""
 
 _OTHER = "other"
 """Value of the labels `route` and `method` for requests that match no route, or are rejected before a route is found.
@@ -128,7 +130,7 @@ class Metrics(Collector):
         self._parts = parts
         self._volume = None if parts.volume is None else _VolumeSpace(parts.volume)
         self._volume_bytes: Mapping[str, int] = {}
-        self._last_failover: Failover | None = None
+        self._changed_at: dict[int, float] = {}
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -144,6 +146,7 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status, members = self._raftq.status(), self._raftq.members.statuses()
+        health = self._parts.health(status)
         yield _info("raftq_build_info", [(self._version,)])
         yield from _node_metrics(status)
         yield from _member_metrics(status, members)
@@ -165,7 +168,7 @@ class Metrics(Collector):
             yield _metrics("raftq_limit_refusals_total", self._requests.limit_refusals)
         if self._parts.pods is not None:
             yield from _reconcile_metrics(self._parts.pods.manager.metrics)
-            yield from _label_metrics(self._parts.pods.label)
+            yield from _label_metrics(self._parts.pods.label, sees_pods=health.leader_endpoints is not None)
             if self._parts.pods.leader_services is not None:
                 yield from _service_metrics(self._parts.pods.leader_services, leads=status.role is RaftRole.LEADER)
             if self._parts.pods.leases is not None:
@@ -175,21 +178,24 @@ class Metrics(Collector):
             yield from _election_metrics(self._parts.elections, leads=status.role is RaftRole.LEADER)
         if self._parts.application is not None:
             yield from _application_metrics(self._parts.application)
-        yield from _health_metrics(self._parts.health(status))
+        yield from _health_metrics(health)
         yield from _part_metrics(self._parts)
 
     def _failover_metrics(self) -> Iterator[Metric]:
-        """Yield the time and duration of the last failover.
+        """Yield the latest leader changes, and the time and duration of the last failover that this process saw.
 
-        The failover is cached, because its timestamp would otherwise vary slightly from one scrape to the next.
+        The times are cached, because they would otherwise vary slightly from one scrape to the next.
         """
-        failovers = self._raftq.failovers()
-        if not failovers or failovers[-1].from_ is None:  # the first election is not a failover
-            return
-        if self._last_failover is None or self._last_failover.term != failovers[-1].term:
-            self._last_failover = failovers[-1]
-        yield _metric("raftq_last_failover_timestamp_seconds", self._last_failover.at)
-        yield _metric("raftq_failover_duration_seconds", self._last_failover.duration_ms / 1000)
+        changes = (self._parts.failovers or self._raftq.failovers)()[-_LEADER_CHANGES:]
+        own = self._raftq.failovers()[-1:]
+        self._changed_at = {each.term: self._changed_at.get(each.term, each.at) for each in (*own, *changes)}
+        yield _metrics(
+            "raftq_leader_change_timestamp_seconds",
+            {(str(each.term), each.to, each.cause or each.reason): self._changed_at[each.term] for each in changes},
+        )
+        if own and own[0].from_ is not None:  # the first election is not a failover
+            yield _metric("raftq_last_failover_timestamp_seconds", self._changed_at[own[0].term])
+            yield _metric("raftq_failover_duration_seconds", own[0].duration_ms / 1000)
 
 
 def _node_metrics(status: NodeStatus) -> Iterator[Metric]:
@@ -249,11 +255,13 @@ def _reconcile_metrics(controllers: Mapping[str, ReconcileMetrics]) -> Iterator[
     yield _summaries("raftq_reconcile_duration_seconds", durations)
 
 
-def _label_metrics(label: LabelController) -> Iterator[Metric]:
+def _label_metrics(label: LabelController, *, sees_pods: bool) -> Iterator[Metric]:
     yield _metrics("raftq_label_writes_total", label.writes)
     yield _metric("raftq_label_pending", int(label.pending))
     if label.labelled_leaders is not None:
         yield _metric("raftq_labelled_leaders", label.labelled_leaders)
+    if sees_pods:
+        yield _metrics("raftq_member_labelled", label.labelled)
     yield _histogram("raftq_label_lag_seconds", label.lag)
 
 
@@ -277,12 +285,16 @@ def _service_metrics(leader_services: LeaderServices, *, leads: bool) -> Iterato
 
 
 def _election_metrics(elections: Elections, *, leads: bool) -> Iterator[Metric]:
-    listed = {each.full_name: each for each in (elections.list() if leads else ())}
-    yield _metrics("raftq_election_held", {name: int(each.runs and not each.is_lost) for name, each in listed.items()})
+    known = {each.full_name: each for each in elections.list()}
+    listed = known if leads else {}
+    held = {name: int(each.runs and not each.is_lost) for name, each in listed.items()}
+    yield _metrics("raftq_election_held", dict.fromkeys(elections.recently_failed() if leads else (), 0) | held)
     active = [(name, each.holder) for name, each in listed.items() if each.runs and each.holder]
     yield _info("raftq_election_active_info", active)
     yield _metrics("raftq_election_waiting", {name: len(each.waiting) for name, each in listed.items()})
-    yield _metrics("raftq_election_starts_total", elections.starts)
+    zeros = dict.fromkeys(known, 0)  # Prometheus sees the first increase only if the series existed before
+    yield _metrics("raftq_election_starts_total", {**zeros, **elections.runs.starts})
+    yield _metrics("raftq_election_failures_total", {**zeros, **elections.runs.failures})
 
 
 def _application_metrics(application: ApplicationController) -> Iterator[Metric]:

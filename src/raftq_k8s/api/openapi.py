@@ -299,6 +299,7 @@ _TRIALS = _parameter(
     "take part in trials: a JSON object with the `trials` of the last response, and the `outcome` of the program's "
     "current run (`running`, `failed` or `passed`); an invalid value counts as an empty report",
 )
+_FAILED = _parameter("header", "Raftq-Failed", _TEXT, "`true` if the program has failed; affects only the metrics")
 _FILE = _parameter("path", "name", _text(r"^[a-z-]+\.(js|css)$"), "name of the file")
 _INCARNATION = _parameter("query", "incarnation", _TEXT, "make the change only if the member has this incarnation ID")
 _SESSION = _parameter("path", "session", _NUMBER, "session ID returned by POST /v1/sessions")
@@ -574,7 +575,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "A follower forwards the request to the leader",
         {200: _response(_object(members={"type": "array", "items": _TEXT}))},
         _CANDIDATE_PROBLEMS,
-        (_ELECTION, _CLUSTER),
+        (_ELECTION, _CLUSTER, _FAILED),
         _body(_struct(StopReport)),
     ),
     ("POST", "/v1/elections/{name}/move"): Operation(

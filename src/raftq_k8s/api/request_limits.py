@@ -27,6 +27,8 @@ class RequestLimits:
     def __init__(self, client_requests_per_s: int, refusals: Counter[tuple[str, str]]) -> None:
         self._clients = RateLimit(client_requests_per_s)
         self._refusals = refusals
+        if client_requests_per_s:
+            refusals["client_request_limit", ""] += 0  # otherwise Prometheus would miss the first increase
 
     def check_client(self, request: web.BaseRequest) -> None:
         """Count the request, and raise `Problem` if its client has exceeded its limit."""

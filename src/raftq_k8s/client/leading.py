@@ -226,7 +226,7 @@ class InProcessCandidate(Generic[_T]):
         else:
             self._outcome = result if self._outcome is None else self._outcome
         self._run, self._work_state = None, WorkState(self._state)
-        self._schedule.ended()
+        self._schedule.ended(failed=isinstance(self._outcome, Exception))
 
     def _watch_blocked_loop(self) -> None:
         """Report an overrun from the link's thread, because an event loop that is blocked may never run again."""

@@ -32,11 +32,12 @@ class RenewCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="renew"):
     report: TrialReport | None = None
 
 
-class StopCall(msgspec.Struct, frozen=True, tag="stopped"):
+class StopCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="stopped"):
     election: str
     token: int
     key_digest: bytes | None
     container: str
+    failed: bool = False
 
 
 Call: TypeAlias = JoinCall | RenewCall | StopCall
@@ -74,8 +75,8 @@ async def carry_out(elections: Elections, call: Call) -> Reply:
                 return Reply()
             reply = Reply(lease_ms=renewal.lease_ms, stop=renewal.stop)
             return _with_trials(reply, elections.trials(name), elections.holder_of(name).pod)
-        case StopCall(name, token, key_digest, container):
-            await elections.report_stopped(name, token, key_digest=key_digest, container=container)
+        case StopCall(name, token, key_digest, container, failed):
+            await elections.report_stopped(name, token, key_digest=key_digest, container=container, failed=failed)
             return Reply()
 
 

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections import Counter
 from collections.abc import Callable
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
@@ -39,6 +38,7 @@ from raftq_k8s.programs.election_summary import describe, find_conflict
 from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.programs.limits import LimitReached, NamespaceLimits, RateLimit
 from raftq_k8s.programs.program_record import COMMIT_ERRORS
+from raftq_k8s.programs.run_counts import RunCounts
 from raftq_k8s.programs.trials import TrialReport, Trials
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term
@@ -105,8 +105,7 @@ class Elections:
 
         `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
         """
-        self.starts: Counter[str] = Counter()
-        """Number of program starts that this member has allowed, by election."""
+        self.runs = RunCounts()
         self.may_watch_pods: dict[str, bool] = {}
         """Whether the agents have the RBAC permission to watch pods, by namespace. `WatchPermissions` fills it."""
         self._node = node
@@ -157,7 +156,8 @@ class Elections:
         for name in {
             *self._table.holders,
             *self._coordinator.elections,
-            *self.starts,
+            *self.runs.starts,
+            *self.runs.failures,
             *self._requests,
             *self._wrappers,
         }:
@@ -167,7 +167,7 @@ class Elections:
                     await self._commit(proposal)
                 raft = self._observe()
             elif name not in self._table.holders and name not in self._coordinator.elections:
-                self.starts.pop(name, None)
+                self.runs.forget(name, raft.now)
                 self._wrappers.pop(name, None)
                 if (requests := self._requests.get(name)) is not None and not requests.candidates and not requests.held:
                     del self._requests[name]
@@ -399,17 +399,20 @@ class Elections:
 
     def _note_start(self, start: ElectionStarting) -> None:
         if start.term == self._node.status().term:  # otherwise an earlier leader has already counted and logged it
-            self.starts[start.election] += 1
+            self.runs.starts[start.election] += 1
             log.info(
                 "election %s: starting the program in %s with fencing token %d", start.election, start.pod, start.token
             )
             self._on_started(start)
 
-    async def report_stopped(self, name: str, token: int, *, key_digest: bytes | None, container: str) -> None:
+    async def report_stopped(
+        self, name: str, token: int, *, key_digest: bytes | None, container: str, failed: bool = False
+    ) -> None:
         """Record in the Raft log that the program with this fencing token has exited.
 
         Do nothing if `token` is not the current holder's. Raise `Refused` if neither `key_digest` nor `container`
-        matches the holder. May also raise `NotServing` or the errors of `Raftq.submit`.
+        matches the holder. May also raise `NotServing` or the errors of `Raftq.submit`. `failed` affects only the
+        metrics.
         """
         raft = await self._observe_as_leader()
         try:
@@ -421,6 +424,7 @@ class Elections:
             ) from None
         if end is not None:
             await self._commit(end)
+            self.runs.record_exit(name, raft.now, failed=failed)
         self._enqueue(name)
 
     def holder_of(self, name: str) -> ElectionStarting:
@@ -494,6 +498,11 @@ class Elections:
             versions |= {each.candidate.key_digest: each.candidate.version for each in election.waiting}
         described = (describe(self._coordinator, raft, self._table, name, versions) for name in names)
         return tuple(replace(each, may_watch_pods=self.may_watch_pods.get(each.namespace)) for each in described)
+
+    def recently_failed(self) -> set[str]:
+        """Return the elections whose last exit was a failure, and whose containers may still be waiting to restart."""
+        now = self._clock()
+        return {name for name in self.runs.failures if self.runs.has_failed_recently(name, now)}
 
     def find_conflict(self, name: str) -> str | None:
         """Return a warning if pods of different workloads appear to share the election, or `None` otherwise."""

@@ -10,6 +10,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 from typing import Annotated, Literal
+from urllib.parse import urlsplit
 
 import aiohttp
 import msgspec
@@ -18,6 +19,7 @@ from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.programs.program_claim import ProgramClaim
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
+from raftq_k8s.tls_context import system_tls_context
 from raftq_k8s.uvloop_workaround import create_client_socket
 
 log = logging.getLogger(__name__)
@@ -105,6 +107,8 @@ class Webhook(NotifyHook):
 
     def __init__(self, url: str) -> None:
         self._url = url
+        # Loading the CAs blocks the event loop, so it must not wait for a failover.
+        self._tls = system_tls_context() if urlsplit(url).scheme == "https" else None
 
     async def _notify(self, notice: RoleNotice) -> None:
         """Post the notice as JSON. The caller sets the timeout.
@@ -113,7 +117,7 @@ class Webhook(NotifyHook):
         """
         headers = {"Content-Type": "application/json"}
         no_timeout = aiohttp.ClientTimeout(total=None)
-        connector = aiohttp.TCPConnector(socket_factory=create_client_socket)
+        connector = aiohttp.TCPConnector(socket_factory=create_client_socket, ssl=self._tls or True)
         try:
             async with (
                 aiohttp.ClientSession(connector=connector, timeout=no_timeout) as session,

@@ -23,7 +23,7 @@ from raftq_k8s.run.agent_address import (
 from raftq_k8s.run.agent_choice import Address, AgentChoice, AgentFailure
 from raftq_k8s.run.agent_connection import AgentConnection, Tls
 from raftq_k8s.run.connect_timeout import ConnectTimeout
-from raftq_k8s.run.election_client import TRIALS_HEADER, ElectionRequest
+from raftq_k8s.run.election_client import FAILED_HEADER, TRIALS_HEADER, ElectionRequest
 from raftq_k8s.run.http_messages import IncompleteResponse, MalformedResponse, Response
 from raftq_k8s.run.names import Names
 
@@ -179,6 +179,8 @@ class AgentsClient:
         headers = {"Content-Type": "application/json", **RELEASE}
         if request.trial_report is not None:
             headers[TRIALS_HEADER] = json.dumps(request.trial_report, separators=(",", ":"))
+        if request.failed:
+            headers[FAILED_HEADER] = "true"
         self._action = request.action
         try:
             # A renewal is authorized by its key alone, because a service account token may expire.

@@ -304,10 +304,12 @@ class RunCandidate:
             self._log_exit(report)
         if self._state.is_wanted and not has_exited:
             self._log("stopped the program because no agent renewed its lease in time; rejoining the election")
+        was_unhealthy = self._exit_code != 0
+        has_crashed = has_exited and bool(report.get("exit")) and not report.get("signalled")
         self._is_ending = self._is_ending or has_exited
         if self._is_ending:
             self._exit_code = report.get("exit", 0) or self._exit_code  # an unhealthy program's exit code 0 becomes 1
-        self._change(self._schedule.ended)
+        self._change(partial(self._schedule.ended, failed=was_unhealthy or has_crashed))
 
     def _log_exit(self, report: WatchdogReport) -> None:
         """Log the program's exit. Add a hint if it failed to start, or exited on its own within 10 seconds."""

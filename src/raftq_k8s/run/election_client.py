@@ -31,6 +31,8 @@ TRIALS_HEADER = "Raftq-Trials"
 
 It is not a field of the request body, because the first 0.2.0 release rejects fields that it does not know.
 """
+FAILED_HEADER = "Raftq-Failed"
+"""HTTP header that is `true` in the exit report of a program that has failed. The agents use it only for metrics."""
 KEEPS_MS = 10**12
 """Lease duration in milliseconds for `--on-outage keep`. It is about 31 years, so it never expires in practice.
 
@@ -85,6 +87,8 @@ class ElectionRequest(NamedTuple):
     """Milliseconds to wait for the response before trying another agent."""
     trial_report: dict[str, Any] | None = None
     """Value of the header `Raftq-Trials`, or `None` if the request has no such header."""
+    failed: bool = False
+    """Whether the request reports the exit of a program that has failed."""
 
 
 class CandidateState:
@@ -122,8 +126,8 @@ class CandidateState:
         """Secret key that authenticates lease renewals and exit reports. Each run of the program gets a new key."""
         self.fencing_token: int | None = None
         """Fencing token that the agents gave this candidate, or `None` while it is a standby."""
-        self._unreported: list[dict[str, Any]] = []
-        """Request bodies of the exit reports that the agents have not acknowledged yet."""
+        self._unreported: list[ElectionRequest] = []
+        """The exit reports that the agents have not acknowledged yet."""
         self._start = 0
         """Sequence number that identifies the program's current run to the watchdog."""
         self.may_run = False
@@ -148,7 +152,7 @@ class CandidateState:
     def next_request(self, now: float) -> ElectionRequest | None:
         """Return the next request to send, or `None` if there is nothing to send in the current state."""
         if self._unreported:
-            return ElectionRequest("stopped", self._unreported[0], _ANSWER_MS)
+            return self._unreported[0]
         report = None if self.trial is None else self.trial.report()
         if self.fencing_token is not None:
             if self._is_lost or (self._stop_by is not None and now >= self._stop_by):
@@ -203,13 +207,14 @@ class CandidateState:
         if self.trial is not None and (request.action == "join" or answer.get("lease_ms") is not None):
             self.trial.answered(answer)
         if request.action == "stopped":
-            self._unreported.remove(request.body)
+            self._unreported.remove(request)
         elif request.action == "join":
             self._place["namespace"] = answer["namespace"]  # the agent takes it from the pod's service account token
             self.fencing_token = answer["token"]
             self._problem = answer.get("problem")  # older agents do not send this field
             if answer["previous"] is not None:
-                self._unreported.append({"token": answer["previous"], **self._place})
+                crashed = {"token": answer["previous"], **self._place}
+                self._unreported.append(ElectionRequest("stopped", crashed, _ANSWER_MS, failed=True))
         elif answer["lease_ms"] is None:
             self._lost(now)
         elif answer["stop"] and not self.may_run:
@@ -283,14 +288,14 @@ class CandidateState:
             return self._stop_by is not None and bool(report["stop"] == self._stops)
         return bool(report["start"] == self._start and not report["running"])
 
-    def ended(self) -> None:
+    def ended(self, *, failed: bool = False) -> None:
         """Record that all processes of the program have exited, and queue the exit report for the agents.
 
         The next run gets a new key. Otherwise an agent could confuse the two runs, and a late report would stop the new
         one.
         """
         if self.fencing_token is not None:
-            self._unreported.append(self._election_of_start)
+            self._unreported.append(ElectionRequest("stopped", self._election_of_start, _ANSWER_MS, failed=failed))
             self._key = next(self._keys)
         self.fencing_token, self.may_run, self._stop_by, self._kill_at = None, False, None, 0.0
         self._is_lost = False
@@ -305,7 +310,7 @@ class CandidateState:
         """
         if self.fencing_token is not None:
             return self._key
-        return next((each["key"] for each in self._unreported if "key" in each), None)
+        return next((each.body["key"] for each in self._unreported if "key" in each.body), None)
 
     @property
     def valid_until(self) -> float:

@@ -74,7 +74,7 @@ class RequestSchedule:
         elif ends_round:
             self.due_at = self._state.retry_at(now, RETRY_MS[-1])
 
-    def ended(self) -> None:
+    def ended(self, *, failed: bool = False) -> None:
         """Record that the program has exited, and let the exit report go out immediately."""
-        self._state.ended()
+        self._state.ended(failed=failed)
         self.due_at = 0.0

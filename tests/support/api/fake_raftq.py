@@ -274,6 +274,7 @@ class FakeLabelController:
     def __init__(self) -> None:
         self.writes = {"written": 2, "conflict": 1}
         self.pending = True
+        self.labelled = {ME: True, OTHER: False}
         self.labelled_leaders: int | None = 1
         self.lag = Histogram((0.1, 1.0))
         self.lag.observe(0.07)
@@ -378,7 +379,10 @@ class FakeLeases:
 class FakeElections:
     """`jobs` runs in one pod, and another one waits. `backup` runs outside of Kubernetes."""
 
-    starts: ClassVar = {"shop/jobs": 2, "backup": 1}
+    runs: ClassVar = SimpleNamespace(starts={"shop/jobs": 2, "backup": 1}, failures={"shop/jobs": 1})
+
+    def recently_failed(self) -> set[str]:
+        return {"shop/jobs"}
 
     def list(self) -> tuple[ElectionStatus, ...]:
         return (

@@ -99,6 +99,8 @@ EXPECTED = {
     "raftq_reconcile_duration_seconds_count{controller=members}": 5,
     "raftq_reconcile_duration_seconds_sum{controller=members}": 0.75,
     "raftq_label_pending": 1,
+    "raftq_member_labelled{member=raftq-0}": 1,
+    "raftq_member_labelled{member=raftq-1}": 0,
     "raftq_direct_route_pending": 1,
     "raftq_labelled_leaders": 1,
     "raftq_http_certificate_expiry_timestamp_seconds": 1_800_000_000,
@@ -117,6 +119,9 @@ EXPECTED = {
     "raftq_election_held{election=shop/mail}": 0,
     "raftq_election_waiting{election=shop/jobs}": 1,
     "raftq_election_starts_total{election=shop/jobs}": 2,
+    "raftq_election_starts_total{election=shop/mail}": 0,
+    "raftq_election_failures_total{election=shop/jobs}": 1,
+    "raftq_election_failures_total{election=shop/mail}": 0,
     "raftq_election_held{election=backup}": 1,
     "raftq_election_starts_total{election=backup}": 1,
 }
@@ -218,7 +223,7 @@ async def test_promtool_finds_nothing_to_improve(http: ClientSession, api: HttpA
 
 
 @pytest.mark.parametrize("http_tls", [None])
-async def test_page_of_five_members_has_at_most_25_kilobytes_plus_6_for_sixteen_controllers(
+async def test_page_of_five_members_has_at_most_26_kilobytes_plus_6_for_sixteen_controllers(
     http: ClientSession, api: HttpApi, raftq: FakeRaftq, parts: AgentParts
 ) -> None:
     busy = ReconcileMetrics(count=100_000, errors=100, seconds=1000 / 3)
@@ -230,7 +235,7 @@ async def test_page_of_five_members_has_at_most_25_kilobytes_plus_6_for_sixteen_
     async with http.get("/metrics", headers=OPENMETRICS) as response:
         page = await response.read()
     controller_bytes = sum(len(line) for line in page.splitlines(keepends=True) if b"raftq_reconcile" in line)
-    assert len(page) - controller_bytes <= 25_000
+    assert len(page) - controller_bytes <= 26_000
     assert controller_bytes <= 6_000
 
 
@@ -376,6 +381,32 @@ async def test_first_leader_is_no_failover(http: ClientSession, raftq: FakeRaftq
     (failover,) = raftq.failovers()
     raftq.failovers = lambda: (replace(failover, from_=None),)  # type: ignore[method-assign]
     assert "raftq_last_failover_timestamp_seconds" not in await scrape(http)
+
+
+async def test_latest_leader_changes_have_their_cause_or_else_their_reason(
+    http: ClientSession, raftq: FakeRaftq
+) -> None:
+    (crash,) = raftq.failovers()
+    first = replace(crash, term=Term(6), from_=None, reason="first")
+    rollout = replace(crash, term=Term(8), reason="transfer", cause="shutdown")
+    raftq.failovers = lambda: (replace(crash, term=Term(5)), first, crash, rollout)  # type: ignore[method-assign]
+    metric = "raftq_leader_change_timestamp_seconds"
+    assert {name.removeprefix(metric) for name in await scrape(http) if name.startswith(metric)} == {
+        "{leader=raftq-0,reason=first,term=6}",
+        "{leader=raftq-0,reason=connection-lost,term=7}",
+        "{leader=raftq-0,reason=shutdown,term=8}",
+    }
+
+
+async def test_failed_singleton_without_candidates_is_not_held(http: ClientSession, parts: AgentParts) -> None:
+    parts.elections.list = tuple
+    held = {name: value for name, value in (await scrape(http)).items() if name.startswith("raftq_election_held")}
+    assert held == {"raftq_election_held{election=shop/jobs}": 0}
+
+
+async def test_labels_are_absent_while_the_pods_are_unknown(http: ClientSession, parts: AgentParts) -> None:
+    parts.pods.readiness.endpoints = None
+    assert not [name for name in await scrape(http) if name.startswith("raftq_member_labelled")]
 
 
 async def test_backup_counts_once_it_was_sent(http: ClientSession) -> None:

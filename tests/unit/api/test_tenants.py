@@ -168,7 +168,7 @@ async def test_short_lived_elections_are_swept_before_the_hour_is_over(agent, mo
     for number in range(12):
         await agent.ask("stopped", await agent.start_program(ANNA, f"job-{number}"), f"job-{number}")
     assert len(agent.elections._requests) <= 4
-    assert len(agent.elections.starts) <= 4
+    assert len(agent.elections.runs.starts) <= 4
 
 
 # --------------------------------------------------------------------------------------------------------------- tokens

@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.node.errors import OutcomeUnknown
 from raftq_k8s.node.status import NodeStatus
-from raftq_k8s.programs import coordinator, election_controller
+from raftq_k8s.programs import coordinator, election_controller, run_counts
 from raftq_k8s.programs.coordinator import USUAL_LEASE, Grant, Refused, Renewed, SingletonCandidate
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.config import ELECTION_VERSION
@@ -205,9 +205,36 @@ async def test_short_elections_leave_nothing(elections, node):
     for number in range(5):
         token = await run(elections, "anna", f"job-{number}")
         await elections.report_stopped(f"job-{number}", token, key_digest=b"anna", container="")
-    assert elections.starts.total() == 5
+    assert elections.runs.starts.total() == 5
     await elections._forget()
-    assert (len(elections.starts), elections.list()) == (0, ())
+    assert (len(elections.runs.starts), elections.list()) == (0, ())
+
+
+async def run_and_exit(elections, name, *, failed):
+    token = await run(elections, "anna", name)
+    for _ in range(2):  # a client may repeat its report
+        await elections.report_stopped(name, token, key_digest=b"anna", container="", failed=failed)
+
+
+@pytest.mark.parametrize(("minutes", "failures"), [(5.5, {"job": 1}), (6, {})])
+async def test_failure_is_remembered_for_longer_than_the_restart_delay(elections, clock, minutes, failures):
+    await run_and_exit(elections, "job", failed=True)
+    clock.now += minutes * 60_000
+    await elections._forget()
+    assert (elections.recently_failed(), elections.runs.failures) == ({*failures}, failures)
+
+
+async def test_singleton_that_was_stopped_after_a_failure_is_not_expected_to_return(elections):
+    await run_and_exit(elections, "job", failed=True)
+    await run_and_exit(elections, "job", failed=False)
+    assert elections.recently_failed() == set()
+
+
+async def test_only_the_latest_failed_elections_are_remembered(elections, monkeypatch):
+    monkeypatch.setattr(run_counts, "MAX_ELECTIONS", 2)
+    for name in "abc":
+        await run_and_exit(elections, name, failed=True)
+    assert elections.runs.failures.keys() == elections.runs.starts.keys() == {"b", "c"}
 
 
 async def test_programs_that_were_lost_make_room_for_others(elections, node, clock, monkeypatch, snapshot):

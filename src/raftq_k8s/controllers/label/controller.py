@@ -150,17 +150,15 @@ class LabelController:
         pods.subscribe(self.pod_changed)
 
         self.metrics = ReconcileMetrics()
-        self.writes: Counter[str] = Counter()
-        """Number of label writes by outcome.
-
-        The outcomes are `written`, `conflict`, `gone`, `rejected`, `unreachable` and `withheld`. A withheld write was
-        not sent, because this member's role had changed.
-        """
+        self.writes = Counter(written=0, conflict=0, gone=0, rejected=0, unreachable=0, withheld=0)
+        """Number of label writes by outcome. A withheld write was not sent, because this member's role had changed."""
         self.pending = False
         """Whether the pods' role labels still need to be checked or updated, for example after a change of leader."""
         self.labelled_leaders: int | None = None
         """Number of pods with the leader label. It is `None` from a change of this member's role until the next count.
         """
+        self.labelled: dict[MemberId, bool] = {}
+        """Whether each pod had the leader label in its last watch event. On a follower, `state` may be older."""
         self.lag = Histogram(_LAG_BUCKETS_S)
         """Histogram of the seconds from when this member starts to serve as the leader until its pod has the label."""
 
@@ -214,6 +212,10 @@ class LabelController:
     def pod_changed(self, name: MemberId, pod: ObservedPod | None) -> None:
         """Record a watch event for a pod, and wake the controller. `pod` is `None` if the pod was deleted."""
         self._events[name] = pod
+        if pod is None:
+            self.labelled.pop(name, None)
+        else:
+            self.labelled[name] = pod.role == LEADER
         if name == self._member and (pod is None or pod.role != LEADER):
             self._fenced.set()
         self._loop.enqueue()

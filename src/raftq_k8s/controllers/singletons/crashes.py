@@ -135,4 +135,6 @@ class SingletonCrashController(Reconciler):
             end,
         )
         with contextlib.suppress(NotServing, *COMMIT_ERRORS):  # the next reconciliation retries
-            await self._elections.report_stopped(start.election, start.token, key_digest=start.key_digest, container="")
+            await self._elections.report_stopped(
+                start.election, start.token, key_digest=start.key_digest, container="", failed=end.exit_code != 0
+            )

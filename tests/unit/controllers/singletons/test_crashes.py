@@ -35,7 +35,7 @@ class FakeElections:
     def silent_starts(self):
         return tuple(self.silent.values())
 
-    async def report_stopped(self, name, token, *, key_digest, container):
+    async def report_stopped(self, name, token, *, key_digest, container, failed):
         if not self.serves:
             raise NotServing
         assert (name, key_digest, container) == (self.silent.pop(token).election, DIGEST, "")

@@ -67,7 +67,7 @@ class Scene:
     def silent_starts(self):
         return tuple(start for token, start in self.starts.items() if token in self.silent and self.role == "leader")
 
-    async def report_stopped(self, name, token, *, key_digest, container):
+    async def report_stopped(self, name, token, *, key_digest, container, failed):
         if not self.serves:
             self.refused += 1
             raise NotServing
