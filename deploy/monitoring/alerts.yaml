@@ -17,10 +17,10 @@ groups:
   - alert: RaftqCertificateExpiring
     annotations:
       description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API{{ else }}A member''s certificate{{
-        end }} {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}. {{
-        if eq $labels.certificate "http" }}Clients reject an expired certificate on new connections, so singletons
-        that use TLS may stop.{{ else }}The other members reject an expired certificate on new connections, so the
-        member cannot rejoin the cluster after a restart.{{ end }}'
+        end }}, or one of its CAs, {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration
+        }}{{ end }}. {{ if eq $labels.certificate "http" }}Clients reject an expired certificate on new connections,
+        so singletons that use TLS may stop.{{ else }}The other members reject an expired certificate on new connections,
+        so the member cannot rejoin the cluster after a restart.{{ end }}'
       runbook_url: docs/runbooks/RaftqCertificateExpiring.md
       summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} {{ if lt $value
         0.0 }}has expired{{ else }}expires soon{{ end }}
@@ -312,8 +312,8 @@ groups:
       severity: warning
   - alert: RaftqProgramNotRunning
     annotations:
-      description: No pod is running the singleton, or the agents have lost contact with the pod that ran it and
-        no standby has taken over. Run `raftq elections` to see the cause.
+      description: No pod is running the singleton, it keeps crashing, or the agents have lost contact with the
+        pod that ran it and no standby has taken over. Run `raftq elections`, and check the singleton's pods.
       runbook_url: docs/runbooks/RaftqProgramNotRunning.md
       summary: Singleton {{ $labels.election }} is not running, or has lost contact with the agents
     expr: |
@@ -322,6 +322,9 @@ groups:
         or
         max by (namespace, cluster, election) (last_over_time(raftq_election_held{namespace="raftq",cluster="raftq"}[2m]))
       ) == 0
+      or
+      min by (namespace, cluster, election) (min_over_time(raftq_election_held{namespace="raftq",cluster="raftq"}[3m])) == 0
+        and sum by (namespace, cluster, election) (increase(raftq_election_failures_total{namespace="raftq",cluster="raftq"}[20m])) > 2.5
     for: 2m
     labels:
       severity: critical
@@ -413,3 +416,10 @@ groups:
     for: 1m
     labels:
       severity: critical
+- name: raftq/raftq/raftq/installed
+  rules:
+  - record: raftq:alerts:installed
+    expr: vector(1)
+    labels:
+      cluster: raftq
+      namespace: raftq

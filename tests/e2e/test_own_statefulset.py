@@ -223,7 +223,7 @@ async def assert_monitoring_works(user: GuideReader, faults: Faults) -> None:
     assert sorted(each["pod"] for each in targets) == [*PODS]
     labels = {name: targets[0][name] for name in ("namespace", "cluster")}
     user.follow("helm template")
-    [group] = parse((user.folder / "monitoring.yaml").read_text()).one("PrometheusRule")["spec"]["groups"]
+    [group, _] = parse((user.folder / "monitoring.yaml").read_text()).one("PrometheusRule")["spec"]["groups"]
     alerts = {rule["alert"]: rule["expr"] for rule in group["rules"]}
     critical = [rule["alert"] for rule in group["rules"] if rule["labels"]["severity"] == "critical"]
 

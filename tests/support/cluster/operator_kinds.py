@@ -26,7 +26,7 @@ DURATION = {"type": "string", "pattern": "^([0-9]+(ms|[smh]))+$"}
 TEXTS = {"type": "object", "additionalProperties": TEXT}
 RELABELING = fields(sourceLabels=list_of(TEXT), targetLabel=TEXT, regex=TEXT, replacement=TEXT, action=TEXT)
 ENDPOINT = fields(port=TEXT, path=TEXT, scheme=TEXT, interval=DURATION, relabelings=list_of(RELABELING))
-RULE = fields(alert=TEXT, expr=TEXT, labels=TEXTS, annotations=TEXTS, **{"for": DURATION})
+RULE = fields(alert=TEXT, record=TEXT, expr=TEXT, labels=TEXTS, annotations=TEXTS, **{"for": DURATION})
 SPECS = {
     "PodMonitor": fields(selector=fields(matchLabels=TEXTS), podMetricsEndpoints=list_of(ENDPOINT)),
     "PrometheusRule": fields(groups=list_of(fields(name=TEXT, rules=list_of(RULE)))),

@@ -25,7 +25,7 @@ SCRAPE_INTERVAL = "500ms"
 
 def alert_rules() -> list[dict[str, Any]]:
     """The alerts of the chart. They fire at once, instead of after some minutes."""
-    (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
+    group, _ = yaml.safe_load(ALERTS.read_text())["groups"]
     return [{key: value for key, value in rule.items() if key != "for"} for rule in group["rules"]]
 
 

@@ -18,7 +18,7 @@ STANDBY = "RaftqNoReadyStandby"
 def rules(deployment: Deployment, **values: Any) -> dict[str, Object]:
     """Render the alerts, and move them to the namespace of the series that `check_query` creates."""
     chart = deployment.template(monitoring={"prometheusRule": {"enabled": True}}, **values)
-    [group] = chart.one("PrometheusRule")["spec"]["groups"]
+    [group, _] = chart.one("PrometheusRule")["spec"]["groups"]
     return {rule["alert"]: rule | {"expr": rule["expr"].replace('"here"', '"raftq"')} for rule in group["rules"]}
 
 

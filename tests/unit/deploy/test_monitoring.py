@@ -27,7 +27,7 @@ ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, 
 def rules(deployment: Deployment, **values: Any) -> dict[str, Object]:
     """Render the chart's PrometheusRule with the given values, and return its alerts by name."""
     given = {"prometheusRule": {"enabled": True, **values}}
-    [group] = deployment.template(monitoring=given).one("PrometheusRule")["spec"]["groups"]
+    [group, _] = deployment.template(monitoring=given).one("PrometheusRule")["spec"]["groups"]
     return {rule["alert"]: rule for rule in group["rules"]}
 
 

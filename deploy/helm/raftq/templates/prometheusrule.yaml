@@ -43,6 +43,13 @@ spec:
         - {{- toYaml $rule | nindent 10 }}
         {{- end }}
         {{- end }}
+    # This series lets the dashboards distinguish "no alert fires" from "the alerts are not installed".
+    - name: {{ printf "raftq/%s/%s/installed" $.Release.Namespace (include "raftq.name" $) | quote }}
+      rules:
+        - record: raftq:alerts:installed
+          expr: vector(1)
+          labels:
+            {{- merge (dict "namespace" $.Release.Namespace "cluster" (include "raftq.instance" $)) (.additionalLabels | default dict) | toYaml | nindent 12 }}
 {{- range $excluded -}}
 {{- if not (has . $alerts) -}}
 {{- fail (printf "monitoring.prometheusRule.excludeRules: there is no alert named %q; the available alerts are %s" . (join ", " $alerts)) -}}
