@@ -7,7 +7,6 @@ spellings, such as `"7"` for 7. Otherwise they raise a `BadMessage` that names t
 import inspect
 import math
 import reprlib
-from collections.abc import Iterable
 from datetime import timedelta
 from numbers import Integral, Real
 from typing import Any
@@ -43,12 +42,15 @@ def convert(name: str, value: object, kind: Any, expected: str) -> Any:
 
 def _to_builtin(value: Any) -> object:
     """Convert what msgspec does not know, such as a subclass of `str`, a NumPy number or a generator."""
-    if isinstance(value, str):
-        return "".join(value)
-    for kind, builtin in ((Integral, int), (Real, float), (Iterable, list)):
-        if isinstance(value, kind):
-            return builtin(value)
-    raise TypeError(f"unexpected type {type(value).__name__}")
+    match value:
+        case str():
+            return "".join(value)
+        case Integral():
+            return int(value)
+        case Real():
+            return float(value)
+        case _:
+            return list(value)  # raises `TypeError` unless the value is iterable
 
 
 def timeout(timeout_s: Any) -> float:

@@ -49,6 +49,8 @@ class Members:
                 change = type(change)(self._find(member))
             case ReplaceVoters(voters) if isinstance(voters, Iterable) and not isinstance(voters, str):
                 change = ReplaceVoters(tuple(map(self._find, voters)))
+            case _:
+                pass
         change = arguments.convert("change", change, ConfigurationChange, _EXPECTED_CHANGE)
         timeout_s = arguments.timeout(timeout_s)
         errors.result_of(await running.request(running.driver.change, change, timeout_s, ProposalUnknown()))
@@ -65,14 +67,14 @@ class Members:
         A timeout does not withdraw the request, so this node may still raise the version later.
         """
         running = self._running() or errors.raise_not_started()
-        version = arguments.convert("version", version, int, "an integer")
+        wanted: int = arguments.convert("version", version, int, "an integer")
         timeout_s = arguments.timeout(timeout_s)
-        running.enqueue(partial(running.driver.request_version, version))
+        running.enqueue(partial(running.driver.request_version, wanted))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while running.driver.cluster_version < version:
+                while running.driver.cluster_version < wanted:
                     await running.wait(running.applied_waiters)
-        return running.driver.cluster_version >= version
+        return running.driver.cluster_version >= wanted
 
     @property
     def version(self) -> int:
