@@ -40,11 +40,11 @@ from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
-from raftq_k8s.controllers import CONTROLLERS
-from raftq_k8s.controllers.leases.status import LeaseStatus
-from raftq_k8s.controllers.services.status import ServiceStatus
+from raftq_k8s.controllers.operator import CONTROLLERS
+from raftq_k8s.models.elections import ElectionStatus
+from raftq_k8s.models.leases import LeaseStatus
+from raftq_k8s.models.services import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
-from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.hooks import ApplicationState
 from raftq_k8s.run import command as wrapper
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
@@ -160,8 +160,8 @@ def module_table(_: str) -> str:
 def controller_table(_: str) -> str:
     rows = []
     for each in CONTROLLERS:
-        file = f"{each.module.replace('.', '/')}.py"
-        link = f"[`{file}`](../src/raftq_k8s/controllers/{file})"
+        file = f"{each.setup.__module__.removeprefix('raftq_k8s.').replace('.', '/')}.py"
+        link = f"[`{file.partition('/')[2]}`](../src/raftq_k8s/{file})"
         rows.append(f"| {link} | {each.watches} | {each.writes} | {each.permissions or 'None'} |")
     return (
         "\n".join(["| Controller | Watches | Writes | RBAC permissions |", "| --- | --- | --- | --- |", *rows]) + "\n"

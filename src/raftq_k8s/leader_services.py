@@ -2,6 +2,6 @@
 
 import sys
 
-from raftq_k8s.controllers.services import status
+from raftq_k8s.models import services as status
 
 sys.modules[f"{__name__}.status"] = status  # the way in which `os` provides `os.path`

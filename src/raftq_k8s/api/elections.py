@@ -28,12 +28,12 @@ from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response,
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_connections
 from raftq_k8s.api.request_limits import RequestLimits
 from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
+from raftq_k8s.models.elections import ElectionList, full_name
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.coordinator import Refused, SingletonCandidate, namespace_of
 from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, StopCall
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.programs.election_relay import ElectionRelay, Peers
-from raftq_k8s.programs.election_status import ElectionList, full_name
 from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.programs.limits import LimitReached
 from raftq_k8s.programs.program_record import COMMIT_ERRORS

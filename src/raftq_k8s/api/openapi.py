@@ -29,10 +29,10 @@ from raftq_k8s.api.services import MoveRequest
 from raftq_k8s.api.tls import TLS_PATH, TlsReport
 from raftq_k8s.api.uploads import FinishRequest
 from raftq_k8s.api.workloads import Workloads
-from raftq_k8s.controllers.leases.status import LeaseList
-from raftq_k8s.controllers.services.status import ServiceList
+from raftq_k8s.models.elections import ElectionList
+from raftq_k8s.models.leases import LeaseList
+from raftq_k8s.models.services import ServiceList
 from raftq_k8s.node.status import Failover, NodeStatus
-from raftq_k8s.programs.election_status import ElectionList
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState
 from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 

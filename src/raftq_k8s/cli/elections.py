@@ -33,7 +33,7 @@ from raftq_k8s.cli.common.workload_namespace import (
     refuse_ambiguous,
 )
 from raftq_k8s.client import Client, RequestRejected
-from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.text_input import trim
 
 _SILENT_MS = 3000.0

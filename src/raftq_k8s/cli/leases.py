@@ -13,7 +13,7 @@ from raftq_k8s.cli.common.client_options import client_command, switched_on_or
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, format_age, print_result, problem_paragraphs
 from raftq_k8s.client import Client
-from raftq_k8s.controllers.leases.status import LeaseList, LeaseStatus
+from raftq_k8s.models.leases import LeaseList, LeaseStatus
 
 commands = typer.Typer()
 

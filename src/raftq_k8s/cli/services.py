@@ -17,7 +17,7 @@ from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.workload_namespace import NamespaceOption, WorkloadName, explaining_namespaces, parse_workload
 from raftq_k8s.client import Client
 from raftq_k8s.controllers.services.reason import describe
-from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
+from raftq_k8s.models.services import ServiceList, ServiceStatus
 
 if TYPE_CHECKING:
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions

@@ -31,7 +31,7 @@ from raftq_k8s.client.models import (
     WriteResult,
 )
 from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch, Presence, Put, Replace, WriteSession
-from raftq_k8s.node.status import Failover
+from raftq_k8s.models.node import Failover
 from raftq_k8s.renamed import deprecated_aliases
 
 __all__ = [
@@ -88,7 +88,7 @@ deprecated_aliases(
         "OutcomeUnknown": "RequestOutcomeUnknown",
         "Problem": "ProblemDetails",
         "Refused": "RequestRejected",
-        "Role": "raftq_k8s.node.status.RaftRole",
+        "Role": "raftq_k8s.models.node.RaftRole",
         "Session": "WriteSession",
         "Status": "AgentStatus",
         "Transacted": "TransactionResult",

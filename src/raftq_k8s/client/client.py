@@ -19,10 +19,10 @@ from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
 from raftq_k8s.client.shared_transport import SharedTransport, current_loop
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.client.uploads import upload
-from raftq_k8s.controllers.leases.status import LeaseList
-from raftq_k8s.controllers.services.status import ServiceList
-from raftq_k8s.node.status import Failover
-from raftq_k8s.programs.election_status import ElectionList
+from raftq_k8s.models.elections import ElectionList
+from raftq_k8s.models.leases import LeaseList
+from raftq_k8s.models.node import Failover
+from raftq_k8s.models.services import ServiceList
 from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S
 from raftq_k8s.state.json_text import encode_value

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
-from raftq_k8s.node.status import NodeStatus
+from raftq_k8s.models.node import NodeStatus
 from raftq_k8s.renamed import deprecated_aliases
 
 _T = TypeVar("_T")

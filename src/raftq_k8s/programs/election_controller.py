@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from raftq_k8s.boottime import boottime
+from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.coordinator import (
@@ -33,7 +34,6 @@ from raftq_k8s.programs.coordinator import (
     SingletonCandidate,
     namespace_of,
 )
-from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.election_summary import describe, find_conflict
 from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.programs.limits import LimitReached, NamespaceLimits, RateLimit

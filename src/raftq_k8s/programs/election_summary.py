@@ -3,8 +3,8 @@
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
+from raftq_k8s.models.elections import FIRST_PROTECTED, SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.programs.coordinator import USUAL_LEASE, ElectionCoordinator, WaitingCandidate, next_candidate
-from raftq_k8s.programs.election_status import FIRST_PROTECTED, SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.programs.trials import Trials, outcome_of, revision_of
 from raftq_k8s.raft.types import Milliseconds

@@ -21,9 +21,11 @@ lost or forged record can cause a needless move, but never a second instance of 
 
 from collections.abc import Collection, Iterable
 from enum import IntEnum
-from typing import Annotated, Final, Literal, TypeAlias, get_args
+from typing import Annotated, Final, TypeAlias, get_args
 
 import msgspec
+
+from raftq_k8s.models.elections import Outcome
 
 MAX_TRIALS: Final = 5
 """Maximum number of revisions that one election remembers."""
@@ -40,9 +42,6 @@ A Deployment that is created again then gets a new trial. A shorter gap can also
 _LONGEST_POD_NAME: Final = 63
 _RANDOM_SUFFIX: Final = 5
 """The length of the random suffix of a generated name (`SimpleNameGenerator` in `k8s.io/apiserver`)."""
-
-Outcome: TypeAlias = Literal["running", "failed", "passed"]
-"""The outcome of a trial. It only advances in this order."""
 
 
 class Trial(msgspec.Struct, frozen=True):

@@ -10,15 +10,15 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
-from raftq_k8s.controllers.leases.status import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.controllers.services.definition import InvalidService
-from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
+from raftq_k8s.models.elections import ElectionStatus
+from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
+from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.node.transfer_target import PodHealth
-from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.membership import ConfigurationChange

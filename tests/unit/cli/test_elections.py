@@ -11,7 +11,7 @@ from rich.console import Console
 
 from raftq_k8s.cli.elections import _essentials, draw
 from raftq_k8s.client import Client
-from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.timestamp import rfc3339
 
 JOBS = ElectionStatus(

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.cli.leases import draw
-from raftq_k8s.controllers.leases.status import HolderEnd, LeaseList, LeaseStatus
+from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
 
 
 def ago(seconds):

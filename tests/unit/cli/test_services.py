@@ -13,7 +13,7 @@ from rich.console import Console
 from raftq_k8s.cli.common.output import Exit
 from raftq_k8s.cli.services import draw, omitted_settings
 from raftq_k8s.client import Client, errors
-from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
+from raftq_k8s.models.services import ServiceList, ServiceStatus
 
 SINCE = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - 3 * 86_400 - 2.5 * 3_600))
 ORDERS = ServiceStatus(

@@ -4,12 +4,12 @@ import pkgutil
 from importlib import import_module
 
 from raftq_k8s import controllers
-from raftq_k8s.controllers import CONTROLLERS
+from raftq_k8s.controllers.operator import CONTROLLERS
 
 
 def test_table_lists_each_module_with_a_setup_function_once():
     modules = [each.name for each in pkgutil.walk_packages(controllers.__path__, f"{controllers.__name__}.")]
     with_setup = [name for name in modules if hasattr(import_module(name), "setup")]
-    listed = [f"{controllers.__name__}.{each.module}" for each in CONTROLLERS]
-    assert set(listed) == set(with_setup), "add a line for each controller to CONTROLLERS in controllers/__init__.py"
+    listed = [each.setup.__module__ for each in CONTROLLERS]
+    assert set(listed) == set(with_setup), "add a line for each controller to CONTROLLERS in controllers/operator.py"
     assert len(listed) == len(set(listed))

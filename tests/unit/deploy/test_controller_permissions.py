@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.controllers import CONTROLLERS, ControllerInfo
+from raftq_k8s.controllers.operator import CONTROLLERS, ControllerInfo
 from tests.support.deploy.rendered_chart import Deployment
 
 NOT_FOR_CONTROLLERS = {
@@ -29,7 +29,7 @@ def granted(deployment: Deployment) -> set[tuple[str, str]]:
 
 
 def test_chart_grants_what_each_controller_needs(granted) -> None:
-    missing = {each.module: needed_by(each) - granted for each in CONTROLLERS if needed_by(each) - granted}
+    missing = {each.setup.__module__: needed_by(each) - granted for each in CONTROLLERS if needed_by(each) - granted}
     assert missing == {}, "add these permissions to a Role in deploy/helm/raftq/templates, and run `make manifests`"
 
 

@@ -4,8 +4,8 @@ from itertools import permutations
 
 import pytest
 
+from raftq_k8s.models.elections import TrialStatus
 from raftq_k8s.programs.coordinator import ElectionCoordinator, Refused, SingletonCandidate
-from raftq_k8s.programs.election_status import TrialStatus
 from raftq_k8s.programs.election_summary import describe
 from raftq_k8s.programs.limits import LimitReached, NamespaceLimits
 from raftq_k8s.programs.trials import (

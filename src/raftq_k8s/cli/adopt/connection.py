@@ -17,7 +17,7 @@ from raftq_k8s.cli.common import client_options
 from raftq_k8s.cli.common.output import fail
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
-from raftq_k8s.programs.election_status import ElectionList
+from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 
 

@@ -15,7 +15,7 @@ from raftq_k8s.cli.adopt.readiness import patience_s, trial_s_of
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.wrapper_options import options_of
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.programs.election_status import ElectionStatus
+from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.programs.trials import revision_of
 
 _STEADY_S: Final = 5

@@ -24,7 +24,7 @@ from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.client import ClientError
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+from raftq_k8s.models.elections import ElectionList, ElectionStatus
 
 ListElections: TypeAlias = Callable[[], Awaitable[ElectionList]]
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
     from raftq_k8s.cli.remote.cluster import RemoteCluster
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
-    from raftq_k8s.programs.election_status import ElectionList
+    from raftq_k8s.models.elections import ElectionList
 
 
 def _parse_path(text: str) -> Path | None:

@@ -25,7 +25,7 @@ from raftq_k8s.cli.doctor.workloads import check_feature
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.termination import Unproven, check_isolation
-from raftq_k8s.programs.election_status import FIRST_PROTECTED, ElectionList, ElectionStatus, full_name
+from raftq_k8s.models.elections import FIRST_PROTECTED, ElectionList, ElectionStatus, full_name
 from raftq_k8s.programs.trials import revision_of
 
 SINGLETONS: Final = "singletons"

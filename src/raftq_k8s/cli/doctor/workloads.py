@@ -12,8 +12,8 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import kubectl_in, selected
 from raftq_k8s.cli.services import describe_problem
 from raftq_k8s.client import ClientError, RequestRejected
-from raftq_k8s.controllers.leases.status import LeaseList
-from raftq_k8s.controllers.services.status import ServiceList
+from raftq_k8s.models.leases import LeaseList
+from raftq_k8s.models.services import ServiceList
 
 SERVICES = "services"
 LEASES = "leases"

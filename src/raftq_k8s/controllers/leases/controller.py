@@ -6,8 +6,8 @@ from typing import Final
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.leases.lease_controller import LeaseController
 from raftq_k8s.controllers.leases.proof import REASONS
-from raftq_k8s.controllers.leases.status import LeaseList
 from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.models.leases import LeaseList
 
 _WORKERS: Final = 4
 """Maximum number of Leases that are reconciled at the same time.

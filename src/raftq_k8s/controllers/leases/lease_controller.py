@@ -16,7 +16,6 @@ from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.controllers.leases.expiry import HolderHistory
 from raftq_k8s.controllers.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
-from raftq_k8s.controllers.leases.status import HolderEnd, LeaseStatus
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.object_watch import ObjectWatch
@@ -25,6 +24,7 @@ from raftq_k8s.kube.resources import LEASES, PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
+from raftq_k8s.models.leases import HolderEnd, LeaseStatus
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339
 

@@ -10,10 +10,10 @@ from raftq_k8s.controllers.services.orphaned_slices import OrphanedSliceCollecto
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.controllers.services.service_controller import ServiceController
-from raftq_k8s.controllers.services.status import ServiceList
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, Resource
+from raftq_k8s.models.services import ServiceList
 
 
 def setup(context: Context) -> None:

@@ -67,7 +67,6 @@ from raftq_k8s.controllers.services.route import (
     routed_pod,
     write_order,
 )
-from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.events import EventRecorder
@@ -76,6 +75,7 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
+from raftq_k8s.models.services import ServiceStatus
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role

@@ -21,7 +21,7 @@ from raftq_k8s.cli.adopt.verify import (
 )
 from raftq_k8s.client import Unreachable
 from raftq_k8s.kube.errors import error_for_status
-from raftq_k8s.programs.election_status import ElectionList
+from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.programs.trials import revision_of
 from tests.support.cli.deployment_world import DeploymentWorld, lose
 from tests.support.cli.fake_pods_api import identity

@@ -11,7 +11,7 @@ from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_trials, check_wrappers
 from raftq_k8s.client import Client
-from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, TrialStatus
+from raftq_k8s.models.elections import ElectionList, ElectionStatus, TrialStatus
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-a", True, 7, None, ("jobs-b",), 10_000, None)
 KEEPS = replace(JOBS, stops_within_ms=None, may_watch_pods=True)

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.workloads import check_feature, check_leases, check_services
 from raftq_k8s.client import InvalidResponse
-from raftq_k8s.controllers.leases.status import LeaseList, LeaseStatus
-from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
+from raftq_k8s.models.leases import LeaseList, LeaseStatus
+from raftq_k8s.models.services import ServiceList, ServiceStatus
 
 SERVICE = ServiceStatus("shop", "orders-leader", "orders", "orders-a", True, None, None, None, (), None, None)
 LEASE = LeaseStatus("shop", "operator", "operator-a", None, 0, 0, None, None)

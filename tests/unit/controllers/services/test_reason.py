@@ -3,7 +3,7 @@ from rich.console import Console
 from raftq_k8s.cli.services import draw
 from raftq_k8s.controllers.services import reason
 from raftq_k8s.controllers.services.reason import Reason, describe
-from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
+from raftq_k8s.models.services import ServiceList, ServiceStatus
 
 RELEASED_CODES = {
     "FIRST": "no pod worked before",

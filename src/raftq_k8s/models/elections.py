@@ -1,10 +1,9 @@
 """The status of singleton elections, as the HTTP API returns it."""
 
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from raftq_k8s.programs.trials import Outcome
 from raftq_k8s.raft.types import Milliseconds
 
 FIRST_PROTECTED: Final = "0.3.0"
@@ -15,6 +14,9 @@ SILENT_MS: Final = 10_000.0
 
 This applies only to singletons that use `--on-outage keep`.
 """
+
+Outcome: TypeAlias = Literal["running", "failed", "passed"]
+"""The outcome of a trial. It only advances in this order."""
 
 
 class TrialStatus(msgspec.Struct, frozen=True):

@@ -1,0 +1,1 @@
+"""The result types that the HTTP API, the Python client and the CLI share."""

@@ -1,0 +1,130 @@
+"""The status of a member, and the leader changes that it has seen."""
+
+from enum import IntEnum
+
+import msgspec
+
+from raftq_k8s.raft.types import NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Milliseconds, Term
+from raftq_k8s.renamed import deprecated_aliases
+
+
+class RaftRole(IntEnum):
+    """The role of a node in the public API. Pre-candidates and learners report `FOLLOWER`."""
+
+    CANDIDATE = 1
+    FOLLOWER = 2
+    LEADER = 3
+
+
+class NodeStatus(msgspec.Struct, frozen=True):
+    """The status of one node at a single point in time."""
+
+    member: MemberId
+    cluster: ClusterId | None = None
+    """ID of this member's cluster. `None` before bootstrap."""
+    waiting_for: str | None = None
+    """Human-readable reason why this member does not take part in a cluster, or why a possible conflict with another
+    cluster keeps it from starting an election. `None` if neither applies.
+    """
+    role: RaftRole = RaftRole.FOLLOWER
+    """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
+    term: Term = NO_TERM
+    leader: MemberId | None = None
+    """Name of the leader. `None` if this member knows no leader."""
+    established: bool = False
+    """Whether this member is the leader and has committed a log entry in its current term."""
+    transferring: bool = False
+    """Whether this member is the leader and is transferring its leadership."""
+    leader_http: str | None = None
+    """HTTP address of the leader, `host:port`. `None` if it is unknown."""
+    caught_up: bool = False
+    """Whether this member has caught up with a leader's committed log. Once true, the value stays true until the
+    process exits.
+    """
+    leaderless_ms: Milliseconds = 0.0
+    """Milliseconds for which this member has known no leader. 0 while it knows a leader."""
+    quorum_left_ms: Milliseconds = 0.0
+    """Milliseconds until the leader's last contact with a quorum expires. The leader then steps down. 0 if this member
+    is not the leader.
+    """
+    lease_left_ms: Milliseconds = 0.0
+    """Milliseconds until the leader lease expires. 0 if this member holds no leader lease."""
+    commit_index: Index = NO_INDEX
+    applied_index: Index = NO_INDEX
+    last_index: Index = NO_INDEX
+    """Index of the last log entry, committed or not."""
+    voters: tuple[MemberId, ...] = ()
+    learners: tuple[MemberId, ...] = ()
+    """Non-voting members."""
+    connected: tuple[MemberId, ...] = ()
+    """Voters to which this member has an open connection."""
+    elections: dict[str, int] = msgspec.field(default_factory=dict)
+    """Number of this member's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`. A campaign that times
+    out is not counted.
+    """
+    leader_changes: int = 0
+    """Number of leader changes that this process has seen. The first leader that it learns of counts as a change."""
+    ignored_messages: dict[str, int] = msgspec.field(default_factory=dict)
+    """Number of ignored messages and rejected handshakes, by kind. Some kinds are normal, such as `late-vote` after an
+    election.
+    """
+    proposals: dict[str, int] = msgspec.field(default_factory=dict)
+    """Number of commands submitted on this member, by outcome: `applied`, `rejected` (had no effect) or `unknown`."""
+    base_index: Index = NO_INDEX
+    """Index of the last log entry that compaction has removed. This member's log starts with the next entry."""
+    snapshot_index: Index = NO_INDEX
+    """Index of the last entry that this member's latest snapshot covers."""
+    snapshot_bytes: int = 0
+    """Size of the latest snapshot, in bytes."""
+    snapshot_age_ms: Milliseconds | None = None
+    """Milliseconds since this process last took a snapshot. `None` if it has not taken one."""
+    log_bytes: int = 0
+    """Size, in bytes, of the log entries that were applied since the latest snapshot."""
+    incarnation: Incarnation | None = None
+    """Random ID of this member's volume. It changes if the volume is replaced or emptied."""
+    fenced: str | None = None
+    """Why this process is permanently excluded from the cluster: `removed`, `rolled-back`, `stale-process` or
+    `version`. `None` if it is not excluded.
+    """
+    other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
+    """Peers that belong to another cluster and were seen in the last 60 seconds. Maps each peer's name to the ID of
+    its cluster. Normally empty.
+    """
+    volume_full: bool = False
+    """Whether this member's disk counts as full. It also counts as full if the remaining space is needed for a
+    snapshot.
+    """
+    slow_sync_ms: Milliseconds = 0.0
+    """Duration of the last slow disk write, in milliseconds. 0 unless the disk is slow enough to delay Raft elections.
+    The value returns to 0 after a minute without a slow write.
+    """
+
+
+class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
+    """A change of leader, or a new election of the same leader."""
+
+    at: float
+    """Time at which this member learned of the new leader, in seconds since the epoch."""
+    from_: MemberId | None
+    """Previous leader. `None` if this process has not seen one."""
+    to: MemberId
+    term: Term
+    reason: str
+    """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
+    `connection-lost`: the connection to the previous leader broke. `silent`: this member stopped receiving messages
+    from the previous leader. `quorum-lost`: this member was the leader and lost contact with a quorum. `deposed`: this
+    member was the leader and saw a higher term.
+    """
+    duration_ms: Milliseconds
+    """Milliseconds from the last contact with the previous leader until the new leader was known. On the previous
+    leader itself, the time counts from when it stepped down. If this process knew no previous leader, the time counts
+    from the start of the process.
+    """
+    cause: str | None = None
+    """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`,
+    `disk-full` or `api-unreachable`. `None` if this was not a transfer. Only the previous leader knows the cause, so
+    the value is also `None` unless that member contributed to this history.
+    """
+
+
+deprecated_aliases(__name__, {"Failover.after": "to", "Failover.before": "from_"})
