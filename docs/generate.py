@@ -32,14 +32,14 @@ import yaml
 from typer.main import get_command
 
 from deploy.grafana.dashboards import DASHBOARDS, dashboard_json
-from raftq_k8s.agent.config import SECTIONS
-from raftq_k8s.agent.config_loader import SettingInfo, all_settings
 from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
 from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
+from raftq_k8s.config.loader import SettingInfo, all_settings
+from raftq_k8s.config.settings import SECTIONS
 from raftq_k8s.controllers.operator import CONTROLLERS
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import LeaseStatus

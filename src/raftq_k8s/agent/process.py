@@ -17,8 +17,8 @@ from typing import NamedTuple, NoReturn, TypeAlias
 from pythonjsonlogger.json import JsonFormatter
 
 from raftq_k8s import nonblocking_output
-from raftq_k8s.agent.config import ConfigError, LogFormat, LogLevel
 from raftq_k8s.api.agent import OperationRefused
+from raftq_k8s.config.settings import ConfigError, LogFormat, LogLevel
 from raftq_k8s.raft.output import LeadershipState
 
 log = logging.getLogger(__name__)

@@ -20,8 +20,6 @@ from typing import Annotated
 
 import typer
 
-from raftq_k8s.agent.config import ConfigError
-from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.cli import history, status
 from raftq_k8s.cli.common import findings
 from raftq_k8s.cli.common.client_options import CaFile, Servers, TokenFile, chosen_cluster, find_access, make_client
@@ -32,6 +30,8 @@ from raftq_k8s.cli.doctor.command import examine
 from raftq_k8s.client import Client, ClientError, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest, HttpResponse
+from raftq_k8s.config.loader import load_config
+from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.release import release
 from raftq_k8s.text_input import to_utf8
 

@@ -13,7 +13,6 @@ import typer
 from rich.console import Console
 from rich.markup import escape
 
-from raftq_k8s.agent.config import ConfigError, split_member_name
 from raftq_k8s.agent.startup_tasks import write_recovery_record
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.client_options import AsJson, client_command
@@ -22,6 +21,7 @@ from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import Client
 from raftq_k8s.client.errors import Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
+from raftq_k8s.config.settings import ConfigError, split_member_name
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader

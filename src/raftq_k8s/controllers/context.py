@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
-from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.objects import Uid

@@ -29,7 +29,7 @@ class InvalidApplicationOptions(Exception):
 
 
 class ApplicationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent's `application_*` settings, which are documented in `agent/config.py`."""
+    """The agent's `application_*` settings, which are documented in `config/settings.py`."""
 
     mode: Literal["auto", "off", "exclusive", "fenced"] = "auto"
     exec: str = ""

@@ -25,9 +25,9 @@ from typing import Any
 import typer
 
 from raftq_k8s import Raftq, RaftqOptions
-from raftq_k8s.agent.config_loader import build_parser
 from raftq_k8s.cli.app import load_application, run
 from raftq_k8s.cli.demo.local_cluster import LocalCluster
+from raftq_k8s.config.loader import build_parser
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.renamed import DeprecatedMember
 from raftq_k8s.storage.volume import MemoryVolume

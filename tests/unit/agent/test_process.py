@@ -9,9 +9,9 @@ import aiodns
 import pycares
 import pytest
 
-from raftq_k8s.agent.config import ConfigError
 from raftq_k8s.agent.process import ListenAddress, RecentLog, check_ports_free, configure_logging, run_work
 from raftq_k8s.api.agent import OperationRefused
+from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.raft.output import LeadershipState
 
 

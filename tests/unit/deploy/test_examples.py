@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from raftq_k8s.agent.config_loader import load_config
+from raftq_k8s.config.loader import load_config
 from tests.support.deploy.rendered_chart import Deployment
 from tests.support.paths import REPOSITORY
 

@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from deploy.monitoring import without_operator
-from raftq_k8s.agent.config_loader import all_settings
 from raftq_k8s.cli.certs import http_api_names
+from raftq_k8s.config.loader import all_settings
 from tests.support.certificate_shapes import ACCEPTED, SHAPES, serving, write_secret
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.promtool import promtool

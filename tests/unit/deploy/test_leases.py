@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s.controllers.leases.definition import MAX_LEASES
+from raftq_k8s.config.released_leases import MAX_LEASES
 from tests.support.deploy.rendered_chart import Deployment, Objects, Refused, copy_with_notes
 
 ROLE = "here.raftq-leases"

@@ -82,7 +82,7 @@ drainSeconds: 3
 {{- end -}}
 
 {{/*
-Return a map from the deprecated names of the agent's settings to their current names, as in agent/legacy_settings.py.
+Return a map from the deprecated names of the agent's settings to their current names, as in config/legacy_settings.py.
 */}}
 {{- define "raftq.renamedSettings" -}}
 application_signal: application_status_source

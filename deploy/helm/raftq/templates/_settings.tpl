@@ -1,5 +1,5 @@
 {{/*
-Templates that read the agent settings in extraEnv and extraArgs. They follow the rules of agent/config_loader.py: an
+Templates that read the agent settings in extraEnv and extraArgs. They follow the rules of config/loader.py: an
 option overrides an environment variable, an empty variable counts as unset, and deprecated names still work.
 */}}
 

@@ -13,7 +13,6 @@ from typing import Annotated, TypeAlias
 import typer
 from msgspec.structs import replace
 
-from raftq_k8s.agent.config import AgentConfig, ResolvedConfig
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.agent_access import LocalTls
 from raftq_k8s.cli.common.client_options import (
@@ -45,6 +44,7 @@ from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.client import Client
+from raftq_k8s.config.settings import AgentConfig, ResolvedConfig
 from raftq_k8s.controllers import object_names
 from raftq_k8s.kube.errors import KubeError
 

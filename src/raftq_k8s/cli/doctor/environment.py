@@ -14,11 +14,11 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
-from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
+from raftq_k8s.config.loader import load_config
+from raftq_k8s.config.settings import ConfigError, ResolvedConfig, resolve
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import parse_config_map
 from raftq_k8s.controllers.direct_route import OwnRoute

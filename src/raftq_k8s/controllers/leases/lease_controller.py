@@ -11,9 +11,9 @@ import logging
 from collections import Counter
 from typing import Final, Literal
 
+from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.controllers.leases.expiry import HolderHistory
 from raftq_k8s.controllers.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnreachable

@@ -1,7 +1,15 @@
 import pytest
 
-from raftq_k8s.agent import config
-from raftq_k8s.agent.config import PROFILES, SECTIONS, AgentConfig, ConfigError, RaftTimings, describe_settings, resolve
+from raftq_k8s.config import settings as config
+from raftq_k8s.config.settings import (
+    PROFILES,
+    SECTIONS,
+    AgentConfig,
+    ConfigError,
+    RaftTimings,
+    describe_settings,
+    resolve,
+)
 from raftq_k8s.kube.objects import EndpointPort
 from raftq_k8s.transport.dialer import HostPort
 

@@ -26,8 +26,8 @@ from typing import Annotated, Any, Literal, NoReturn, get_args, get_origin
 
 import msgspec
 
-from raftq_k8s.agent.config import SECTIONS, AgentConfig, ConfigError
-from raftq_k8s.agent.legacy_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
+from raftq_k8s.config.legacy_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
+from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError
 from raftq_k8s.text_input import read_text, suggest, trim
 
 PREFIX = "RAFTQ_"

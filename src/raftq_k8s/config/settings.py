@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Meta
 
 from raftq_k8s.api.http import MAX_BODY_LIMIT_BYTES
+from raftq_k8s.config.released_leases import ReleasedLease, parse_leases
 from raftq_k8s.controllers.direct_route import OwnRoute, own_route
-from raftq_k8s.controllers.leases.definition import ReleasedLease, parse_leases
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.kube.objects import EndpointPort, PodReference
 from raftq_k8s.raft.bootstrap import BootstrapRule

@@ -6,9 +6,9 @@ import tomllib
 
 import pytest
 
-from raftq_k8s.agent import config_loader
-from raftq_k8s.agent.config import AgentConfig, ConfigError
-from raftq_k8s.agent.config_loader import all_settings, load_config
+from raftq_k8s.config import loader as config_loader
+from raftq_k8s.config.loader import all_settings, load_config
+from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.programs.hooks import RoleNotice, environment
 
 

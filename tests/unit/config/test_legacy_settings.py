@@ -2,9 +2,9 @@
 
 import pytest
 
-from raftq_k8s.agent import config_loader
-from raftq_k8s.agent.config import AgentConfig, ConfigError, describe_settings, resolve
-from raftq_k8s.agent.config_loader import load_config
+from raftq_k8s.config import loader as config_loader
+from raftq_k8s.config.loader import load_config
+from raftq_k8s.config.settings import AgentConfig, ConfigError, describe_settings, resolve
 
 EARLIER = {
     "application_signal": ("put", "application_status_source", "put"),

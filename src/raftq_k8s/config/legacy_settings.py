@@ -7,7 +7,7 @@ command line) uses both the deprecated and the current name of a setting, the tw
 from collections.abc import Mapping
 from typing import Any, Final, Literal
 
-from raftq_k8s.agent.config import ConfigError
+from raftq_k8s.config.settings import ConfigError
 
 RENAMED: Final[Mapping[str, str]] = {
     "application_signal": "application_status_source",

@@ -1,6 +1,6 @@
 import pytest
 
-from raftq_k8s.controllers.leases.definition import ReleasedLease, parse_leases
+from raftq_k8s.config.released_leases import ReleasedLease, parse_leases
 
 ORDERS = ReleasedLease("orders", "orders-operator", "orders")
 
