@@ -1,4 +1,4 @@
-"""Keeps the module path `raftq_k8s.leases.status` working. The code is in `controllers/leases/`."""
+"""Keeps the module path `raftq_k8s.leases.status` working. The code is in `features/leases/`."""
 
 import sys
 

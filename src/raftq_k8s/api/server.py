@@ -36,7 +36,6 @@ from raftq_k8s.api.http import (
     Router,
     json_response,
 )
-from raftq_k8s.api.leases import LeaseApi
 from raftq_k8s.api.metrics import Metrics, RequestStatistics
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.portable_connection import PortableConnection, handle_and_track
@@ -49,6 +48,7 @@ from raftq_k8s.api.ui import PageApi
 from raftq_k8s.api.uploads import UploadApi
 from raftq_k8s.api.workloads import WorkloadApi
 from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
+from raftq_k8s.features.leases.api import LeaseApi
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId

@@ -15,8 +15,6 @@ from raftq_k8s.controllers.label import controller as label
 from raftq_k8s.controllers.label.controller import LabelController
 from raftq_k8s.controllers.label.protocol import LEADER
 from raftq_k8s.controllers.leader_routes import LeaderRoutes
-from raftq_k8s.controllers.leases import controller as leases
-from raftq_k8s.controllers.leases.controller import ReleasedLeases
 from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.controllers.services import controller as services
@@ -27,6 +25,8 @@ from raftq_k8s.controllers.tokens import signing_keys, token_reviews
 from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.controllers.tokens.signing_keys import SigningKeys
 from raftq_k8s.controllers.tokens.token_reviews import TokenReviews
+from raftq_k8s.features.leases import registry as leases
+from raftq_k8s.features.leases.registry import ReleasedLeases
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.programs.coordinator import namespace_of
 from raftq_k8s.state.commands import ElectionStarting

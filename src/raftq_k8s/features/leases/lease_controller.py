@@ -14,8 +14,8 @@ from typing import Final, Literal
 from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.leases.expiry import HolderHistory
-from raftq_k8s.controllers.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
+from raftq_k8s.features.leases.expiry import HolderHistory
+from raftq_k8s.features.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.object_watch import ObjectWatch

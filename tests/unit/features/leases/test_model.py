@@ -6,7 +6,7 @@ the rule cannot see: two instances of one container that run at the same time.
 
 By hand, for many histories:
 
-    .venv/bin/python tests/unit/controllers/leases/test_model.py 10000
+    .venv/bin/python tests/unit/features/leases/test_model.py 10000
 """
 
 import random
@@ -17,8 +17,8 @@ from itertools import count
 
 import pytest
 
-from raftq_k8s.controllers.leases import proof
-from raftq_k8s.controllers.leases.proof import Holder, holder_pod, prove_end
+from raftq_k8s.features.leases import proof
+from raftq_k8s.features.leases.proof import Holder, holder_pod, prove_end
 from raftq_k8s.kube import termination
 from raftq_k8s.kube.objects import (
     Container,

@@ -8,8 +8,9 @@ import pytest
 
 from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.leases import controller, lease_controller, proof
-from raftq_k8s.controllers.leases.controller import ReleasedLeases
+from raftq_k8s.features.leases import lease_controller, proof
+from raftq_k8s.features.leases import registry as controller
+from raftq_k8s.features.leases.registry import ReleasedLeases
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.object_watch import ObjectWatch
 from raftq_k8s.kube.runtime import Manager

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import Route, json_response
-from raftq_k8s.controllers.leases.controller import ReleasedLeases
+from raftq_k8s.features.leases.registry import ReleasedLeases
 
 
 class LeaseApi:

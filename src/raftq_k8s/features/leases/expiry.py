@@ -13,7 +13,7 @@ Lease is released.
 
 from typing import Final
 
-from raftq_k8s.controllers.leases.proof import Refusal
+from raftq_k8s.features.leases.proof import Refusal
 from raftq_k8s.kube.objects import LeaseSpec
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from raftq_k8s.controllers.leases.proof import SETTLED_S, Holder, Refusal, holder_pod, prove_end
+from raftq_k8s.features.leases.proof import SETTLED_S, Holder, Refusal, holder_pod, prove_end
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Lease
 from raftq_k8s.kube.termination import Unproven, UnprovenReason

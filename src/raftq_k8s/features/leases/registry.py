@@ -4,8 +4,8 @@ import asyncio
 from typing import Final
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.leases.lease_controller import LeaseController
-from raftq_k8s.controllers.leases.proof import REASONS
+from raftq_k8s.features.leases.lease_controller import LeaseController
+from raftq_k8s.features.leases.proof import REASONS
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.models.leases import LeaseList
 
