@@ -1,4 +1,4 @@
-"""Keeps the module path `raftq_k8s.leader_services.status` working. The code is in `controllers/services/`."""
+"""Keeps the module path `raftq_k8s.leader_services.status` working. The code is in `features/leader_services/`."""
 
 import sys
 

@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from raftq_k8s.controllers.services.decision import CALM_S
-from raftq_k8s.controllers.services.reason import Reason
+from raftq_k8s.features.leader_services.decision import CALM_S
+from raftq_k8s.features.leader_services.reason import Reason
 from raftq_k8s.release import VERSION
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl

@@ -36,7 +36,7 @@ LONGEST_S = 3.0
 _ASK_S = 0.02
 _TIMEOUT_S = 0.2
 _CALM_S = 11.0
-"""A change that rests on silence is made once in ten seconds (`controllers/services/decision.py`, rule 8)."""
+"""A change that rests on silence is made once in ten seconds (`features/leader_services/decision.py`, rule 8)."""
 
 
 class Pulse:

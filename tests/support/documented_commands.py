@@ -96,7 +96,7 @@ TESTED_ELSEWHERE = {
     ("docs/cli.md", "raftq --namespace raftq elections move"): "unit/cli/test_elections.py",
     ("docs/http.md", 'curl -H "$AUTH" -X POST localhost:7480/v1/drain'): "integration/test_agents_recover.py",
     ("docs/http.md", "curl 'localhost:7480/v1/application"): "unit/api/test_api_agent.py",
-    ("docs/http.md", "curl localhost:7480/v1/services"): "unit/api/test_services.py",
+    ("docs/http.md", "curl localhost:7480/v1/services"): "unit/features/leader_services/test_api.py",
     ("docs/http.md", "curl localhost:7480/v1/leases"): "unit/features/leases/test_api.py",
     ("docs/http.md", "curl localhost:7480/v1/elections"): "unit/api/test_elections.py",
     ("docs/singletons.md", "raftq --namespace raftq adopt"): "e2e/test_adopt.py",

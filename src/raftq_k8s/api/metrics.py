@@ -33,7 +33,7 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.label.controller import LabelController
-from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq

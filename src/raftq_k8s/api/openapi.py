@@ -25,10 +25,10 @@ from raftq_k8s.api.elections import (
 )
 from raftq_k8s.api.http import Route
 from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.api.services import MoveRequest
 from raftq_k8s.api.tls import TLS_PATH, TlsReport
 from raftq_k8s.api.uploads import FinishRequest
-from raftq_k8s.api.workloads import Workloads
+from raftq_k8s.features.leader_services.api import MoveRequest
+from raftq_k8s.features.workloads import Workloads
 from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.models.leases import LeaseList
 from raftq_k8s.models.services import ServiceList

@@ -10,9 +10,9 @@ from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.controllers.direct_route import DirectRouteController
 from raftq_k8s.controllers.label.controller import LabelController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
-from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leases.registry import ReleasedLeases
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.runtime import Manager

@@ -41,14 +41,14 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.portable_connection import PortableConnection, handle_and_track
 from raftq_k8s.api.problems import Problem, bad_request, from_error, too_many_connections
 from raftq_k8s.api.readiness import Readiness
-from raftq_k8s.api.services import ServiceApi
 from raftq_k8s.api.tls import TLS_PATH, TlsApi, tls_required
 from raftq_k8s.api.transactions import DocumentWriter, TransactionApi
 from raftq_k8s.api.ui import PageApi
 from raftq_k8s.api.uploads import UploadApi
-from raftq_k8s.api.workloads import WorkloadApi
 from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
+from raftq_k8s.features.leader_services.api import ServiceApi
 from raftq_k8s.features.leases.api import LeaseApi
+from raftq_k8s.features.workloads import WorkloadApi
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId

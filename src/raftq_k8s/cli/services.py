@@ -16,7 +16,7 @@ from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, fail, format_a
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.workload_namespace import NamespaceOption, WorkloadName, explaining_namespaces, parse_workload
 from raftq_k8s.client import Client
-from raftq_k8s.controllers.services.reason import describe
+from raftq_k8s.features.leader_services.reason import describe
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 
 if TYPE_CHECKING:
@@ -129,7 +129,7 @@ def create(
     type, external IPs or annotations. It uses your kubeconfig, and does not
     contact the agents.
     """
-    from raftq_k8s.controllers.services.definition import InvalidService
+    from raftq_k8s.features.leader_services.definition import InvalidService
     from raftq_k8s.kube.errors import KubeError
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
@@ -175,7 +175,7 @@ async def _define(
 
     If `apply` is true, the leader Service is created. Raises `KubeError` or `InvalidService`.
     """
-    from raftq_k8s.controllers.services.definition import InvalidService, leader_service_for
+    from raftq_k8s.features.leader_services.definition import InvalidService, leader_service_for
     from raftq_k8s.kube.errors import KubeNotFound
     from raftq_k8s.kube.remote.client import RemoteClient
     from raftq_k8s.kube.resources import SERVICES

@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
-from raftq_k8s.controllers.services.definition import InvalidService
+from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus

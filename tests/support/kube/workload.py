@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftq_k8s.controllers.services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.kube.objects import (
     Endpoint,
     EndpointConditions,

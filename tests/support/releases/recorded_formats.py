@@ -21,9 +21,9 @@ from raftq_k8s.agent import failover_log, startup_tasks
 from raftq_k8s.controllers import direct_route
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
 from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
-from raftq_k8s.controllers.services import route
-from raftq_k8s.controllers.services.candidates import CandidatePod
-from raftq_k8s.controllers.services.decision import Reason
+from raftq_k8s.features.leader_services import route
+from raftq_k8s.features.leader_services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.decision import Reason
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover, TransferCause

@@ -41,7 +41,7 @@ from raftq_k8s.cli.adopt.source import is_file_wrapped
 from raftq_k8s.cli.adopt.update import Update, find_tls_loss, plan_update
 from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, is_wrapper, words_of
-from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
+from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.resources import AUTOSCALERS
 
 _REMOVAL_STEPS: Final = (

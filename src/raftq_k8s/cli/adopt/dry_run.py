@@ -13,7 +13,7 @@ from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.adopt.recreate import RecreateRollout
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
+from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound, KubeRejected
 from raftq_k8s.kube.resources import DEPLOYMENTS, ENDPOINT_SLICES, PODS, REPLICA_SETS, SERVICES
 

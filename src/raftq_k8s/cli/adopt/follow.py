@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
+from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.kube.verbs import KubeApi

@@ -10,7 +10,7 @@ from raftq_k8s.cli.adopt.checks.nodes import depends_on_nodes
 from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt, WorkloadSnapshot
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.controllers.services.definition import SOURCE_LABEL
+from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import MANAGER_LABEL, Service
 from raftq_k8s.kube.remote.client import RemoteClient

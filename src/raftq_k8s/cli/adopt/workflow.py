@@ -38,7 +38,7 @@ from raftq_k8s.cli.common.workload_namespace import resolve_namespace
 from raftq_k8s.cli.common.yaml_text import as_yaml
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
-from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
+from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions

@@ -13,7 +13,7 @@ from raftq_k8s.cli.common.installations import list_installed
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
-from raftq_k8s.controllers.services.definition import SOURCE_LABEL
+from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice

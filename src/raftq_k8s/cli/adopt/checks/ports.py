@@ -15,7 +15,7 @@ from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import PROBES
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.label_selectors import selects
-from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
+from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, INGRESSES
 
 _THIS_POD: Final = (None, "", "localhost", "127.0.0.1", "::1")

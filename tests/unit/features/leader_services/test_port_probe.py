@@ -1,7 +1,7 @@
 import pytest
 
-from raftq_k8s.controllers.services import port_probe
-from raftq_k8s.controllers.services.probe_state import CLOSED_PORT, Attempt, PortState, ProbeResults
+from raftq_k8s.features.leader_services import port_probe
+from raftq_k8s.features.leader_services.probe_state import CLOSED_PORT, Attempt, PortState, ProbeResults
 from tests.support.kube.workload import pod
 
 

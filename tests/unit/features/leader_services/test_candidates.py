@@ -1,7 +1,7 @@
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.services.candidates import candidates
+from raftq_k8s.features.leader_services.candidates import candidates
 from raftq_k8s.kube.objects import EndpointConditions, EndpointPort, PodReference
 from tests.support.kube.workload import pod, slice_of
 

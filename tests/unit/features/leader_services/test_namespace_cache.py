@@ -4,7 +4,7 @@ import contextlib
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.services.namespace_cache import NamespaceCache, describe
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache, describe
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeUnauthorized
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -140,7 +140,7 @@ async def test_deleted_objects_are_forgotten(namespace):
 
 
 async def test_missing_right_is_named_until_it_is_granted(namespace, monkeypatch):
-    monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.01)
+    monkeypatch.setattr("raftq_k8s.features.leader_services.namespace_cache.RELIST_S", 0.01)
     namespace = Namespace(namespace.api, namespace.cache._client)  # the constructor reads the longest retry delay
     namespace.api.refuse = lambda request: 403
     async with running(namespace.cache):

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from raftq_k8s.controllers.services.connection_attempt import attempt
-from raftq_k8s.controllers.services.probe_state import Attempt
+from raftq_k8s.features.leader_services.connection_attempt import attempt
+from raftq_k8s.features.leader_services.probe_state import Attempt
 from tests.support.prerequisites import IPV6
 
 

@@ -4,9 +4,9 @@ import asyncio
 from typing import Final
 
 from raftq_k8s.control_loop import loop_time
-from raftq_k8s.controllers.services.candidates import CandidatePod
-from raftq_k8s.controllers.services.connection_attempt import attempt
-from raftq_k8s.controllers.services.probe_state import CLOSED_PORT, TIMEOUT_S, Attempt, PortState, ProbeResults
+from raftq_k8s.features.leader_services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.connection_attempt import attempt
+from raftq_k8s.features.leader_services.probe_state import CLOSED_PORT, TIMEOUT_S, Attempt, PortState, ProbeResults
 
 _SECOND_REFUSAL_S: Final = 0.02
 """Seconds to wait before repeating a refused probe. A program may close its port briefly while it reloads."""

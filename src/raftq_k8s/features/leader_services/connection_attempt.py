@@ -13,7 +13,7 @@ import struct
 import sys
 from typing import Final
 
-from raftq_k8s.controllers.services.probe_state import Attempt
+from raftq_k8s.features.leader_services.probe_state import Attempt
 
 _RESET: Final = struct.pack("ii", 1, 0)
 _SEGMENTS_IN: Final = 140

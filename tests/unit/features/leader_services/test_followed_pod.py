@@ -2,8 +2,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from raftq_k8s.controllers.services.definition import FollowHttp
-from raftq_k8s.controllers.services.followed_pod import answering, holder
+from raftq_k8s.features.leader_services.definition import FollowHttp
+from raftq_k8s.features.leader_services.followed_pod import answering, holder
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.workload import pod
 from tests.support.programs.untrusted_server import untrusted_server

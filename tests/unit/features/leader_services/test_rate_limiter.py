@@ -1,7 +1,7 @@
 import asyncio
 from itertools import pairwise
 
-from raftq_k8s.controllers.services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
 
 
 async def test_others_are_served_between_two_controllers_that_were_woken_together():

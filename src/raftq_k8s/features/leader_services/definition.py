@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from raftq_k8s.controllers.services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.kube.objects import EndpointPort, Service, ServicePort, Uid
 
 SOURCE_LABEL: Final = "raftq.io/leader-of"

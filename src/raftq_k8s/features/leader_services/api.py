@@ -9,9 +9,9 @@ from aiohttp import web
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response, path_parameter, redirect_to_leader
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.controllers.services.controller import LeaderServices
-from raftq_k8s.controllers.services.definition import InvalidService
-from raftq_k8s.controllers.services.service_controller import ServiceController
+from raftq_k8s.features.leader_services.definition import InvalidService
+from raftq_k8s.features.leader_services.registry import LeaderServices
+from raftq_k8s.features.leader_services.service_controller import ServiceController
 from raftq_k8s.node.raftq import Raftq
 
 

@@ -10,10 +10,10 @@ import math
 from typing import Final
 
 from raftq_k8s.control_loop import loop_time
-from raftq_k8s.controllers.services.decision import PATIENCE_S
-from raftq_k8s.controllers.services.definition import SOURCE_LABEL
-from raftq_k8s.controllers.services.rate_limiter import RateLimiter
-from raftq_k8s.controllers.services.route import RELEASE_ANNOTATION
+from raftq_k8s.features.leader_services.decision import PATIENCE_S
+from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.route import RELEASE_ANNOTATION
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, managed_by

@@ -4,12 +4,12 @@ import asyncio
 from typing import Any
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.services.definition import SOURCE_LABEL, followed_lease
-from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
-from raftq_k8s.controllers.services.orphaned_slices import OrphanedSliceCollector
-from raftq_k8s.controllers.services.rate_limiter import RateLimiter
-from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.controllers.services.service_controller import ServiceController
+from raftq_k8s.features.leader_services.definition import SOURCE_LABEL, followed_lease
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache
+from raftq_k8s.features.leader_services.orphaned_slices import OrphanedSliceCollector
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.reason import Reason
+from raftq_k8s.features.leader_services.service_controller import ServiceController
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, Resource

@@ -1,7 +1,7 @@
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.services.definition import (
+from raftq_k8s.features.leader_services.definition import (
     FollowElection,
     FollowHttp,
     FollowLease,

@@ -2,9 +2,9 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.controllers.services.definition import InvalidService
-from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.controllers.services.route import Author, DesiredRoute, RouteChange, next_writes, routed_pod
+from raftq_k8s.features.leader_services.definition import InvalidService
+from raftq_k8s.features.leader_services.reason import Reason
+from raftq_k8s.features.leader_services.route import Author, DesiredRoute, RouteChange, next_writes, routed_pod
 from raftq_k8s.kube.objects import EndpointPort
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
 from tests.support.kube.workload import HTTP, pod, slice_of

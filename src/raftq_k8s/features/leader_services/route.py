@@ -27,9 +27,9 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.controllers.services.candidates import CandidatePod
-from raftq_k8s.controllers.services.definition import InvalidService
-from raftq_k8s.controllers.services.reason import Reason
+from raftq_k8s.features.leader_services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.definition import InvalidService
+from raftq_k8s.features.leader_services.reason import Reason
 from raftq_k8s.kube.objects import MANAGER_LABEL, Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Uid
 from raftq_k8s.kube.slice_writes import MANAGER, CreateSlice, SliceWrite, WriteSlice
 

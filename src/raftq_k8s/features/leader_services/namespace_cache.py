@@ -10,9 +10,9 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias, TypeVar
 
-from raftq_k8s.controllers.services.decision import LatestRoute
-from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
-from raftq_k8s.controllers.services.route import SOURCE_ANNOTATION, is_written_by, routed_pod, write_order
+from raftq_k8s.features.leader_services.decision import LatestRoute
+from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
+from raftq_k8s.features.leader_services.route import SOURCE_ANNOTATION, is_written_by, routed_pod, write_order
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected

@@ -2,7 +2,7 @@
 
 A `Decider` receives the state from the Kubernetes API (`observe`) and the results of port probes (`probes`). It chooses
 the pods to probe and decides where to route. It has no clock and performs no I/O. `service_controller.py` carries out
-its decisions, and so does `tests/unit/controllers/services/test_model.py`, which searches for histories in which the
+its decisions, and so does `tests/unit/features/leader_services/test_model.py`, which searches for histories in which the
 Service does not end up on a healthy pod.
 
 Each pod that the source Service lists has a rank:
@@ -67,9 +67,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.controllers.services.candidates import CandidatePod
-from raftq_k8s.controllers.services.probe_state import PortState, ProbeResults
-from raftq_k8s.controllers.services.reason import Reason
+from raftq_k8s.features.leader_services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.probe_state import PortState, ProbeResults
+from raftq_k8s.features.leader_services.reason import Reason
 from raftq_k8s.kube.objects import Uid
 
 CALM_S: Final = 10.0

@@ -13,7 +13,7 @@ from aiohttp import web
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import Route, json_response
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
-from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.raftq import Raftq

@@ -1,6 +1,6 @@
 import pytest
 
-from raftq_k8s.controllers.services.probe_state import (
+from raftq_k8s.features.leader_services.probe_state import (
     HIDDEN_AFTER_S,
     LOST_AFTER_S,
     UNREACHABLE_AFTER_S,

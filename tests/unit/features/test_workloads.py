@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import ClientSession, web
 
-from raftq_k8s.api import workloads
 from raftq_k8s.api.http import json_response
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.features import workloads
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.programs.election_controller import Elections

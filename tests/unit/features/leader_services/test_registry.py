@@ -7,11 +7,12 @@ import pytest
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.services import controller, orphaned_slices, port_probe
-from raftq_k8s.controllers.services.controller import LeaderServices
-from raftq_k8s.controllers.services.probe_state import CLOSED_PORT, Attempt
-from raftq_k8s.controllers.services.rate_limiter import RateLimiter
-from raftq_k8s.controllers.services.service_controller import ServiceController
+from raftq_k8s.features.leader_services import orphaned_slices, port_probe
+from raftq_k8s.features.leader_services import registry as controller
+from raftq_k8s.features.leader_services.probe_state import CLOSED_PORT, Attempt
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.registry import LeaderServices
+from raftq_k8s.features.leader_services.service_controller import ServiceController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -60,7 +61,7 @@ async def running(api, monkeypatch):
 
     monkeypatch.setattr(port_probe, "attempt", attempt)
     monkeypatch.setattr(controller, "NamespaceWatch", SilentWatch)
-    monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.02)
+    monkeypatch.setattr("raftq_k8s.features.leader_services.namespace_cache.RELIST_S", 0.02)
     SilentWatch.started = 0
     client = KubeClient(KubeClientConfig(api.url, "infra"))
     manager = set_up(client, ("test", "missing"))

@@ -3,7 +3,7 @@ import math
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.services.decision import (
+from raftq_k8s.features.leader_services.decision import (
     CALM_S,
     HIDDEN_S,
     PATIENCE_S,
@@ -16,8 +16,8 @@ from raftq_k8s.controllers.services.decision import (
     Lead,
     ObservedService,
 )
-from raftq_k8s.controllers.services.probe_state import LOST_AFTER_S, TIMEOUT_S, Attempt
-from raftq_k8s.controllers.services.reason import Reason
+from raftq_k8s.features.leader_services.probe_state import LOST_AFTER_S, TIMEOUT_S, Attempt
+from raftq_k8s.features.leader_services.reason import Reason
 from tests.support.kube.workload import pod
 
 OLD, NEW, NEWER = pod("orders-5c-x"), pod("orders-7d-a"), pod("orders-7d-b")

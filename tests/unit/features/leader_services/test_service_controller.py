@@ -6,13 +6,13 @@ import contextlib
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.services import decision, port_probe, probe_state, reason, service_controller
-from raftq_k8s.controllers.services.definition import InvalidService
-from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
-from raftq_k8s.controllers.services.probe_state import Attempt
-from raftq_k8s.controllers.services.rate_limiter import RateLimiter
-from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.controllers.services.service_controller import ServiceController
+from raftq_k8s.features.leader_services import decision, port_probe, probe_state, reason, service_controller
+from raftq_k8s.features.leader_services.definition import InvalidService
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache
+from raftq_k8s.features.leader_services.probe_state import Attempt
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.reason import Reason
+from raftq_k8s.features.leader_services.service_controller import ServiceController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice
@@ -481,7 +481,7 @@ async def test_service_leads_and_says_which_clients_do_not_reach_it(shop):
 
 
 async def test_service_that_is_one_too_many_says_so(shop, monkeypatch, snapshot):
-    monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.MAX_SERVICES", 1)
+    monkeypatch.setattr("raftq_k8s.features.leader_services.namespace_cache.MAX_SERVICES", 1)
     shop.create(service("a-leader", leader_of="orders"))
     shop.controller.enqueue()
     await shop.api.until(lambda: shop.controller.status().problem)

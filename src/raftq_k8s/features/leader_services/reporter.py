@@ -2,9 +2,9 @@
 
 import logging
 
-from raftq_k8s.controllers.services.candidates import CandidatePod
-from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
-from raftq_k8s.controllers.services.reason import Reason, describe
+from raftq_k8s.features.leader_services.candidates import CandidatePod
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache
+from raftq_k8s.features.leader_services.reason import Reason, describe
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.objects import ObjectReference, Uid

@@ -6,7 +6,7 @@ agents on them, firewalls come and go, and a deposed leader of Raft goes on writ
 
 By hand, for many histories:
 
-    .venv/bin/python tests/unit/controllers/services/test_model.py 10000
+    .venv/bin/python tests/unit/features/leader_services/test_model.py 10000
 """
 
 import random
@@ -17,10 +17,10 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.controllers.services import decision, probe_state
-from raftq_k8s.controllers.services.decision import Decider, KeepRoute, ObservedService, Rank
-from raftq_k8s.controllers.services.probe_state import Attempt, PortState
-from raftq_k8s.controllers.services.route import (
+from raftq_k8s.features.leader_services import decision, probe_state
+from raftq_k8s.features.leader_services.decision import Decider, KeepRoute, ObservedService, Rank
+from raftq_k8s.features.leader_services.probe_state import Attempt, PortState
+from raftq_k8s.features.leader_services.route import (
     REASON_ANNOTATION,
     SINCE_ANNOTATION,
     Author,

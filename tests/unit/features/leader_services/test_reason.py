@@ -1,8 +1,8 @@
 from rich.console import Console
 
 from raftq_k8s.cli.services import draw
-from raftq_k8s.controllers.services import reason
-from raftq_k8s.controllers.services.reason import Reason, describe
+from raftq_k8s.features.leader_services import reason
+from raftq_k8s.features.leader_services.reason import Reason, describe
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 
 RELEASED_CODES = {

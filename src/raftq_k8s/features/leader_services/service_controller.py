@@ -16,8 +16,8 @@ from typing import Final
 
 from raftq_k8s.control_loop import all_completed, loop_time
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.controllers.services.candidates import SLICE_CONTROLLER, candidates
-from raftq_k8s.controllers.services.decision import (
+from raftq_k8s.features.leader_services.candidates import SLICE_CONTROLLER, candidates
+from raftq_k8s.features.leader_services.decision import (
     PATIENCE_S,
     Absence,
     Decider,
@@ -27,7 +27,7 @@ from raftq_k8s.controllers.services.decision import (
     ObservedService,
     present,
 )
-from raftq_k8s.controllers.services.definition import (
+from raftq_k8s.features.leader_services.definition import (
     FOLLOW_ANNOTATION,
     SOURCE_LABEL,
     FollowElection,
@@ -40,7 +40,7 @@ from raftq_k8s.controllers.services.definition import (
     routable,
     route_ports,
 )
-from raftq_k8s.controllers.services.followed_pod import (
+from raftq_k8s.features.leader_services.followed_pod import (
     CHECK_S,
     answering,
     describe_answers,
@@ -49,12 +49,12 @@ from raftq_k8s.controllers.services.followed_pod import (
     election_holder,
     holder,
 )
-from raftq_k8s.controllers.services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache
-from raftq_k8s.controllers.services.port_probe import probe
-from raftq_k8s.controllers.services.rate_limiter import RateLimiter
-from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.controllers.services.reporter import ServiceReporter
-from raftq_k8s.controllers.services.route import (
+from raftq_k8s.features.leader_services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache
+from raftq_k8s.features.leader_services.port_probe import probe
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.reason import Reason
+from raftq_k8s.features.leader_services.reporter import ServiceReporter
+from raftq_k8s.features.leader_services.route import (
     REASON_ANNOTATION,
     SINCE_ANNOTATION,
     Author,
