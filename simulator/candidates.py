@@ -1,10 +1,10 @@
 """Simulates the candidates of a singleton's election, and the members' handling of their requests.
 
 The election coordinator (`ElectionCoordinator`), the wrapper and the watchdog are the real code. The rest of this
-module replaces the HTTP API and `programs/election_controller.py`: requests and responses arrive late, in any order, or
+module replaces the HTTP API and `features/singletons/election_controller.py`: requests and responses arrive late, in any order, or
 not at all. A container can be killed and restarted, and its wrapper can be frozen or disconnected. The watchdog never
 freezes. `election.py` connects these candidates to simulated members, and
-`tests/unit/programs/test_election_histories.py` connects them to a much faster model of consensus.
+`tests/unit/features/singletons/test_election_histories.py` connects them to a much faster model of consensus.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,7 +13,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol
 
-from raftq_k8s.programs.coordinator import (
+from raftq_k8s.features.singletons.coordinator import (
     ElectionCoordinator,
     ElectionProposal,
     Grant,
@@ -188,7 +188,7 @@ class SimulatedContainer:
     def start_instance(self) -> None:
         """Restart the container, which kills all of its processes.
 
-        The termination log of the previous instance identifies the program that it ran (see `programs/program_end.py`).
+        The termination log of the previous instance identifies the program that it ran (see `features/singletons/program_end.py`).
         """
         if self.name and (key := self._wrapper.unreported_key) is not None:
             self._send(ElectionRequest("recorded", {"key": key}, 0.0), lambda answer: None, lambda: False)

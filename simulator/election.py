@@ -6,8 +6,8 @@ from itertools import count
 
 import msgspec
 
+from raftq_k8s.features.singletons.coordinator import ElectionProposal
 from raftq_k8s.node.transport import ProposalOutcome, ProposalRejected, ProposalUnknown
-from raftq_k8s.programs.coordinator import ElectionProposal
 from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import Milliseconds

@@ -98,7 +98,7 @@ TESTED_ELSEWHERE = {
     ("docs/http.md", "curl 'localhost:7480/v1/application"): "unit/api/test_api_agent.py",
     ("docs/http.md", "curl localhost:7480/v1/services"): "unit/features/leader_services/test_api.py",
     ("docs/http.md", "curl localhost:7480/v1/leases"): "unit/features/leases/test_api.py",
-    ("docs/http.md", "curl localhost:7480/v1/elections"): "unit/api/test_elections.py",
+    ("docs/http.md", "curl localhost:7480/v1/elections"): "unit/features/singletons/test_api.py",
     ("docs/singletons.md", "raftq --namespace raftq adopt"): "e2e/test_adopt.py",
     ("docs/adopt.md", "raftq --namespace raftq adopt"): "unit/cli/adopt/test_command.py",
     ("docs/wrapper.md", "raftq --namespace raftq adopt"): "unit/cli/adopt/test_command.py",

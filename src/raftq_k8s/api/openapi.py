@@ -14,7 +14,12 @@ from raftq_k8s.api.agent import Diagnostics, is_health_probe
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import LeaderStatus, MemberList, PauseRequest, TransferRequest
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.elections import (
+from raftq_k8s.api.http import Route
+from raftq_k8s.api.routing_health import HealthReport
+from raftq_k8s.api.tls import TLS_PATH, TlsReport
+from raftq_k8s.api.uploads import FinishRequest
+from raftq_k8s.features.leader_services.api import MoveRequest
+from raftq_k8s.features.singletons.api import (
     ElectionMoveRequest,
     JoinAnswer,
     JoinRequest,
@@ -23,11 +28,6 @@ from raftq_k8s.api.elections import (
     RenewRequest,
     StopReport,
 )
-from raftq_k8s.api.http import Route
-from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.api.tls import TLS_PATH, TlsReport
-from raftq_k8s.api.uploads import FinishRequest
-from raftq_k8s.features.leader_services.api import MoveRequest
 from raftq_k8s.features.workloads import Workloads
 from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.models.leases import LeaseList

@@ -24,7 +24,6 @@ from raftq_k8s.api.client_connections import ClientConnections, too_many_client_
 from raftq_k8s.api.cluster import ClusterApi
 from raftq_k8s.api.connections import Connection, Connections
 from raftq_k8s.api.data import DataApi
-from raftq_k8s.api.elections import ElectionApi
 from raftq_k8s.api.events import EventApi
 from raftq_k8s.api.http import (
     MAX_BODY_LIMIT_BYTES,
@@ -48,6 +47,7 @@ from raftq_k8s.api.uploads import UploadApi
 from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
 from raftq_k8s.features.leader_services.api import ServiceApi
 from raftq_k8s.features.leases.api import LeaseApi
+from raftq_k8s.features.singletons.api import ElectionApi
 from raftq_k8s.features.workloads import WorkloadApi
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole

@@ -10,12 +10,12 @@ from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.objects import Uid
 from raftq_k8s.kube.runtime import Manager
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import PromotedApplication, watch_serving_role
-from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 
 if TYPE_CHECKING:

@@ -17,18 +17,18 @@ from raftq_k8s.controllers.label.protocol import LEADER
 from raftq_k8s.controllers.leader_routes import LeaderRoutes
 from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
-from raftq_k8s.controllers.singletons import crashes, pod_watches, start_events
-from raftq_k8s.controllers.singletons.start_events import StartEvents
-from raftq_k8s.controllers.tokens import signing_keys, token_reviews
-from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
-from raftq_k8s.controllers.tokens.signing_keys import SigningKeys
-from raftq_k8s.controllers.tokens.token_reviews import TokenReviews
 from raftq_k8s.features.leader_services import registry as services
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leases import registry as leases
 from raftq_k8s.features.leases.registry import ReleasedLeases
+from raftq_k8s.features.singletons import crashes, pod_watches, start_events
+from raftq_k8s.features.singletons.coordinator import namespace_of
+from raftq_k8s.features.singletons.start_events import StartEvents
+from raftq_k8s.features.singletons.tokens import signing_keys, token_reviews
+from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
+from raftq_k8s.features.singletons.tokens.signing_keys import SigningKeys
+from raftq_k8s.features.singletons.tokens.token_reviews import TokenReviews
 from raftq_k8s.kube.resources import PODS
-from raftq_k8s.programs.coordinator import namespace_of
 from raftq_k8s.state.commands import ElectionStarting
 
 

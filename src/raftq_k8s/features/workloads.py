@@ -14,10 +14,10 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import Route, json_response
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.features.leader_services.registry import LeaderServices
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.election_controller import Elections
 
 MOST: Final = 200
 """Maximum number of singletons in the response of `/ui/workloads`. The same limit applies separately to leader

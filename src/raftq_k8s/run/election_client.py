@@ -1,6 +1,6 @@
 """Decision logic of a candidate: what to request from the agents, and when to run the program.
 
-`programs/coordinator.py` has the rules of an election. This module does no I/O, and all times are passed in as
+`features/singletons/coordinator.py` has the rules of an election. This module does no I/O, and all times are passed in as
 milliseconds of one local clock. It imports only the standard library, because the interpreter in `/raftq` has no other
 packages.
 

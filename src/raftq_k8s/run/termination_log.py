@@ -3,7 +3,7 @@
 When a container exits, for whatever reason, the kubelet copies this file into the pod's status. The Raft log identifies
 a start by the digest of its key. The file contains the same digest from before the program starts until the agents know
 that it has exited. Agents with permission to read the pod can therefore tell, without comparing clocks, which start
-exited with the container (`programs/program_end.py`).
+exited with the container (`features/singletons/program_end.py`).
 
 The file belongs to the program, so the wrapper adds its line only while the file is empty and no program is running,
 and removes the line once it has reported the exit. Anything that the program has written is kept. If the program wrote

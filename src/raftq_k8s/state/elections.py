@@ -1,7 +1,7 @@
 """The holder of each singleton election, as recorded in the log.
 
 A leader records that it is about to allow a candidate to start its singleton, and later that the singleton has exited.
-So the next leader knows which singletons may still be running. `raftq_k8s/programs/coordinator.py` has the rules by
+So the next leader knows which singletons may still be running. `raftq_k8s/features/singletons/coordinator.py` has the rules by
 which leaders write these commands, and the proof that depends on them.
 """
 

@@ -7,7 +7,7 @@ of the command must run a Python file, such as `labelled_agent.py`.
 import runpy
 import sys
 
-from raftq_k8s.programs import coordinator
+from raftq_k8s.features.singletons import coordinator
 from raftq_k8s.raft.types import NEVER
 
 coordinator.forgotten_until = lambda *arguments, **options: NEVER

@@ -11,10 +11,10 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.boottime import boottime
-from raftq_k8s.controllers.tokens.pod_tokens import InvalidPodToken, PodIdentity
-from raftq_k8s.programs.coordinator import USUAL_LEASE
-from raftq_k8s.programs.election_controller import Elections
-from raftq_k8s.programs.limits import NamespaceLimits
+from raftq_k8s.features.singletons.coordinator import USUAL_LEASE
+from raftq_k8s.features.singletons.election_controller import Elections
+from raftq_k8s.features.singletons.limits import NamespaceLimits
+from raftq_k8s.features.singletons.tokens.pod_tokens import InvalidPodToken, PodIdentity
 from raftq_k8s.raft.bootstrap import lowest_name_rule
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport

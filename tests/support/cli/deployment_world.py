@@ -13,10 +13,10 @@ import msgspec
 
 from raftq_k8s.cli.adopt.injection import election_of
 from raftq_k8s.cli.adopt.patches import merge
+from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube.errors import KubeUnreachable, error_for_status
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.models.elections import ElectionList, ElectionStatus, TrialStatus
-from raftq_k8s.programs.trials import revision_of
 from tests.support.cli.fake_pods_api import identity
 
 STEP_S = 0.5

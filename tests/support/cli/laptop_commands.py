@@ -15,9 +15,9 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.cli.main import main
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import (
+from raftq_k8s.features.singletons.coordinator import (
     Election,
     ElectionCoordinator,
     ElectionProposal,

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import ElectionCoordinator
+from raftq_k8s.features.singletons.coordinator import ElectionCoordinator
 from raftq_k8s.raft.types import NEVER
 
 _change, _end, _observe = ElectionCoordinator._change, ElectionCoordinator.end, ElectionCoordinator.observe

@@ -24,13 +24,13 @@ from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWriteP
 from raftq_k8s.features.leader_services import route
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.decision import Reason
+from raftq_k8s.features.singletons import coordinator
+from raftq_k8s.features.singletons import election_calls as calls
+from raftq_k8s.features.singletons import election_relay as relay
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
-from raftq_k8s.programs import coordinator
-from raftq_k8s.programs import election_calls as calls
-from raftq_k8s.programs import election_relay as relay
 from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.programs.program_record import _holder
 from raftq_k8s.raft.config import ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION

@@ -12,7 +12,7 @@ from raftq_k8s.api import aiohttp_internals
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
-from raftq_k8s.programs.election_controller import Elections
+from raftq_k8s.features.singletons.election_controller import Elections
 from tests.support.api.fake_raftq import (
     FakeApplicationController,
     FakeLeaderServices,

@@ -14,8 +14,8 @@ from raftq_k8s.api.connections import MAX_HEADER_BYTES, PROBE_CONNECTIONS, RESER
 from raftq_k8s.api.http import CHUNK_BYTES
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.status import RaftRole
-from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.state.commands import PutKey
 from tests.support.api.fake_raftq import FakeRaftq
 from tests.support.waiting import until

@@ -14,8 +14,8 @@ from raftq_k8s.api.member_client import Credentials, MemberClient, MemberWithout
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.peer_health import PeerHealth, ask_peer
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.status import MemberStatus, RaftRole
-from raftq_k8s.programs.election_controller import Elections
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
 

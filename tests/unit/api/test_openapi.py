@@ -20,9 +20,9 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.fake_raftq import (

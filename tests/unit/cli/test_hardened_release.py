@@ -18,13 +18,13 @@ from raftq_k8s.cli.app import run
 from raftq_k8s.cli.remote import release_tls
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, of_whole_release
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, find_token_keys
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support import fake_time

@@ -9,9 +9,9 @@ from raftq_k8s.api.http import json_response
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features import workloads
+from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.node.status import RaftRole
-from raftq_k8s.programs.election_controller import Elections
 from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_pods
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-1-a", True, 7, None, (), 10_000, None)

@@ -14,9 +14,9 @@ from raftq_k8s.cli.adopt.probes import PROBES, failure_s, read_probes
 from raftq_k8s.cli.adopt.readiness import patience_s, trial_s_of
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.wrapper_options import options_of
+from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.models.elections import ElectionStatus
-from raftq_k8s.programs.trials import revision_of
 
 _STEADY_S: Final = 5
 """Seconds for which a restored program must stay ready."""

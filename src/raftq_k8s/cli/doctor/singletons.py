@@ -2,7 +2,7 @@
 
 With `keep`, a standby starts only after proof that the program has exited. Normally the wrapper reports the exit. It
 cannot if the kubelet kills it first, or if a service mesh's proxy has already stopped. The agents then take the proof
-from the pod's status (`programs/program_end.py`), so hooks and proxies matter only where that status is no proof.
+from the pod's status (`features/singletons/program_end.py`), so hooks and proxies matter only where that status is no proof.
 
 Problems are reported as warnings, because they do not always mean that a singleton is down.
 """
@@ -22,11 +22,11 @@ from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, read_options
 from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.cli.doctor.workloads import check_feature
+from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.termination import Unproven, check_isolation
 from raftq_k8s.models.elections import FIRST_PROTECTED, ElectionList, ElectionStatus, full_name
-from raftq_k8s.programs.trials import revision_of
 
 SINGLETONS: Final = "singletons"
 _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"

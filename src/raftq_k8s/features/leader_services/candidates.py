@@ -9,8 +9,8 @@ from typing import Final
 
 import msgspec
 
+from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointPort, EndpointSlice, PodReference, Uid
-from raftq_k8s.programs.trials import revision_of
 
 SLICE_CONTROLLER: Final = "endpointslice-controller.k8s.io"
 

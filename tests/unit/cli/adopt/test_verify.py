@@ -20,9 +20,9 @@ from raftq_k8s.cli.adopt.verify import (
     update_program,
 )
 from raftq_k8s.client import Unreachable
+from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube.errors import error_for_status
 from raftq_k8s.models.elections import ElectionList
-from raftq_k8s.programs.trials import revision_of
 from tests.support.cli.deployment_world import DeploymentWorld, lose
 from tests.support.cli.fake_pods_api import identity
 from tests.support.cli.listed_deployments import container, deployment, leader_service

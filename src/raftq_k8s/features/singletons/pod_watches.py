@@ -1,0 +1,187 @@
+"""Watches the pods of singletons with `--on-outage keep` that have stopped renewing, to find proof of their exit.
+
+A wrapper cannot report the exit if a `preStop` hook has used up the grace period, or if a mesh proxy has cut it off.
+The kubelet records the exit in the pod's status, but deletes the pod immediately afterwards, so only a watch is sure to
+see that record. The deletion itself proves nothing, because it may have been forced. Only `prove_end` decides.
+
+ 1. *A namespace is watched only while one of its holders is silent,* with one watch for all its pods. A lost node can
+    silence holders in many namespaces indefinitely, so only the 32 namespaces with the most recent silences are
+    watched.
+ 2. *A watch starts in the past,* because the pod may be gone before the silence is noticed. While there are such
+    holders, the leader notes the resourceVersion of pods every 20 seconds, and a watch starts from the last but one.
+    This version is valid in all namespaces. Each later request resumes from the last event.
+ 3. *A proof is kept* until the holder's exit is in the Raft log, because the pod cannot be read again.
+
+Like `crashes.py`, the controller polls on the leader and sleeps on a follower.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.features.singletons.coordinator import namespace_of
+from raftq_k8s.features.singletons.crashes import SingletonCrashController
+from raftq_k8s.features.singletons.election_controller import Elections
+from raftq_k8s.features.singletons.program_end import prove_end
+from raftq_k8s.features.singletons.watch_preparation import WatchPreparation, WatchTimings
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeExpired, KubeForbidden
+from raftq_k8s.kube.objects import Pod, ResourceVersion, Terminated
+from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.runtime import Manager, Reconciler, Result
+from raftq_k8s.kube.termination import Unproven
+from raftq_k8s.kube.watch_events import WatchEvent
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.programs.lease import LONGEST_LEASE
+from raftq_k8s.state.commands import ElectionStarting
+
+_MAX_WATCHES: Final = 32
+"""Maximum number of namespaces to watch. Each watch takes a connection, and receives all pod events there."""
+
+log = logging.getLogger(__name__)
+
+
+def setup(context: Context, timings: WatchTimings = WatchTimings()) -> None:  # noqa: B008 (it is frozen)
+    manager, client, elections = context.manager, context.client, context.elections
+    preparation = manager.add("singleton-permissions", WatchPreparation(client, elections.may_watch_pods, timings))
+    record_exit = manager.get(SingletonCrashController).record_exit
+    watches = PodWatches(client, context.node, elections, manager, preparation, record_exit, timings)
+    manager.add("singleton-pods", watches)
+    context.on_role_change(watches.enqueue)
+
+
+class PodStream:
+    """Watches the pods of one namespace, and resumes the watch whenever it ends."""
+
+    def __init__(
+        self,
+        client: KubeClient,
+        any_pod: str,
+        since: ResourceVersion | None,
+        timings: WatchTimings,
+        *,
+        on_event: Callable[[WatchEvent], None],
+        on_forbidden: Callable[[], None],
+    ) -> None:
+        """Prepare a watch from `since`. If that is `None` or expires, a request for `any_pod` provides a version."""
+        self._client = client
+        self._any_pod = any_pod
+        self._since = since
+        self._timings = timings
+        self._on_event = on_event
+        self._on_forbidden = on_forbidden
+
+    async def run(self) -> None:
+        """Watch until cancelled. If the Kubernetes API refuses the permission, call `on_forbidden` and return."""
+        client, retries, timings = self._client, ControlLoop(log), self._timings
+        while True:
+            delay_s = timings.interval
+            try:
+                self._since = self._since or await client.get_version(PODS, self._any_pod)
+                await client.watch(PODS, self._since, self._receive)
+                retries.succeeded()
+            except KubeForbidden:
+                self._on_forbidden()
+                return
+            except KubeError as error:
+                if isinstance(error, KubeExpired):
+                    self._since = None
+                log.debug("the watch of pods in namespace %s failed (will retry): %s", client.namespace, error)
+                delay_s = max(retries.retry_delay(timings.interval, timings.longest_retry), error.retry_after_s)
+            await asyncio.sleep(delay_s)
+
+    def _receive(self, event: WatchEvent) -> None:
+        self._since = event.resource_version
+        self._on_event(event)
+
+
+class PodWatches(Reconciler):
+    """Starts and stops the watches of the pods of silent holders, and records the exits that they prove."""
+
+    def __init__(
+        self,
+        client: KubeClient,
+        node: Raftq,
+        elections: Elections,
+        manager: Manager,
+        preparation: WatchPreparation,
+        record_exit: Callable[[ElectionStarting, Terminated], Awaitable[None]],
+        timings: WatchTimings,
+    ) -> None:
+        """Prepare the watches. `record_exit` is called with each proof, repeatedly while the holder stays silent."""
+        super().__init__(log)
+        self._client = client
+        self._node = node
+        self._elections = elections
+        self._manager = manager
+        self._preparation = preparation
+        self._record_exit = record_exit
+        self._timings = timings
+        self._holders: dict[tuple[str, str], list[ElectionStarting]] = {}
+        """The holders with `--on-outage keep` whose exit a pod's status can prove, by namespace and pod name."""
+        self._silent_since: dict[int, float] = {}
+        """When each of these holders was first found silent, by fencing token."""
+        self._proofs: dict[int, Terminated] = {}
+        """The proven exits that are not yet in the Raft log, by fencing token."""
+        self._watches: dict[str, PodStream] = {}
+
+    async def reconcile(self) -> Result:
+        silent = self._update_holders()
+        self._update_watches(silent)
+        for start in silent:
+            if (end := self._proofs.get(start.token)) is not None:
+                await self._record_exit(start, end)
+        return Result(self._timings.interval if self._node.leadership().role == "leader" else None)
+
+    def _update_holders(self) -> list[ElectionStarting]:
+        """Read the current holders, forget the proofs of earlier ones, and return the holders that are silent."""
+        holders = self._elections.holders()  # there are none on a follower
+        keeping = [each for each in holders if each.stops_within_ms > LONGEST_LEASE and _namespace(each)]
+        self._preparation.set_holders(keeping)
+        starts = {each.token: each for each in keeping if each.container}
+        self._holders = {}
+        for start in starts.values():
+            self._holders.setdefault((_namespace(start), start.pod), []).append(start)
+        self._proofs = {token: end for token, end in self._proofs.items() if token in starts}
+        return [each for each in self._elections.silent_starts() if each.token in starts] if starts else []
+
+    def _update_watches(self, silent: list[ElectionStarting]) -> None:
+        may_watch = self._preparation.permissions.may_watch
+        # A healthy holder is silent for a moment between two renewals, so it must be found silent twice in a row.
+        suspects = [each for each in silent if each.token in self._silent_since and may_watch(_namespace(each))]
+        self._silent_since = {each.token: self._silent_since.get(each.token, loop_time()) for each in silent}
+        suspects.sort(key=lambda each: self._silent_since[each.token], reverse=True)
+        wanted = dict(list({_namespace(each): each.pod for each in suspects}.items())[:_MAX_WATCHES])
+        for namespace in self._watches.keys() - wanted.keys():
+            self._manager.remove(self._watches.pop(namespace))
+        for namespace in wanted.keys() - self._watches.keys():
+            stream = PodStream(
+                self._client.in_namespace(namespace),
+                wanted[namespace],
+                next(iter(self._preparation.checkpoints), None),
+                self._timings,
+                on_event=partial(self._examine, namespace),
+                on_forbidden=partial(self._stop_forbidden_watch, namespace),
+            )
+            self._watches[namespace] = self._manager.add("singleton-pod-stream", stream)
+
+    def _stop_forbidden_watch(self, namespace: str) -> None:
+        self._preparation.permissions.record(namespace, is_allowed=False)
+        self._manager.remove(self._watches.pop(namespace))
+
+    def _examine(self, namespace: str, event: WatchEvent) -> None:
+        """Keep the proof of each exit that this state of a pod shows, even if the holder is not yet found silent."""
+        for start in self._holders.get((namespace, event.name), ()):
+            with contextlib.suppress(Unproven, ValueError):  # a pod that cannot be decoded proves nothing
+                self._proofs[start.token] = prove_end(start, go_json.decode(event.encoded, Pod))
+                self.enqueue()
+
+
+def _namespace(start: ElectionStarting) -> str:
+    return namespace_of(start.election)
