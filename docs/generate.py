@@ -41,11 +41,11 @@ from raftq_k8s.cli.app import load_application
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
 from raftq_k8s.controllers.operator import CONTROLLERS
+from raftq_k8s.features.application.hooks import ApplicationState
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import LeaseStatus
 from raftq_k8s.models.services import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
-from raftq_k8s.programs.hooks import ApplicationState
 from raftq_k8s.run import command as wrapper
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant

@@ -1,9 +1,9 @@
 """Simulates the candidates of a singleton's election, and the members' handling of their requests.
 
 The election coordinator (`ElectionCoordinator`), the wrapper and the watchdog are the real code. The rest of this
-module replaces the HTTP API and `features/singletons/election_controller.py`: requests and responses arrive late, in any order, or
-not at all. A container can be killed and restarted, and its wrapper can be frozen or disconnected. The watchdog never
-freezes. `election.py` connects these candidates to simulated members, and
+module replaces the HTTP API and `features/singletons/election_controller.py`: requests and responses arrive late, in
+any order, or not at all. A container can be killed and restarted, and its wrapper can be frozen or disconnected. The
+watchdog never freezes. `election.py` connects these candidates to simulated members, and
 `tests/unit/features/singletons/test_election_histories.py` connects them to a much faster model of consensus.
 """
 
@@ -13,6 +13,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol
 
+from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons.coordinator import (
     ElectionCoordinator,
     ElectionProposal,
@@ -24,7 +25,6 @@ from raftq_k8s.features.singletons.coordinator import (
     Renewed,
     SingletonCandidate,
 )
-from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Instant, Milliseconds
 from raftq_k8s.run.election_client import CandidateState, ElectionRequest
 from raftq_k8s.run.watchdog_state import Order, WatchdogState

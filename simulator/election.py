@@ -6,9 +6,9 @@ from itertools import count
 
 import msgspec
 
+from raftq_k8s.features.lease import RaftView, view_raft
 from raftq_k8s.features.singletons.coordinator import ElectionProposal
 from raftq_k8s.node.transport import ProposalOutcome, ProposalRejected, ProposalUnknown
-from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import Milliseconds
 from raftq_k8s.run.election_client import ElectionRequest

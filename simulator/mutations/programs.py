@@ -1,8 +1,8 @@
 """Bugs that let two instances of a singleton run at the same time."""
 
+from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, Renewal, Renewed
 from raftq_k8s.features.singletons.trials import TrialReport
-from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds
 from raftq_k8s.state.elections import ElectionTable
 from simulator.faults import FaultPlan, election_plan

@@ -1,4 +1,4 @@
-"""Keeps the module path `raftq_k8s.leader_services.status` working. The code is in `features/leader_services/`."""
+"""Keeps the module path `raftq_k8s.leader_services.status` of earlier releases working."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Keeps the module path `raftq_k8s.leases.status` working. The code is in `features/leases/`."""
+"""Keeps the module path `raftq_k8s.leases.status` of earlier releases working."""
 
 import sys
 

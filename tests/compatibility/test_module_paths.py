@@ -9,12 +9,19 @@ from tests.support import processes
 
 @pytest.mark.parametrize(
     ("earlier", "current", "name"),
-    [("leader_services", "controllers.services", "ServiceStatus"), ("leases", "controllers.leases", "LeaseStatus")],
+    [
+        ("leader_services.status", "services", "ServiceStatus"),
+        ("controllers.services.status", "services", "ServiceStatus"),
+        ("leases.status", "leases", "LeaseStatus"),
+        ("controllers.leases.status", "leases", "LeaseStatus"),
+        ("programs.election_status", "elections", "ElectionStatus"),
+        ("node.status", "node", "Failover"),
+    ],
 )
 def test_status_types_keep_their_module_path(earlier, current, name):
     program = (
-        f"from raftq_k8s.{earlier}.status import {name} as earlier\n"
-        f"from raftq_k8s.{current}.status import {name} as current\n"
+        f"from raftq_k8s.{earlier} import {name} as earlier\n"
+        f"from raftq_k8s.models.{current} import {name} as current\n"
         "print(earlier is current)"
     )
     assert processes.run([sys.executable, "-c", program], capture_output=True, text=True).stdout == "True\n"

@@ -12,8 +12,8 @@ from typing import NamedTuple
 import pytest
 from aiohttp import web
 
-from raftq_k8s.programs import application_controller
-from raftq_k8s.programs.lease import LONGEST_LEASE
+from raftq_k8s.features.application import application_controller
+from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.run.agent_address import SET_TOKEN
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes

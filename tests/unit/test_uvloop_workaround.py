@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.client import http
+from raftq_k8s.features.application import hooks
 from raftq_k8s.kube import client
-from raftq_k8s.programs import hooks
 from raftq_k8s.transport import websocket
 from raftq_k8s.uvloop_workaround import create_client_socket
 

@@ -19,6 +19,8 @@ from raftq_k8s.agent.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Succe
 from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.pod_readiness import PodReadiness
+from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.features.application.health_watch import PermanentApplicationWatch
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.handover import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
@@ -27,8 +29,6 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.node.transfer_target import PodHealth
-from raftq_k8s.programs.application_controller import ApplicationController
-from raftq_k8s.programs.health_watch import PermanentApplicationWatch
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 

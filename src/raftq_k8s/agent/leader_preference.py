@@ -19,6 +19,7 @@ import msgspec
 
 from raftq_k8s.agent.successors import LONG_WAIT_S, Successors
 from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.features.application.application_controller import ApplicationController
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
@@ -28,7 +29,6 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transfer_target import choose_successor
-from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 

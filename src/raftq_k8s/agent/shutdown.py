@@ -25,11 +25,11 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from raftq_k8s.controllers.operator import Operator
+from raftq_k8s.features.application.application_controller import ApplicationController
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus, TransferCause
-from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.quorum import majority
 from raftq_k8s.raft.types import MemberId

@@ -33,11 +33,11 @@ from raftq_k8s.api.parts import Handovers
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
 from raftq_k8s.control_loop import loop_time
+from raftq_k8s.features.application.application_controller import ApplicationController
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus, NodeStatus
-from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term

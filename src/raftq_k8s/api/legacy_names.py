@@ -1,8 +1,9 @@
 """Deprecated names from the first 0.1.0 release. The API keeps these names so that old clients still work.
 
-Deprecated fields are declared in their structs: `heard_ms` in `cluster.py`, and `ask_left_ms` in `programs/hooks.py`.
-This module has the names that appear as values in fields and metric labels. A field with a single value cannot hold
-both names, so an error has the current name in `type` and the deprecated one in `earlier_type`.
+Deprecated fields are declared in their structs: `heard_ms` in `cluster.py`, and `ask_left_ms` in
+`features/application/hooks.py`. This module has the names that appear as values in fields and metric labels. A field
+with a single value cannot hold both names, so an error has the current name in `type` and the deprecated one in
+`earlier_type`.
 """
 
 from collections.abc import Mapping

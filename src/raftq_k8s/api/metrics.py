@@ -33,14 +33,14 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.label.controller import LabelController
+from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.features.application.hooks import ApplicationCondition
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole
-from raftq_k8s.programs.application_controller import ApplicationController
-from raftq_k8s.programs.hooks import ApplicationCondition
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.storage.disk_space import free_bytes, used_bytes
 

@@ -18,6 +18,7 @@ from raftq_k8s.api.http import Route
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.tls import TLS_PATH, TlsReport
 from raftq_k8s.api.uploads import FinishRequest
+from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState
 from raftq_k8s.features.leader_services.api import MoveRequest
 from raftq_k8s.features.singletons.api import (
     ElectionMoveRequest,
@@ -33,7 +34,6 @@ from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.models.leases import LeaseList
 from raftq_k8s.models.services import ServiceList
 from raftq_k8s.node.status import Failover, NodeStatus
-from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState
 from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 
 Json: TypeAlias = dict[str, Any]

@@ -11,6 +11,8 @@ from raftq_k8s.controllers.direct_route import DirectRouteController
 from raftq_k8s.controllers.label.controller import LabelController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.features.application.health_watch import PermanentApplicationWatch, StartedApplicationWatch
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leases.registry import ReleasedLeases
 from raftq_k8s.features.singletons.election_controller import Elections
@@ -20,8 +22,6 @@ from raftq_k8s.kube.runtime import Manager
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
-from raftq_k8s.programs.application_controller import ApplicationController
-from raftq_k8s.programs.health_watch import PermanentApplicationWatch, StartedApplicationWatch
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.websocket import WebsocketTransport
 

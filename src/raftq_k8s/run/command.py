@@ -300,7 +300,7 @@ def _lock(server: str, stop_signal: int) -> None:
 
     The lock keeps two programs from running at the same time if version 0.1.0 is involved. Its agents let every polling
     program run, and its wrappers send no key by which an agent could tell them apart. Current versions do not depend on
-    the lock (`programs/program_claim.py`).
+    the lock (`features/application/program_claim.py`).
     """
     reported = False
     while not hold_name(f"raftq-run {server}"[:_MAX_SOCKET_NAME]):

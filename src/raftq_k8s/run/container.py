@@ -1,6 +1,6 @@
 """Identifies the container of `raftq run`, so that a container restart can prove that the program has exited.
 
-This is one of the proofs in rule 5 of `programs/lease.py`. When PID 1 of a container exits, the kernel kills all other
+This is one of the proofs in rule 5 of `features/lease.py`. When PID 1 of a container exits, the kernel kills all other
 processes in it, and only then does the kubelet start the next instance. A watchdog that is PID 1 therefore knows, as
 soon as it runs, that no process of the previous instance is left. This does not hold for any other process, because its
 container may keep running along with the processes that it started. If the pod shares its PID namespace, or uses the
@@ -30,7 +30,7 @@ from raftq_k8s.nonblocking_output import print_unless_full
 PROGRAM_HEADER = "Raftq-Program"
 """HTTP header in which `raftq run --server` identifies its program.
 
-The value is a JSON object with the fields of `ProgramIdentity` (`programs/program_claim.py`).
+The value is a JSON object with the fields of `ProgramIdentity` (`features/application/program_claim.py`).
 """
 IDENTITY_VARIABLE = "_RAFTQ_CONTAINER"
 """Internal environment variable with the container's identity. `raftq run` sets it for its controller process.

@@ -1,8 +1,8 @@
 """Decision logic of a candidate: what to request from the agents, and when to run the program.
 
-`features/singletons/coordinator.py` has the rules of an election. This module does no I/O, and all times are passed in as
-milliseconds of one local clock. It imports only the standard library, because the interpreter in `/raftq` has no other
-packages.
+`features/singletons/coordinator.py` has the rules of an election. This module does no I/O, and all times are passed in
+as milliseconds of one local clock. It imports only the standard library, because the interpreter in `/raftq` has no
+other packages.
 
 A wrapper *joins* the election, and receives a fencing token when it may start the program. It *renews* that token until
 the program has exited, and then reports the token as *stopped*. If the Raft log still records a start by an earlier

@@ -7,7 +7,7 @@ watchdog starts this process as `python -m raftq_k8s.run.sidecar_client URL TOKE
 
 Several such processes may poll the same agent, which allows only one program to run at a time. Each request therefore
 carries a random key that identifies the start, and the identity of the program's container
-(`programs/program_claim.py`).
+(`features/application/program_claim.py`).
 """
 
 import contextlib

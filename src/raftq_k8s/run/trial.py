@@ -1,7 +1,8 @@
 """The wrapper's part in the trial of a new revision (`raftq run --election --readiness-port`).
 
-`features/singletons/trials.py` has the rules. The wrapper judges the current run of its program, stores the agents' records, and
-decides whether its pod is ready. This module does no I/O, and all times are milliseconds of one local clock.
+`features/singletons/trials.py` has the rules. The wrapper judges the current run of its program, stores the agents'
+records, and decides whether its pod is ready. This module does no I/O, and all times are milliseconds of one local
+clock.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,8 @@
 """The holder of each singleton election, as recorded in the log.
 
 A leader records that it is about to allow a candidate to start its singleton, and later that the singleton has exited.
-So the next leader knows which singletons may still be running. `raftq_k8s/features/singletons/coordinator.py` has the rules by
-which leaders write these commands, and the proof that depends on them.
+So the next leader knows which singletons may still be running. `raftq_k8s/features/singletons/coordinator.py` has the
+rules by which leaders write these commands, and the proof that depends on them.
 """
 
 from collections.abc import Mapping

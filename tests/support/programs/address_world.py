@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons.coordinator import (
     Election,
     ElectionCoordinator,
@@ -21,7 +22,6 @@ from raftq_k8s.features.singletons.coordinator import (
     Renewed,
     SingletonCandidate,
 )
-from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.run.agent_choice import AgentChoice, AgentFailure
 from raftq_k8s.run.election_client import CandidateState

@@ -3,12 +3,12 @@
 import asyncio
 from types import SimpleNamespace
 
+from raftq_k8s.features.application.application_controller import ApplicationController, HookTimeouts
+from raftq_k8s.features.application.application_lease import ApplicationLease, LeaseTimings
+from raftq_k8s.features.application.hooks import HookFailed, HttpHook
+from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.node.errors import NoLeader, NotStarted, TransferFailed
 from raftq_k8s.node.status import NO_LEADERSHIP
-from raftq_k8s.programs.application_controller import ApplicationController, HookTimeouts
-from raftq_k8s.programs.application_lease import ApplicationLease, LeaseTimings
-from raftq_k8s.programs.hooks import HookFailed, HttpHook
-from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.machine import ClusterFlags

@@ -2,8 +2,8 @@
 
 import msgspec
 
+from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, Grant, Renewed, SingletonCandidate
-from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
 

@@ -2,7 +2,7 @@
 
 import random
 
-from raftq_k8s.programs.lease import RaftView
+from raftq_k8s.features.lease import RaftView
 from raftq_k8s.state.elections import ElectionTable
 from simulator.candidates import LEASE, SimulatedContainer, SimulatedCoordinator
 from tests.support.programs.consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce

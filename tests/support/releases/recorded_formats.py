@@ -21,6 +21,8 @@ from raftq_k8s.agent import failover_log, startup_tasks
 from raftq_k8s.controllers import direct_route
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
 from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
+from raftq_k8s.features.application.program_claim import ProgramIdentity
+from raftq_k8s.features.application.program_record import _holder
 from raftq_k8s.features.leader_services import route
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.decision import Reason
@@ -31,8 +33,6 @@ from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodR
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
-from raftq_k8s.programs.program_claim import ProgramIdentity
-from raftq_k8s.programs.program_record import _holder
 from raftq_k8s.raft.config import ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member, Membership
 from raftq_k8s.raft.messages import Entry, EntryKind, SnapshotMetadata

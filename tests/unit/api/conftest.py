@@ -1,109 +1,11 @@
-"""The HTTP API on loopback, in front of a node that commits at once."""
-
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
-
-import aiohttp
-import pytest
-from aiohttp import ClientSession
-
-from raftq_k8s.api import aiohttp_internals
-from raftq_k8s.api.agent import AgentIdentity
-from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi, HttpLimits
-from raftq_k8s.features.singletons.election_controller import Elections
-from tests.support.api.fake_raftq import (
-    FakeApplicationController,
-    FakeLeaderServices,
-    FakeOperations,
-    FakeRaftq,
-    fake_pods,
+from tests.support.api.fixtures import (  # noqa: F401
+    any_aiohttp,
+    api,
+    application,
+    exchange,
+    http,
+    leader_services,
+    operations,
+    raftq,
+    untested_aiohttp,
 )
-
-Exchange = Callable[[bytes], Awaitable[bytes]]
-
-
-@pytest.fixture
-def untested_aiohttp(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make aiohttp look like a future version, and make the class that uses its private attributes unusable."""
-    monkeypatch.setattr(aiohttp, "__version__", "3.99.0")
-    monkeypatch.setattr(aiohttp_internals.InspectingConnection, "__init__", None)
-
-
-@pytest.fixture(params=["tested", "untested"])
-def any_aiohttp(request: pytest.FixtureRequest) -> None:
-    """Run the test twice: with aiohttp's private attributes, and with only its public API."""
-    if request.param == "untested":
-        request.getfixturevalue("untested_aiohttp")
-
-
-@pytest.fixture
-async def raftq() -> FakeRaftq:
-    return FakeRaftq()
-
-
-@pytest.fixture
-async def operations() -> FakeOperations:
-    return FakeOperations()
-
-
-@pytest.fixture
-async def application() -> FakeApplicationController:
-    return FakeApplicationController()
-
-
-@pytest.fixture
-def leader_services() -> FakeLeaderServices:
-    return FakeLeaderServices()
-
-
-@pytest.fixture
-async def api(
-    raftq: FakeRaftq,
-    operations: FakeOperations,
-    application: FakeApplicationController,
-    leader_services: FakeLeaderServices,
-) -> AsyncIterator[HttpApi]:
-    api = HttpApi(
-        raftq,
-        "127.0.0.1",
-        0,
-        identity=AgentIdentity("9.9.9", commit="530d61d", node="worker-1", address="10.0.0.1"),
-        limits=HttpLimits(body_bytes=1 << 16),
-        parts=AgentParts(
-            application=application,
-            pods=fake_pods(leader_services),
-            elections=Elections(raftq, vote_refusal_period=200.0),
-        ),
-        operations=operations,
-    )
-    await api.start()
-    yield api
-    await api.close()
-
-
-@pytest.fixture
-async def http(api: HttpApi) -> AsyncIterator[ClientSession]:
-    async with ClientSession(f"http://127.0.0.1:{api.port}") as session:
-        yield session
-
-
-@pytest.fixture
-async def exchange(api: HttpApi) -> Exchange:
-    """Sends bytes on a connection of their own, and returns what the server sends until it closes the connection."""
-
-    async def exchange(request: bytes) -> bytes:
-        reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
-        received = bytearray()
-        try:
-            writer.write(request)
-            async with asyncio.timeout(10):
-                with suppress(ConnectionError):
-                    while chunk := await reader.read(1 << 16):
-                        received += chunk
-            return bytes(received)
-        finally:
-            writer.close()
-
-    return exchange

@@ -9,7 +9,7 @@ import pytest
 from raftq_k8s.config import loader as config_loader
 from raftq_k8s.config.loader import all_settings, load_config
 from raftq_k8s.config.settings import AgentConfig, ConfigError
-from raftq_k8s.programs.hooks import RoleNotice, environment
+from raftq_k8s.features.application.hooks import RoleNotice, environment
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S
 from raftq_k8s.config.legacy_settings import RENAMED
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import AgentConfig
-from raftq_k8s.programs.options import ApplicationOptions
+from raftq_k8s.features.application.options import ApplicationOptions
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
 
 WEB = {"name": "web", "image": "web"}

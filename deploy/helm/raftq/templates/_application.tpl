@@ -14,7 +14,7 @@ extraInitContainers with `restartPolicy: Always`.
 
 {{/*
 Return "true" if the agent starts and stops the application, or else nothing. This mirrors `ApplicationOptions.is_enabled`
-in programs/options.py. If the chart cannot know the value of a setting (`valueFrom` or `$(VARIABLE)`), a hook counts as
+in features/application/options.py. If the chart cannot know the value of a setting (`valueFrom` or `$(VARIABLE)`), a hook counts as
 set, and the mode counts as `auto`.
 */}}
 {{- define "raftq.agentStartsApplication" -}}

@@ -2,7 +2,8 @@
 
 With `keep`, a standby starts only after proof that the program has exited. Normally the wrapper reports the exit. It
 cannot if the kubelet kills it first, or if a service mesh's proxy has already stopped. The agents then take the proof
-from the pod's status (`features/singletons/program_end.py`), so hooks and proxies matter only where that status is no proof.
+from the pod's status (`features/singletons/program_end.py`), so hooks and proxies matter only where that status is no
+proof.
 
 Problems are reported as warnings, because they do not always mean that a singleton is down.
 """

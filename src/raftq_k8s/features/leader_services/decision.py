@@ -2,8 +2,8 @@
 
 A `Decider` receives the state from the Kubernetes API (`observe`) and the results of port probes (`probes`). It chooses
 the pods to probe and decides where to route. It has no clock and performs no I/O. `service_controller.py` carries out
-its decisions, and so does `tests/unit/features/leader_services/test_model.py`, which searches for histories in which the
-Service does not end up on a healthy pod.
+its decisions, and so does `tests/unit/features/leader_services/test_model.py`, which searches for histories in which
+the Service does not end up on a healthy pod.
 
 Each pod that the source Service lists has a rank:
 

@@ -33,10 +33,10 @@ from typing import Final, TypeAlias, TypeVar
 
 import msgspec
 
+from raftq_k8s.features.lease import LONGEST_LEASE, RaftView, ends_at, forgotten_until, granted_until
 from raftq_k8s.features.singletons import trials
 from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
 from raftq_k8s.features.singletons.trials import Trial, TrialReport, Trials, revision_of
-from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView, ends_at, forgotten_until, granted_until
 from raftq_k8s.raft.types import NEVER, NO_TERM, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, ElectionStopped
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable

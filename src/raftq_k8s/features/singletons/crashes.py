@@ -1,9 +1,9 @@
 """Detects singletons that were killed together with their container, so that a standby can start early.
 
-The next instance of a container proves that the previous one has exited (rule 5 in `programs/lease.py`). After a second
+The next instance of a container proves that the previous one has exited (rule 5 in `features/lease.py`). After a second
 crash, however, Kubernetes delays the restart by 10 seconds, and by more after each further crash. The kubelet records
-the termination without that delay (`features/singletons/program_end.py`). The Raft leader therefore reads the pod of each program
-that has stopped renewing, until it finds proof of the exit or no longer needs one.
+the termination without that delay (`features/singletons/program_end.py`). The Raft leader therefore reads the pod of
+each program that has stopped renewing, until it finds proof of the exit or no longer needs one.
 
 Silence alone proves nothing. A program that is renewing its lease is alive whatever its pod's status says, so no pods
 are read while all programs are healthy. A lost node can silence hundreds of programs without recording any termination,
@@ -25,6 +25,7 @@ import msgspec
 
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.features.application.program_record import COMMIT_ERRORS
 from raftq_k8s.features.singletons.coordinator import namespace_of
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
 from raftq_k8s.features.singletons.program_end import prove_end
@@ -36,7 +37,6 @@ from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.state.commands import ElectionStarting
 
 _INTERVAL_S: Final = 0.2

@@ -19,6 +19,8 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from raftq_k8s.boottime import boottime
+from raftq_k8s.features.application.program_record import COMMIT_ERRORS
+from raftq_k8s.features.lease import RaftView, view_raft
 from raftq_k8s.features.singletons.coordinator import (
     ElectionCoordinator,
     ElectionProposal,
@@ -38,8 +40,6 @@ from raftq_k8s.features.singletons.trials import TrialReport, Trials
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.lease import RaftView, view_raft
-from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionStarting

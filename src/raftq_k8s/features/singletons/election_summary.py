@@ -3,10 +3,10 @@
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
+from raftq_k8s.features.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, ElectionCoordinator, WaitingCandidate, next_candidate
 from raftq_k8s.features.singletons.trials import Trials, outcome_of, revision_of
 from raftq_k8s.models.elections import FIRST_PROTECTED, SILENT_MS, ElectionStatus, TrialStatus
-from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.raft.types import Milliseconds
 from raftq_k8s.release import VERSION
 from raftq_k8s.state.commands import ElectionStarting

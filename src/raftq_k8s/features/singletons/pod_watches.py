@@ -24,6 +24,7 @@ from typing import Final
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.features.singletons.coordinator import namespace_of
 from raftq_k8s.features.singletons.crashes import SingletonCrashController
 from raftq_k8s.features.singletons.election_controller import Elections
@@ -38,7 +39,6 @@ from raftq_k8s.kube.runtime import Manager, Reconciler, Result
 from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.kube.watch_events import WatchEvent
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.state.commands import ElectionStarting
 
 _MAX_WATCHES: Final = 32

@@ -1,7 +1,8 @@
 """Applies the limit on each client's requests about singletons, and reports the refusals of all such limits.
 
 The agent that receives a request applies the limit per client, even if it then forwards the request. The leader
-therefore never counts a follower as a client. `features/singletons/election_controller.py` applies the limits per namespace.
+therefore never counts a follower as a client. `features/singletons/election_controller.py` applies the limits per
+namespace.
 """
 
 from collections import Counter

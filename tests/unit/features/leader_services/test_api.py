@@ -9,6 +9,7 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from tests.support.api.fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_pods, problem
+from tests.support.api.fixtures import api  # noqa: F401
 
 MOVE = "/v1/services/orders-leader/move"
 
@@ -86,16 +87,16 @@ async def test_move_that_takes_too_long_may_still_be_done(
 ) -> None:
     leader_services.controllers[0].hangs = True
     parts = AgentParts(pods=fake_pods(leader_services))
-    api = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(operation_timeout_s=0.01), parts=parts)
-    await api.start()
+    server = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(operation_timeout_s=0.01), parts=parts)
+    await server.start()
     async with (
-        ClientSession(f"http://127.0.0.1:{api.port}") as http,
+        ClientSession(f"http://127.0.0.1:{server.port}") as http,
         http.post("/v1/services/mail-leader/move") as response,
     ):
         assert (await problem(response, 504))["outcome"] == "unknown"
-    await api.close()
+    await server.close()
 
 
 async def test_agent_without_leader_services_has_no_such_paths(raftq: FakeRaftq) -> None:
-    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(pods=fake_pods()))
-    assert [route.path for route in api.routes if "services" in route.path] == []
+    server = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(pods=fake_pods()))
+    assert [route.path for route in server.routes if "services" in route.path] == []

@@ -4,6 +4,7 @@ from aiohttp import ClientSession
 
 from raftq_k8s.node.status import RaftRole
 from tests.support.api.fake_raftq import FakeRaftq
+from tests.support.api.fixtures import api  # noqa: F401
 
 
 async def test_any_agent_lists_leases_with_their_problems(http: ClientSession, raftq: FakeRaftq) -> None:

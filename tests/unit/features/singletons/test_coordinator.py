@@ -5,6 +5,8 @@ import random
 import msgspec
 import pytest
 
+from raftq_k8s.features import lease
+from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.features.singletons.coordinator import (
     GRANT_TIMEOUT,
     TOKENS_PER_SECOND,
@@ -23,8 +25,6 @@ from raftq_k8s.features.singletons.coordinator import (
     WaitingCandidate,
     next_candidate,
 )
-from raftq_k8s.programs import lease
-from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.state.elections import ElectionTable
 from tests.support.programs.coordinator_member import ANNA, BERT, CARL, FOREVER, LEASE, MAIL, ORDERS, REFUSAL, Member
 

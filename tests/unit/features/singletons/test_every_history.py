@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
+from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons import coordinator as rule
 from raftq_k8s.features.singletons.coordinator import (
     TOKENS_PER_TERM,
@@ -25,7 +26,6 @@ from raftq_k8s.features.singletons.coordinator import (
     SingletonCandidate,
 )
 from raftq_k8s.features.singletons.trials import TrialReport
-from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import NEVER, Index, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable

@@ -1,0 +1,122 @@
+"""Runs the health check of the application in this pod.
+
+There are two kinds of applications:
+
+- An application that the agent starts on the leader is checked while it serves as the leader
+  (`StartedApplicationWatch`). A failed check has the same effect as the application's own report `{"healthy": false}`,
+  and `application_lease.py` decides what happens next.
+- An application that runs in every pod is checked continuously by every agent (`PermanentApplicationWatch`), and
+  `node/handover.py` decides what happens next.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from raftq_k8s.boottime import boottime
+from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.raft.types import Instant, Milliseconds
+
+_MAX_INTERVAL_S: Final = 1.0
+_MAX_TIMEOUT_S: Final = 5.0
+
+log = logging.getLogger(__name__)
+
+
+class Check(Protocol):
+    async def find_problem(self) -> str | None:
+        """Run the check, and return why it failed, or `None` if the application is healthy."""
+
+
+def check_timeout_s(unhealthy_after: Milliseconds) -> float:
+    """Return the timeout of one health check in seconds: half of `unhealthy_after`, but at most 5 seconds."""
+    return min(_MAX_TIMEOUT_S, unhealthy_after / 2000)
+
+
+def check_interval_s(unhealthy_after: Milliseconds) -> float:
+    """Return the interval between two health checks, in seconds."""
+    return min(_MAX_INTERVAL_S, unhealthy_after / 5000)
+
+
+class StartedApplicationWatch:
+    def __init__(self, application: ApplicationController, check: Check, interval_s: float) -> None:
+        self._application = application
+        self._check = check
+        self._interval_s = interval_s
+        self._has_failed = False
+        """Whether the application was marked as unhealthy by a failed health check, as opposed to its own report.
+
+        A successful check must not clear a failure that the application reported.
+        """
+
+    @property
+    def is_healthy(self) -> bool:
+        return self._application.state().healthy
+
+    async def run(self) -> None:
+        """Check the application's health periodically while it serves as the leader, until cancelled."""
+        while True:
+            term = self._application.promoted_in()
+            if term is None:
+                await self._application.next_promoted(None)
+                continue
+            problem = await self._check.find_problem()
+            if self._application.promoted_in() == term:
+                self._report(problem)
+            await asyncio.sleep(self._interval_s)
+
+    def _report(self, problem: str | None) -> None:
+        if problem is not None and self._application.state().healthy:
+            log.warning("the application is unhealthy: %s", problem)
+            self._application.report_health(False)
+            self._has_failed = True
+        elif problem is None and self._has_failed:
+            log.info("the application is healthy again")
+            self._application.report_health(True)
+            self._has_failed = False
+
+
+class PermanentApplicationWatch:
+    def __init__(self, check: Check, unhealthy_after: Milliseconds, *, clock: Callable[[], Instant] = boottime) -> None:
+        self._check = check
+        self._unhealthy_after = unhealthy_after
+        self._clock = clock
+        self._loop = ControlLoop(log)
+        self._unhealthy_since: Instant = math.inf
+        self.problem: str | None = "the application has not been checked yet"
+        """Why the application failed its last check, or `None` if it passed."""
+        self.has_failed = False
+        """Whether the application's health checks have been failing continuously for `unhealthy_after` ms or longer."""
+        self.on_failure: Callable[[], object] = lambda: None
+        """Called when `has_failed` becomes true."""
+
+    @property
+    def is_healthy(self) -> bool:
+        return self.problem is None
+
+    @property
+    def unhealthy_for_s(self) -> float:
+        """Seconds for which the checks have been failing without interruption. 0 if the last check passed."""
+        return max(0.0, self._clock() - self._unhealthy_since) / 1000
+
+    async def run(self) -> None:
+        """Check the application's health periodically, until cancelled."""
+        while True:
+            await self.check()
+            await asyncio.sleep(check_interval_s(self._unhealthy_after))
+
+    async def check(self) -> None:
+        began = self._clock()
+        self.problem = await self._check.find_problem()
+        if self.problem is None:
+            self._loop.resolved("the application is healthy again")
+            self._unhealthy_since, self.has_failed = math.inf, False
+            return
+        self._loop.report("the application is unhealthy", self.problem)
+        self._unhealthy_since = min(self._unhealthy_since, began)
+        if not self.has_failed and self._clock() - self._unhealthy_since >= self._unhealthy_after:
+            self.has_failed = True
+            self.on_failure()

@@ -1,1 +1,0 @@
-"""The agent's code that decides where and when singletons and applications may run."""
