@@ -14,7 +14,8 @@ from raftq_k8s.agent import operator_setup
 from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.config.settings import AgentConfig, ConfigError, resolve
+from raftq_k8s.config.resolve import resolve
+from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until

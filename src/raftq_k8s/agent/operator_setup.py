@@ -4,7 +4,8 @@ from pathlib import Path
 
 from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS
 from raftq_k8s.agent.startup_tasks import read_recovery_record
-from raftq_k8s.config.settings import ConfigError, ResolvedConfig
+from raftq_k8s.config.resolve import ResolvedConfig
+from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.controllers.auth_secret import AuthSecret
 from raftq_k8s.controllers.context import OperatorSettings
 from raftq_k8s.controllers.label.protocol import PodSet

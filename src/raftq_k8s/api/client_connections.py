@@ -13,7 +13,7 @@ from collections.abc import Callable, Hashable
 from typing import Final, Generic, TypeVar
 
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
-from raftq_k8s.features.singletons.limits import BURST, RateLimit
+from raftq_k8s.api.rate_limit import BURST, RateLimit
 from raftq_k8s.raft.types import Instant
 
 SETTING: Final = "client_connection_limit"

@@ -21,7 +21,8 @@ from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import Client
 from raftq_k8s.client.errors import Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
-from raftq_k8s.config.settings import ConfigError, split_member_name
+from raftq_k8s.config.resolve import split_member_name
+from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader

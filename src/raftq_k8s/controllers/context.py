@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.own_route import OwnRoute
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube.client import KubeClient
@@ -17,9 +17,6 @@ from raftq_k8s.kube.runtime import Manager
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import PromotedApplication, watch_serving_role
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
-
-if TYPE_CHECKING:
-    from raftq_k8s.controllers.direct_route import OwnRoute
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,7 +37,7 @@ class OperatorSettings:
     leaderless_ms: Milliseconds
     """How long a member must have had no leader before it may join a recovered cluster."""
     recovered: RecoveryRecord | None
-    direct_route: "OwnRoute | None"
+    direct_route: OwnRoute | None
     service_namespaces: tuple[str, ...]
     """The namespaces in which the agents manage leader Services."""
     released_leases: tuple[ReleasedLease, ...]

@@ -38,7 +38,6 @@ traffic.
 """
 
 import asyncio
-import ipaddress
 import logging
 from collections.abc import Iterable
 from typing import Final, TypeAlias
@@ -48,9 +47,10 @@ import msgspec
 from raftq_k8s.control_loop import ControlLoop, all_completed
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.own_route import OwnEndpoint, OwnRoute
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeInvalid, KubeNotFound
-from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, PodReference, Uid
+from raftq_k8s.kube.objects import Endpoint, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import ReconcileMetrics
@@ -68,26 +68,6 @@ If they are not enough, the controller retries after a delay.
 """
 
 # --------------------------------------------------------------------------------------------------------------- rules
-
-
-class OwnEndpoint(msgspec.Struct, frozen=True):
-    """The endpoint and ports that this agent writes to one EndpointSlice while it is the leader."""
-
-    service: str
-    slice_name: str
-    address_type: str
-    """The IP family of the EndpointSlice: `IPv4` or `IPv6`."""
-    pod: PodReference
-    endpoint: Endpoint
-    ports: tuple[EndpointPort, ...]
-
-
-class OwnRoute(msgspec.Struct, frozen=True):
-    """The endpoints that this agent publishes for a Service while it is the leader. There is one for each IP family."""
-
-    service: str
-    pod: PodReference
-    endpoints: tuple[OwnEndpoint, ...]
 
 
 class Serving(msgspec.Struct, frozen=True):
@@ -160,24 +140,6 @@ def _withdraw(observed: EndpointSlice | None, pods: frozenset[Uid]) -> WriteSlic
     if observed is None or not any(pod.uid in pods for pod in observed.pods):
         return None
     return WriteSlice(observed, ())
-
-
-# ----------------------------------------------------------------------------------------------------------- requests
-
-
-def own_route(
-    service: str, pod: PodReference, node_name: str, addresses: Iterable[str], ports: tuple[EndpointPort, ...]
-) -> OwnRoute:
-    """Build the endpoints that this pod publishes while it leads. Raises `ValueError` for an invalid IP address.
-
-    `addresses` must contain at most one address of each IP family.
-    """
-    endpoints = []
-    for address in addresses:
-        family = f"IPv{ipaddress.ip_address(address).version}"
-        endpoint = Endpoint((address,), EndpointConditions(ready=True), node_name or None, pod)
-        endpoints.append(OwnEndpoint(service, f"{service}-{family.lower()}", family, pod, endpoint, ports))
-    return OwnRoute(service, pod, tuple(endpoints))
 
 
 # --------------------------------------------------------------------------------------------------------- controller

@@ -4,7 +4,7 @@ import runpy
 import sys
 
 from raftq_k8s.agent import operator_setup
-from raftq_k8s.config.settings import ResolvedConfig
+from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.features.leader_services import namespace_cache
 from raftq_k8s.features.leases import lease_controller, proof
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig

@@ -4,7 +4,8 @@ import contextlib
 from unittest.mock import Mock, create_autospec
 
 from raftq_k8s.agent.operator_setup import operator_settings
-from raftq_k8s.config.settings import AgentConfig, resolve
+from raftq_k8s.config.resolve import resolve
+from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig

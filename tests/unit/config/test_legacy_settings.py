@@ -4,7 +4,8 @@ import pytest
 
 from raftq_k8s.config import loader as config_loader
 from raftq_k8s.config.loader import load_config
-from raftq_k8s.config.settings import AgentConfig, ConfigError, describe_settings, resolve
+from raftq_k8s.config.resolve import resolve
+from raftq_k8s.config.settings import AgentConfig, ConfigError, describe_settings
 
 EARLIER = {
     "application_signal": ("put", "application_status_source", "put"),

@@ -1,15 +1,10 @@
+import socket
+
 import pytest
 
 from raftq_k8s.config import settings as config
-from raftq_k8s.config.settings import (
-    PROFILES,
-    SECTIONS,
-    AgentConfig,
-    ConfigError,
-    RaftTimings,
-    describe_settings,
-    resolve,
-)
+from raftq_k8s.config.resolve import PROFILES, RaftTimings, resolve
+from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError, describe_settings
 from raftq_k8s.kube.objects import EndpointPort
 from raftq_k8s.transport.dialer import HostPort
 
@@ -38,7 +33,7 @@ def test_each_setting_is_in_exactly_one_section():
 
 
 def test_program_without_its_election_is_told_to_name_one(monkeypatch):
-    monkeypatch.setattr(config.socket, "gethostname", lambda: "laptop")
+    monkeypatch.setattr(socket, "gethostname", lambda: "laptop")
     with pytest.raises(ConfigError, match="raftq run --election NAME") as refusal:
         resolve(AgentConfig(application_watchdog=5))
     assert "laptop" in str(refusal.value)

@@ -12,9 +12,9 @@ from raftq_k8s.controllers.direct_route import (
     RouteTimings,
     Serving,
     decide_route_write,
-    own_route,
 )
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.own_route import own_route
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from tests.support.kube.fake_leadership import FakeApplication, FakeNode

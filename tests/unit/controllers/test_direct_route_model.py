@@ -11,8 +11,9 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from raftq_k8s.controllers.direct_route import Following, HigherTerm, Promoting, Serving, decide_route_write, own_route
+from raftq_k8s.controllers.direct_route import Following, HigherTerm, Promoting, Serving, decide_route_write
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.own_route import own_route
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
 from tests.support.kube.model_search import search, search_for_deliberate_bug

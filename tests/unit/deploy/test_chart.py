@@ -21,7 +21,8 @@ from raftq_k8s.agent.main import CLOSE_TIMEOUT_S
 from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S, QUORUM_WAIT_S, ROUTE_WAIT_S, TRANSFER_ELECTION_TIMEOUTS
 from raftq_k8s.api.server import SHUTDOWN_GRACE_S
 from raftq_k8s.config.loader import all_settings
-from raftq_k8s.config.settings import PROFILES, AgentConfig, Profile
+from raftq_k8s.config.resolve import PROFILES
+from raftq_k8s.config.settings import AgentConfig, Profile
 from raftq_k8s.controllers.auth_secret import COPIES
 from raftq_k8s.controllers.label.controller import LabelTimings
 from raftq_k8s.controllers.members import MemberTimings

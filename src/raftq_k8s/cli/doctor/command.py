@@ -44,7 +44,8 @@ from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.client import Client
-from raftq_k8s.config.settings import AgentConfig, ResolvedConfig
+from raftq_k8s.config.resolve import ResolvedConfig
+from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers import object_names
 from raftq_k8s.kube.errors import KubeError
 

@@ -18,10 +18,11 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.config.loader import load_config
-from raftq_k8s.config.settings import ConfigError, ResolvedConfig, resolve
+from raftq_k8s.config.resolve import ResolvedConfig, resolve
+from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import parse_config_map
-from raftq_k8s.controllers.direct_route import OwnRoute
+from raftq_k8s.controllers.own_route import OwnRoute
 from raftq_k8s.discovery.source import DiscoveryFailed, DnsSource, local_cluster_domain
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound

@@ -22,14 +22,12 @@ import msgspec
 
 from raftq_k8s.features.application.application_lease import PROGRAM_SEPARATOR
 from raftq_k8s.features.application.program_claim import ProgramIdentity
-from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded
+from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import Term
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
 
-COMMIT_ERRORS: Final = (NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded)
-"""Transient errors of a Raft commit. After `OutcomeUnknown`, the entry may still be committed."""
 _TIMEOUT_S: Final = 0.8
 """Timeout in seconds for a Raft commit or read. It is below the 1-second request timeout of `raftq run --server`."""
 

@@ -15,8 +15,9 @@ import msgspec
 from raftq_k8s.features.application.application_lease import ApplicationLease
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, HttpHook, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
-from raftq_k8s.features.application.program_record import COMMIT_ERRORS, ProgramRecord
+from raftq_k8s.features.application.program_record import ProgramRecord
 from raftq_k8s.features.lease import CLOCK_RATE_MARGIN
+from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.types import NO_TERM, Instant, Term

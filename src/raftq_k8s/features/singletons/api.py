@@ -25,7 +25,6 @@ from raftq_k8s.api.auth import Access, Authorizer
 from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response, path_parameter, redirect_to_leader
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_connections
-from raftq_k8s.features.application.program_record import COMMIT_ERRORS
 from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.features.singletons.callers import Callers
 from raftq_k8s.features.singletons.coordinator import Refused, SingletonCandidate, namespace_of
@@ -35,8 +34,9 @@ from raftq_k8s.features.singletons.election_relay import ElectionRelay, Peers
 from raftq_k8s.features.singletons.limits import LimitReached
 from raftq_k8s.features.singletons.request_limits import RequestLimits
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
-from raftq_k8s.features.singletons.trials import Outcome, TrialReport, Trials
-from raftq_k8s.models.elections import ElectionList, full_name
+from raftq_k8s.features.singletons.trials import TrialReport, Trials
+from raftq_k8s.models.elections import ElectionList, Outcome, full_name
+from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS, TRIALS_HEADER

@@ -25,7 +25,6 @@ import msgspec
 
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.features.application.program_record import COMMIT_ERRORS
 from raftq_k8s.features.singletons.coordinator import namespace_of
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
 from raftq_k8s.features.singletons.program_end import prove_end
@@ -36,6 +35,7 @@ from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.termination import Unproven
+from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.state.commands import ElectionStarting
 

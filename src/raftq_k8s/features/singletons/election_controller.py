@@ -18,8 +18,8 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from raftq_k8s.api.rate_limit import RateLimit
 from raftq_k8s.boottime import boottime
-from raftq_k8s.features.application.program_record import COMMIT_ERRORS
 from raftq_k8s.features.lease import RaftView, view_raft
 from raftq_k8s.features.singletons.coordinator import (
     ElectionCoordinator,
@@ -34,11 +34,11 @@ from raftq_k8s.features.singletons.coordinator import (
     namespace_of,
 )
 from raftq_k8s.features.singletons.election_summary import describe, find_conflict
-from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits, RateLimit
+from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
 from raftq_k8s.features.singletons.run_counts import RunCounts
 from raftq_k8s.features.singletons.trials import TrialReport, Trials
 from raftq_k8s.models.elections import ElectionStatus
-from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
+from raftq_k8s.node.errors import COMMIT_ERRORS, NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term

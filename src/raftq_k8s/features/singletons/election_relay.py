@@ -23,12 +23,11 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 
 from raftq_k8s.control_loop import loop_time
-from raftq_k8s.features.application.program_record import COMMIT_ERRORS
 from raftq_k8s.features.singletons.coordinator import Refused
 from raftq_k8s.features.singletons.election_calls import Call, JoinCall, RenewCall, Reply, StopCall, carry_out
 from raftq_k8s.features.singletons.election_controller import ELECTION_S, Elections, NotServing
 from raftq_k8s.features.singletons.limits import LimitReached
-from raftq_k8s.node.errors import NotStarted
+from raftq_k8s.node.errors import COMMIT_ERRORS, NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import MemberId

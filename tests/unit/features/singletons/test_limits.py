@@ -2,8 +2,9 @@
 
 import pytest
 
+from raftq_k8s.api.rate_limit import BURST, RateLimit
 from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, SingletonCandidate
-from raftq_k8s.features.singletons.limits import BURST, LimitReached, NamespaceLimits, RateLimit
+from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
 from tests.support.programs.coordinator_member import ANNA, BERT, CARL, REFUSAL, Member
 
 

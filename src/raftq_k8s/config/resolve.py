@@ -1,0 +1,345 @@
+"""Checks that the settings are consistent, and derives values from them, before anything on disk is changed."""
+
+import ipaddress
+import re
+import socket
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from raftq_k8s.config.released_leases import ReleasedLease, parse_leases
+from raftq_k8s.config.settings import AgentConfig, ConfigError, Profile
+from raftq_k8s.controllers.own_route import OwnRoute, own_route
+from raftq_k8s.kube.client import SERVICE_ACCOUNT
+from raftq_k8s.kube.objects import EndpointPort, PodReference
+from raftq_k8s.raft.bootstrap import BootstrapRule
+from raftq_k8s.raft.types import MemberId, Milliseconds
+from raftq_k8s.transport.dialer import HostPort
+
+_MAX_MEMBERS = 64
+"""Maximum number of members with which a new cluster can be bootstrapped.
+
+The chart's RBAC Role lists the same number of pod names.
+"""
+
+
+class RaftTimings(NamedTuple):
+    heartbeat: Milliseconds
+    minimum_election: Milliseconds
+    maximum_election: Milliseconds
+
+
+PROFILES: Mapping[Profile, RaftTimings] = {"fast": RaftTimings(100, 400, 800), "steady": RaftTimings(250, 1000, 2000)}
+
+
+class ResolvedConfig(NamedTuple):
+    """The validated settings, and the values derived from them."""
+
+    config: AgentConfig
+    name: MemberId
+    name_prefix: str
+    """The member name without its ordinal, such as `raftq` for `raftq-0`."""
+    peers: Mapping[MemberId, HostPort]
+    """Raft address of each member. Empty if the members are discovered through DNS."""
+    bootstrap_rule: BootstrapRule
+    kubernetes: bool
+    """Whether the Kubernetes API is used."""
+    direct_route: OwnRoute | None
+    """This pod's endpoint for the Service in the `direct_route` setting.
+
+    While this member is the leader, it writes the endpoint to that Service's EndpointSlices.
+
+    It is `None` if no direct route is configured or the agent does not use Kubernetes.
+    """
+    leader_services: tuple[str, ...]
+    """Namespaces in which the agents manage leader Services."""
+    released_leases: tuple[ReleasedLease, ...]
+    leader_priorities: Mapping[int, int]
+    """Leader priority of each member, by ordinal."""
+    timings: RaftTimings
+    address: str | None
+    """The first IP address of this member's pod. If that is not set, the member's host in `peers`, or else `None`."""
+    advertise_http: str
+    warnings: tuple[str, ...]
+
+
+_RUN_ONCE = "; to run a singleton instead of a cluster member, use: raftq run --election NAME --server URL -- COMMAND"
+"""Hint for users who may have forgotten `--election` in `raftq run`.
+
+It is appended to the error about an invalid member name.
+"""
+
+
+def resolve(config: AgentConfig) -> ResolvedConfig:
+    """Validate the settings and derive values from them. Raise `ConfigError` if they are invalid or inconsistent."""
+    config = msgspec.structs.replace(
+        config, raft_host=_without_brackets(config.raft_host), http_host=_without_brackets(config.http_host)
+    )
+    name = MemberId(config.name or socket.gethostname())
+    try:
+        name_prefix, _ = split_member_name(name)
+    except ConfigError as error:
+        is_forgotten = config.application_watchdog is not None and not config.name
+        raise ConfigError(f"{error}{_RUN_ONCE if is_forgotten else ''}") from None
+    peers = _parse_peers(config.peers)
+    _check_cluster(config, peers)
+    _check_formats(config)
+    _check_security(config)
+    _check_http_tls(config)
+    members = _initial_members(config, name_prefix, peers)
+    if peers and name not in peers:
+        raise ConfigError(
+            f"the peers setting must include this member ({name}), but lists only {', '.join(sorted(peers))}"
+        )
+    kubernetes = config.kubernetes == "on" or (config.kubernetes == "auto" and (SERVICE_ACCOUNT / "token").is_file())
+    if config.auth_secret and not kubernetes:
+        raise ConfigError("auth_secret requires the Kubernetes API: set kubernetes to on, or remove auth_secret")
+    warnings = list(config.warnings)
+    if len(members) % 2 == 0:
+        warnings.append(
+            f"the initial cluster size is {len(members)}, which tolerates no more failures than a size of "
+            f"{len(members) - 1}: use an odd number of members. Ignore this warning if you have already scaled the "
+            "cluster to an odd number"
+        )
+    if peers and peers[name].port != config.raft_port:
+        warnings.append(
+            f"other members may be unable to connect: the peers setting lists port {peers[name].port} for {name}, but "
+            f"this agent listens on raft_port {config.raft_port}; use the same port in both settings, unless you "
+            "use port forwarding"
+        )
+    return ResolvedConfig(
+        config=config,
+        name=name,
+        name_prefix=name_prefix,
+        peers=peers,
+        bootstrap_rule=BootstrapRule(members, members[0], external_record=kubernetes),
+        kubernetes=kubernetes,
+        direct_route=_own_route(config, name) if kubernetes and config.direct_route else None,
+        leader_services=_parse_namespaces(config.leader_services) if kubernetes else (),
+        released_leases=_parse_leases(config.release_leases) if kubernetes else (),
+        leader_priorities=_parse_priorities(config.leader_priority),
+        timings=_resolve_timings(config),
+        address=config.pod_ips.partition(",")[0] or (peers[name].host if peers else None),
+        advertise_http=_advertised_http(config, name, peers),
+        warnings=tuple(warnings),
+    )
+
+
+_NAME = re.compile(r"(?P<prefix>[a-z0-9A-Z]([-a-z0-9A-Z.]*[a-z0-9A-Z])?)-(?P<ordinal>0|[1-9][0-9]{0,4})")
+_DNS_LABEL = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
+_LABEL_KEY = rf"((?=.{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{{0,61}}[A-Za-z0-9])?"
+_HOST = "[A-Za-z0-9_]([-A-Za-z0-9_.]{0,251}[A-Za-z0-9_.])?"
+
+
+def _check_cluster(config: AgentConfig, peers: Mapping[MemberId, HostPort]) -> None:
+    if peers and config.service:
+        raise ConfigError("the settings peers and service cannot be used together: set only one of them")
+    if not peers and not config.service:
+        raise ConfigError(
+            "the agent cannot discover the members: set either peers (NAME-0=HOST:PORT,…) or service (the name of the "
+            "headless Service)"
+        )
+    if config.leader_zone and not config.service:
+        raise ConfigError(
+            "leader_zone requires the service setting, because zones are read from that Service's EndpointSlices"
+        )
+    if config.service and not config.namespace:
+        raise ConfigError(
+            "the service setting requires the namespace setting, because the members' DNS names include the "
+            "namespace; outside of a pod, namespace has no default"
+        )
+
+
+def _check_formats(config: AgentConfig) -> None:
+    if not config.data:
+        raise ConfigError("the data setting is empty: set it to a directory whose content survives restarts")
+    for setting, text, form, what in (
+        ("service", config.service, f"({_DNS_LABEL})?", "Service name"),
+        ("namespace", config.namespace, f"({_DNS_LABEL})?", "namespace name"),
+        ("cluster_domain", config.cluster_domain, rf"({_DNS_LABEL}(\.{_DNS_LABEL})*)?", "DNS domain"),
+        ("label_key", config.label_key, _LABEL_KEY, "label key"),
+        ("direct_route", config.direct_route, f"({_DNS_LABEL})?", "Service name"),
+    ):
+        if not re.fullmatch(form, text):
+            raise ConfigError(f"{setting} {text!r} is not a valid {what}")
+
+
+def _check_security(config: AgentConfig) -> None:
+    if any((config.tls_cert, config.tls_key, config.tls_ca)):
+        missing = [key for key in ("tls_cert", "tls_key", "tls_ca") if not getattr(config, key)]
+        if missing:
+            raise ConfigError(
+                f"cannot enable TLS between members: the TLS settings are incomplete; also set {' and '.join(missing)}"
+            )
+    if config.admin_token_file and not config.token_file:
+        raise ConfigError("admin_token_file requires token_file: set token_file, or remove admin_token_file")
+    if config.auth_reads == "on" and not config.token_file:
+        raise ConfigError("auth_reads requires token_file: set token_file, or set auth_reads to off")
+    if config.auth_reads == "on" and config.auth_writes == "off":
+        raise ConfigError(
+            "auth_reads is on but auth_writes is off, so clients without the API token could write data that they "
+            "cannot read: set auth_writes to on, or auth_reads to off"
+        )
+
+
+def _check_http_tls(config: AgentConfig) -> None:
+    name = config.http_tls_server_name
+    missing = [key for key in ("http_tls_cert", "http_tls_key") if not getattr(config, key)]
+    if missing and any(
+        (config.http_tls_cert, config.http_tls_key, config.http_tls_ca, name, config.http_tls_only == "on")
+    ):
+        raise ConfigError(
+            f"cannot enable TLS on the HTTP API: the http_tls settings are incomplete; also set {' and '.join(missing)}"
+        )
+    if name and not (re.fullmatch(r"([-\w]{1,63}\.)*[-\w]{1,63}\.?", name, re.ASCII) or _is_ipv6(name)):
+        raise ConfigError(
+            f"http_tls_server_name {name!r} is not a valid host name: give one DNS name or IP address, without a "
+            "scheme, a port or a wildcard"
+        )
+
+
+def _own_route(config: AgentConfig, name: MemberId) -> OwnRoute:
+    if not (config.pod_uid and config.pod_ips and config.namespace):
+        raise ConfigError("direct_route requires pod_uid, pod_ips and namespace: set them from the downward API")
+    ports = tuple(map(_parse_port, (config.direct_route_ports or f"http={config.http_port}").split(",")))
+    pod = PodReference(name, config.pod_uid, config.namespace)
+    try:
+        return own_route(config.direct_route, pod, config.node_name, config.pod_ips.split(","), ports)
+    except ValueError as error:
+        raise ConfigError(f"the pod_ips setting is invalid: {error}") from None
+
+
+def _parse_namespaces(text: str) -> tuple[str, ...]:
+    names = tuple(dict.fromkeys(name.strip() for name in text.split(",") if name.strip()))
+    for name in names:
+        if not re.fullmatch(_DNS_LABEL, name):
+            raise ConfigError(f"leader_services: {name!r} is not a valid namespace name")
+    return names
+
+
+def _parse_leases(text: str) -> tuple[ReleasedLease, ...]:
+    try:
+        return parse_leases(text)
+    except ValueError as error:
+        raise ConfigError(f"release_leases: {error}") from None
+
+
+def _parse_port(text: str) -> EndpointPort:
+    match = re.fullmatch(r"(?P<name>[a-z0-9-]+)=(?P<port>[0-9]{1,5})(/(?P<protocol>TCP|UDP|SCTP))?", text.strip())
+    if match is None or not 1 <= int(match["port"]) <= 65535:
+        raise ConfigError(
+            f"invalid entry {text!r} in the direct_route_ports setting: use the form NAME=PORT or NAME=PORT/UDP, with "
+            "a lower-case NAME and a PORT from 1 to 65535"
+        )
+    return EndpointPort(match["name"], int(match["port"]), match["protocol"] or "TCP")
+
+
+def split_member_name(name: str) -> tuple[str, int]:
+    """Split a member name into its prefix and ordinal. Raise `ConfigError` if it does not have the form `NAME-0`."""
+    match = _NAME.fullmatch(name)
+    if match is None:
+        raise ConfigError(
+            f"invalid member name {name!r}: it must be a valid host name that ends in an ordinal, such as raftq-0; "
+            "the ordinal must be between 0 and 99999, and must not have leading zeros"
+        )
+    return match["prefix"], int(match["ordinal"])
+
+
+def _parse_peers(text: str) -> dict[MemberId, HostPort]:
+    peers: dict[MemberId, HostPort] = {}
+    for item in filter(None, (part.strip() for part in text.split(","))):
+        name, equals, address = (part.strip() for part in item.partition("="))
+        if not equals:
+            raise ConfigError(f"invalid entry {item!r} in the peers setting: use the form NAME-0=HOST:PORT")
+        split_member_name(name)
+        if name in peers:
+            raise ConfigError(f"the peers setting lists {name} twice: remove one of the entries")
+        peers[MemberId(name)] = parse_address("peers", address)
+    return peers
+
+
+def _parse_priorities(text: str) -> dict[int, int]:
+    priorities: dict[int, int] = {}
+    for item in filter(None, (part.strip() for part in text.split(","))):
+        if not re.fullmatch("[0-9]{1,5}=-?[0-9]{1,9}", item):
+            raise ConfigError(
+                f"invalid entry {item!r} in the leader_priority setting: use the form ORDINAL=PRIORITY, such as 0=10"
+            )
+        ordinal, _, priority = item.partition("=")
+        priorities[int(ordinal)] = int(priority)
+    return priorities
+
+
+def parse_address(setting: str, text: str) -> HostPort:
+    """Parse `host:port`, with an IPv6 host in square brackets. Raise `ConfigError` if it is invalid."""
+    given, _, port = text.rpartition(":")
+    host = _without_brackets(given)
+    valid = _is_ipv6(host) if host != given else re.fullmatch(_HOST, host)
+    if not valid or not re.fullmatch("[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
+        raise ConfigError(
+            f"invalid address {text!r} in the {setting} setting: use the form HOST:PORT, with a PORT from 1 to 65535 "
+            "and any IPv6 address in square brackets"
+        )
+    return HostPort(host, int(port))
+
+
+def _without_brackets(host: str) -> str:
+    """Remove the square brackets around an IPv6 address, if it has any."""
+    return host[1:-1] if host.startswith("[") and host.endswith("]") else host
+
+
+def _is_ipv6(host: str) -> bool:
+    try:
+        ipaddress.IPv6Address(host)
+    except ValueError:
+        return False
+    return host.isprintable() and " " not in host  # `ipaddress` accepts almost anything as the zone ID
+
+
+def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[MemberId, HostPort]) -> tuple[MemberId, ...]:
+    """Return the members that bootstrap a new cluster, lowest ordinal first."""
+    size = config.initial_cluster_size if config.initial_cluster_size is not None else len(peers) or 3
+    if not 1 <= size <= _MAX_MEMBERS:
+        raise ConfigError(f"initial_cluster_size is {size}, but must be between 1 and {_MAX_MEMBERS}")
+    ordinals = range(config.first_ordinal, config.first_ordinal + size)
+    members = tuple(MemberId(f"{name_prefix}-{ordinal}") for ordinal in ordinals)
+    if peers and not (
+        peers.keys() >= set(members) and all(split_member_name(peer)[0] == name_prefix for peer in peers)
+    ):
+        raise ConfigError(
+            f"the peers setting must include every initial member ({', '.join(members)}), and every name must "
+            f"have the same prefix; the setting lists {', '.join(sorted(peers))}"
+        )
+    return members
+
+
+def _resolve_timings(config: AgentConfig) -> RaftTimings:
+    """Return the heartbeat interval and election timeouts. Raise `ConfigError` if they are inconsistent.
+
+    Unset values come from the profile. An unset minimum election timeout is capped at half of the maximum, and an unset
+    heartbeat interval at 25% of the minimum election timeout.
+    """
+    profile = PROFILES[config.profile]
+    maximum = config.maximum_election_timeout_ms or profile.maximum_election
+    minimum = config.minimum_election_timeout_ms or min(profile.minimum_election, maximum / 2)
+    timings = RaftTimings(config.heartbeat_ms or min(profile.heartbeat, minimum / 4), minimum, maximum)
+    if timings.minimum_election < 2 * timings.heartbeat:
+        raise ConfigError(
+            f"minimum_election_timeout_ms ({timings.minimum_election:g}) must be at least twice heartbeat_ms "
+            f"({timings.heartbeat:g}), so that a single lost heartbeat does not cause an election"
+        )
+    if timings.maximum_election <= timings.minimum_election:
+        raise ConfigError(
+            f"maximum_election_timeout_ms ({timings.maximum_election:g}) must exceed minimum_election_timeout_ms "
+            f"({timings.minimum_election:g}), so that members do not start elections simultaneously and split the vote"
+        )
+    return timings
+
+
+def _advertised_http(config: AgentConfig, name: MemberId, peers: Mapping[MemberId, HostPort]) -> str:
+    if config.advertise_http:
+        parse_address("advertise_http", config.advertise_http)
+        return config.advertise_http
+    host = peers[name].host if peers else f"{name}.{config.service}.{config.namespace}.svc"
+    return f"[{host}]:{config.http_port}" if ":" in host else f"{host}:{config.http_port}"
