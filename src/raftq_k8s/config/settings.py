@@ -5,6 +5,7 @@ generated from `AgentConfig`. `loader.py` reads the values, and `resolve.py` che
 """
 
 from collections.abc import Mapping
+from itertools import pairwise
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -563,79 +564,22 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """Warnings about the deprecated settings that the user specified. This field is not itself a setting."""
 
 
+_FIRST_SETTINGS = {
+    "Member": "name",
+    "Addresses": "raft_host",
+    "Cluster": "peers",
+    "Timeouts": "profile",
+    "Limits": "body_limit_bytes",
+    "Security": "token_file",
+    "Kubernetes": "kubernetes",
+    "Shutdown": "quorum_wait_ms",
+    "Application": "application_mode",
+    "Logs": "log_format",
+}
+_KEYS = AgentConfig.__struct_fields__
 SECTIONS: Mapping[str, tuple[str, ...]] = {
-    "Member": ("name", "data", "reserve_bytes"),
-    "Addresses": ("raft_host", "raft_port", "http_host", "http_port", "advertise_http"),
-    "Cluster": (
-        "peers",
-        "service",
-        "namespace",
-        "cluster_domain",
-        "initial_cluster_size",
-        "first_ordinal",
-        "nofailover",
-        "leader_priority",
-        "leader_zone",
-        "follow_pod_readiness",
-        "max_voters",
-        "replace_dead_after_s",
-        "lease_reads",
-    ),
-    "Timeouts": ("profile", "heartbeat_ms", "minimum_election_timeout_ms", "maximum_election_timeout_ms"),
-    "Limits": (
-        "body_limit_bytes",
-        "connection_limit",
-        "client_connection_limit",
-        "client_request_limit",
-        "namespace_election_limit",
-        "namespace_candidate_limit",
-        "namespace_join_limit",
-    ),
-    "Security": (
-        "token_file",
-        "admin_token_file",
-        "metrics_token_file",
-        "auth_reads",
-        "pod_token_review",
-        "auth_writes",
-        "ui",
-        "auth_secret",
-        "http_tls_cert",
-        "http_tls_key",
-        "http_tls_ca",
-        "http_tls_server_name",
-        "http_tls_only",
-        "tls_cert",
-        "tls_key",
-        "tls_ca",
-        "peer_secret_file",
-    ),
-    "Kubernetes": (
-        "kubernetes",
-        "pod_uid",
-        "label_key",
-        "pod_selector",
-        "pod_ips",
-        "node_name",
-        "direct_route",
-        "direct_route_ports",
-        "leader_services",
-        "release_leases",
-    ),
-    "Shutdown": ("quorum_wait_ms", "endpoint_settle_ms"),
-    "Application": (
-        "application_mode",
-        "application_exec",
-        "application_webhook",
-        "application_file",
-        "application_status_source",
-        "application_stop_timeout_ms",
-        "application_start_timeout_ms",
-        "application_unhealthy_after_ms",
-        "application_health_check",
-        "application_watchdog",
-    ),
-    "Logs": ("log_format", "log_level", "trace"),
+    title: _KEYS[_KEYS.index(first) : _KEYS.index(end)]
+    for title, (first, end) in zip(_FIRST_SETTINGS, pairwise([*_FIRST_SETTINGS.values(), "warnings"]), strict=True)
 }
 """The settings in each section of the help and the documentation, by section title."""
 
