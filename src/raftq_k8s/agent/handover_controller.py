@@ -7,21 +7,19 @@ second, except during the back-off after a failed attempt.
 """
 
 import asyncio
-import contextlib
 import logging
 import math
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 from raftq_k8s.agent.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
+from raftq_k8s.api.parts import HealthWatch
 from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.controllers.pod_readiness import PodReadiness
-from raftq_k8s.features.application.application_controller import ApplicationController
-from raftq_k8s.features.application.health_watch import PermanentApplicationWatch
 from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.handover import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
 from raftq_k8s.node.health_history import ReadinessHistory
@@ -45,6 +43,16 @@ The back-off reaches its maximum with fewer handovers than this.
 log = logging.getLogger(__name__)
 
 
+class HealthCheck(HealthWatch, Protocol):
+    """The health check of an application that runs in every pod. `PermanentApplicationWatch` implements it."""
+
+    has_failed: bool
+    on_failure: Callable[[], object]
+
+    @property
+    def unhealthy_for_s(self) -> float: ...
+
+
 class HandoverController:
     def __init__(
         self,
@@ -52,23 +60,20 @@ class HandoverController:
         member: MemberId,
         *,
         successors: Successors,
-        pods: PodReadiness | None,
-        follows_readiness: bool,
-        health_check: PermanentApplicationWatch | None,
-        application: ApplicationController | None = None,
+        health_check: HealthCheck | None,
+        application: Application | None = None,
         may_lead: Callable[[], bool] = lambda: True,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create a controller that transfers leadership if the pod or the application of `member` is unhealthy.
 
-        `pods` is `None` outside of Kubernetes. If `application` is given, it is stopped before each transfer. `clock`
-        returns seconds.
+        If `application` is given, it is stopped before each transfer. `clock` returns seconds.
         """
         self._node = node
         self._member = member
         self._successors = successors
-        self._pods = pods
-        self.follows_readiness = follows_readiness
+        self._pods = pods = successors.pods
+        self.follows_readiness = successors.follows_readiness
         self._health_check = health_check
         self._application = application
         self._may_lead = may_lead
@@ -202,10 +207,9 @@ class HandoverController:
         if handover.adds_back_off:
             self._handovers.append(self._clock())  # the successor may ask for it before the transfer returns
         try:
-            async with contextlib.nullcontext() if self._application is None else self._application.suspended():
-                leader = await self._node.transfer_leadership(
-                    handover.successor, _TRANSFER_TIMEOUT_S, cause=handover.cause
-                )
+            leader = await suspend_and_transfer(
+                self._node, self._application, handover.successor, _TRANSFER_TIMEOUT_S, handover.cause
+            )
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             if handover.adds_back_off:
                 self._handovers.pop()

@@ -13,17 +13,16 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
 
 import msgspec
 
 from raftq_k8s.agent.successors import LONG_WAIT_S, Successors
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.features.application.application_controller import ApplicationController
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
+from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
@@ -82,7 +81,7 @@ class PreferenceController:
         kube: KubeClient | None,
         service: str,
         successors: Successors,
-        application: ApplicationController | None = None,
+        application: Application | None = None,
         is_shutting_down: Callable[[], bool] = lambda: False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -171,14 +170,10 @@ class PreferenceController:
             self._loop.resolved("the pods' availability zones can be read again")
 
     async def _transfer(self, target: MemberId) -> None:
-        suspended: AbstractAsyncContextManager[None] = (
-            nullcontext() if self._application is None else self._application.suspended()
-        )
         try:
-            async with suspended:
-                leader = await self._node.transfer_leadership(
-                    target, _TRANSFER_TIMEOUT_S, cause=TransferCause.PREFERENCE
-                )
+            leader = await suspend_and_transfer(
+                self._node, self._application, target, _TRANSFER_TIMEOUT_S, TransferCause.PREFERENCE
+            )
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             self._failed_transfers += 1
             log.warning(

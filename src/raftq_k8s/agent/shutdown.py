@@ -25,8 +25,8 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from raftq_k8s.controllers.operator import Operator
-from raftq_k8s.features.application.application_controller import ApplicationController
 from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.node.application import Application
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus, TransferCause
@@ -70,7 +70,7 @@ class Shutdown:
         redirect_clients: Callable[[], None],
         choose_successor: Callable[[TransferCause], Awaitable[MemberId]],
         keep_handing_over: Callable[[bool], None],
-        application: ApplicationController | None,
+        application: Application | None,
         pods: Operator | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:

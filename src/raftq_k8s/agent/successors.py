@@ -52,8 +52,8 @@ class Successors:
         """`pods` is `None` outside of Kubernetes. With a health check, a member that does not answer is unhealthy."""
         self._node = node
         self._member = member
-        self._pods = pods
-        self._follows_readiness = follows_readiness
+        self.pods = pods
+        self.follows_readiness = follows_readiness
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._ask = ask
         self._clock = clock
@@ -108,7 +108,7 @@ class Successors:
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
                 answered=peer.name in answers,
-                outdated=self._pods is not None and self._pods.revision(peer.name) == self._pods.revision(self._member),
+                outdated=self.pods is not None and self.pods.revision(peer.name) == self.pods.revision(self._member),
                 preference=self.preference(peer.name),
                 since_leading_s=time.time() - led_until.get(peer.name, -math.inf),
                 since_attempt_s=now - tried_at.get(peer.name, -math.inf),
@@ -117,10 +117,10 @@ class Successors:
         return [complete(peer) for peer in connected_voters(self._member, self._node.members.statuses())]
 
     def _pod(self, name: MemberId, answer: PeerHealth) -> PodHealth | None:
-        pod = None if self._pods is None else self._pods.health(name)
-        if not self._follows_readiness:
+        pod = None if self.pods is None else self.pods.health(name)
+        if not self.follows_readiness:
             return PodHealth(ready=True, terminating=pod is not None and pod.terminating)
-        if self._pods is not None and self._pods.has_lost_api and answer.pod_ready is not None:
+        if self.pods is not None and self.pods.has_lost_api and answer.pod_ready is not None:
             return PodHealth(answer.pod_ready)
         return pod
 
@@ -129,10 +129,10 @@ class Successors:
 
         A rollout deletes the leader's pod as soon as the previous pod is Ready, and the watch may not show that yet.
         """
-        if self._pods is None or self._clock() - self._reread_at < _REREAD_INTERVAL_S:
+        if self.pods is None or self._clock() - self._reread_at < _REREAD_INTERVAL_S:
             return
         if any(peer.pod != READY for peer in self.peers({})):
             self._reread_at = self._clock()
             with contextlib.suppress(KubeError, TimeoutError):
                 async with asyncio.timeout(SHORT_WAIT_S):
-                    await self._pods.refresh()
+                    await self.pods.refresh()

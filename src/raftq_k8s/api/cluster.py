@@ -7,7 +7,6 @@ can carry out are redirected to it.
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, nullcontext
 from itertools import chain
 from typing import Annotated
 
@@ -33,11 +32,11 @@ from raftq_k8s.api.parts import Handovers
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
 from raftq_k8s.control_loop import loop_time
-from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import MemberStatus, NodeStatus
+from raftq_k8s.node.status import MemberStatus, NodeStatus, TransferCause
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
@@ -107,7 +106,7 @@ class ClusterApi:
     def __init__(
         self,
         raftq: Raftq,
-        application: ApplicationController | None,
+        application: Application | None,
         timeout_s: float,
         own_answer: Callable[[], Answer],
         *,
@@ -223,8 +222,10 @@ class ClusterApi:
         try:
             if target is None and self._handover is not None:
                 target = await self._handover.successor_on_request()
-            async with self._application_suspended(target):
-                leader = await self._raftq.transfer_leadership(target, self._timeout_s)
+            application = self._application if self._can_take_over(target) else None
+            leader = await suspend_and_transfer(
+                self._raftq, application, target, self._timeout_s, TransferCause.REQUESTED
+            )
         except InvalidTransferTarget as error:
             detail = f"{error}; no transfer was started"  # the application may already have been stopped
             raise Problem(409, "transfer-refused", "Transfer refused", detail) from None
@@ -232,17 +233,11 @@ class ClusterApi:
             raise Problem(503, "transfer-failed", "Transfer failed", str(error), headers=RETRY_AFTER) from None
         return json_response({"leader": leader, "term": self._raftq.leadership().term})
 
-    def _application_suspended(self, target: MemberId | None) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that keeps this pod's application stopped during a transfer to `target`.
-
-        The context manager does nothing if this agent manages no application, or if `target` is not a connected voter.
-        If `target` is `None`, any other connected voter is enough.
-        """
+    def _can_take_over(self, target: MemberId | None) -> bool:
+        """Return whether `target` is a connected voter. If `target` is `None`, any other connected voter is enough."""
         status = self._raftq.status()
         candidates = set(status.voters) & set(status.connected) - {status.member}
-        if self._application is None or not (candidates if target is None else target in candidates):
-            return nullcontext()
-        return self._application.suspended()
+        return bool(candidates) if target is None else target in candidates
 
     # ----------------------------------------------------------------------------------------------------------- pause
 

@@ -11,14 +11,13 @@ from raftq_k8s.controllers.direct_route import DirectRouteController
 from raftq_k8s.controllers.label.controller import LabelController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.discovery.poller import DiscoveryPoller
-from raftq_k8s.features.application.application_controller import ApplicationController
-from raftq_k8s.features.application.health_watch import PermanentApplicationWatch, StartedApplicationWatch
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leases.registry import ReleasedLeases
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.runtime import Manager
+from raftq_k8s.node.application import Application
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
@@ -51,6 +50,11 @@ class KubernetesParts(Protocol):
     tokens: PodTokens
 
 
+class HealthWatch(Protocol):
+    @property
+    def is_healthy(self) -> bool: ...
+
+
 class Handovers(Protocol):
     """The controller that moves leadership away from an unhealthy pod. The `agent` package implements it."""
 
@@ -69,8 +73,8 @@ class AgentParts(NamedTuple):
     transport: WebsocketTransport | None = None
     discovery: DiscoveryPoller | None = None
     pods: KubernetesParts | None = None
-    application: ApplicationController | None = None
-    health_watch: StartedApplicationWatch | PermanentApplicationWatch | None = None
+    application: Application | None = None
+    health_watch: HealthWatch | None = None
     handover: Handovers | None = None
     loop: LoopStatistics | None = None
     elections: Elections | None = None

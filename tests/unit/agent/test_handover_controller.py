@@ -78,8 +78,6 @@ class Leader:
             self,
             "raftq-0",
             successors=self.successors,
-            pods=self.pods,
-            follows_readiness=True,
             health_check=health_check,
             application=application,
             may_lead=lambda: self.may_lead,
