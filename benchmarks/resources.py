@@ -12,7 +12,7 @@ import msgspec
 
 from benchmarks.agents import cpu_s, peak_rss_mib, pss_mib, rss_mib, running_agents
 from benchmarks.load import load
-from raftq_k8s.api.openapi import OPERATIONS
+from raftq_k8s.agent.features import OPERATIONS
 from raftq_k8s.cli.bench import KEYS, VALUE, BenchRequest, Server, put_requests
 from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster
 from raftq_k8s.raft.membership import BootstrapRecord, Member, Membership

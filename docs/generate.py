@@ -32,15 +32,13 @@ import yaml
 from typer.main import get_command
 
 from deploy.grafana.dashboards import DASHBOARDS, dashboard_json
+from raftq_k8s.agent.features import CONTROLLERS, METRICS, OPERATIONS
 from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
-from raftq_k8s.api.metric_definitions import METRICS
-from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
-from raftq_k8s.controllers.operator import CONTROLLERS
 from raftq_k8s.features.application.hooks import ApplicationState
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import LeaseStatus
@@ -105,7 +103,8 @@ def _test_files(tests: Sequence[Path]) -> str:
 
 
 def route_table(_: str) -> str:
-    rows = [f"| `{method} {path}` | {operation.summary} |" for (method, path), operation in OPERATIONS.items()]
+    routes = sorted(OPERATIONS, key=lambda route: (not route[1].startswith("/v1/"), route[1]))
+    rows = [f"| `{method} {path}` | {OPERATIONS[method, path].summary} |" for method, path in routes]
     return "\n".join(["| Request | Purpose |", "| --- | --- |", *rows]) + "\n"
 
 

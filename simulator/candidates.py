@@ -188,7 +188,8 @@ class SimulatedContainer:
     def start_instance(self) -> None:
         """Restart the container, which kills all of its processes.
 
-        The termination log of the previous instance identifies the program that it ran (see `features/singletons/program_end.py`).
+        The termination log of the previous instance identifies the program that it ran (see
+        `features/singletons/program_end.py`).
         """
         if self.name and (key := self._wrapper.unreported_key) is not None:
             self._send(ElectionRequest("recorded", {"key": key}, 0.0), lambda answer: None, lambda: False)

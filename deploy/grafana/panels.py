@@ -19,7 +19,7 @@ from grafana_foundation_sdk.builders.timeseries import Panel as TimeSeries
 from grafana_foundation_sdk.models import common, dashboard
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
-from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.agent.features import METRICS
 
 SOURCE: Final = dashboard.DataSourceRef("prometheus", "$datasource")
 
@@ -44,7 +44,7 @@ def select(query: str, labels: str) -> str:
     def selected(found: re.Match[str]) -> str:
         name, brace = found.groups()
         if name not in _SERIES:
-            raise ValueError(f"{name} is not in raftq_k8s.api.metric_definitions.METRICS: {query}")
+            raise ValueError(f"{name} is not in raftq_k8s.agent.features.METRICS: {query}")
         return f"{name}{{{labels}{',' if brace else '}'}"
 
     return _NAME.sub(selected, query)

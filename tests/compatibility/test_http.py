@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
 
-from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.agent.features import METRICS
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from raftq_k8s.client.http import HttpResponse
 from tests.support.agents.patient_cluster import PatientCluster

@@ -25,11 +25,8 @@ def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> Ope
         leaderless_ms=LEADERLESS_ELECTION_TIMEOUTS * resolved.timings.maximum_election,
         recovered=read_recovery_record(Path(config.data)),
         direct_route=resolved.direct_route,
-        service_namespaces=resolved.leader_services,
-        released_leases=resolved.released_leases,
         auth_secret=Path(config.auth_secret) if config.auth_secret else None,
         token_files=_token_files(resolved),
-        reviews_pod_tokens=config.pod_token_review == "on",
     )
 
 

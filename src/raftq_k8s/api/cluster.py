@@ -6,7 +6,7 @@ can carry out are redirected to it.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import chain
 from typing import Annotated
 
@@ -14,17 +14,18 @@ import msgspec
 from aiohttp import hdrs, web
 from msgspec.structs import asdict
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster_view import Answer, ClusterView, Collector
 from raftq_k8s.api.http import (
     CHUNK_BYTES,
     JSON,
     JsonReader,
-    Route,
     encode_json,
     json_response,
     path_parameter,
     redirect_to_leader,
+    route,
     stream_response,
 )
 from raftq_k8s.api.member_client import Credentials, MemberTls
@@ -36,7 +37,7 @@ from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import MemberStatus, NodeStatus, TransferCause
+from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, TransferCause
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
@@ -102,6 +103,12 @@ class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     reason: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)] = ""
 
 
+_MEMBER = spec.parameter("path", "name", {"type": "string", "minLength": 1}, "name of the member")
+_INCARNATION = spec.parameter(
+    "query", "incarnation", spec.TEXT, "make the change only if the member has this incarnation ID"
+)
+
+
 class ClusterApi:
     def __init__(
         self,
@@ -137,28 +144,21 @@ class ClusterApi:
         sent no backup since it started.
         """
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/leader", Access.READ, self.get_leader)
-        yield Route("GET", "/v1/leader", Access.READ, self.get_leader)
-        yield Route("GET", "/v1/cluster", Access.READ, self.get_cluster)
-        yield Route("GET", "/v1/members", Access.READ, self.get_members)
-        yield Route("DELETE", "/v1/members/{name}", Access.ADMINISTER, self.remove_member)
-        yield Route("POST", "/v1/members/{name}/promote", Access.ADMINISTER, self.promote_learner)
-        yield Route("POST", "/v1/transfer", Access.ADMINISTER, self.transfer_leadership)
-        yield Route("GET", "/v1/pause", Access.READ, self.get_pause)
-        yield Route("POST", "/v1/pause", Access.ADMINISTER, self.pause)
-        yield Route("DELETE", "/v1/pause", Access.ADMINISTER, self.resume)
-        yield Route("GET", "/v1/history", Access.READ, self.get_history)
-        yield Route("GET", "/v1/snapshot", Access.READ, self.get_snapshot)
-
+    @route("GET /leader", Access.READ, spec.response(LeaderStatus))
+    @route("GET /v1/leader", Access.READ, spec.response(LeaderStatus))
     async def get_leader(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get the current leader."""
         status = self._raftq.status()
         if status.leader is None:
             raise no_leader("this member does not currently know of a leader: retry later; nothing was done")
         return web.Response(body=encode_leader(status), headers={hdrs.CONTENT_TYPE: JSON})
 
+    @route("GET /v1/cluster", Access.READ, spec.response(ClusterView))
     async def get_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Respond with the state of all members. Concurrent requests share the same queries to the other members."""
+        """Get the state of the whole cluster, which this agent collects from all members.
+
+        Concurrent requests share the same queries to the other members.
+        """
         if self._view is None or self._view.done():
             credentials = Credentials.of_client(request) if self._needs_token else None
             self._view = asyncio.create_task(self._ask_members(credentials))
@@ -170,7 +170,9 @@ class ClusterApi:
 
     # --------------------------------------------------------------------------------------------------------- members
 
+    @route("GET /v1/members", Access.READ, spec.response(MemberList))
     async def get_members(self, request: web.BaseRequest) -> web.StreamResponse:
+        """List the members and their state."""
         leadership = self._raftq.leadership()
         members = tuple(
             MemberReport(
@@ -182,12 +184,30 @@ class ClusterApi:
         )
         return json_response(MemberList(leadership.term, leadership.leader, members))
 
+    @route(
+        "DELETE /v1/members/{name}",
+        Access.ADMINISTER,
+        spec.response(spec.fields(name=spec.TEXT, incarnation=spec.TEXT)) | spec.REDIRECTED,
+        {404: "the member does not exist, or `incarnation` does not match", **spec.REFUSED},
+        (_MEMBER, _INCARNATION),
+    )
     async def remove_member(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Remove a member. If its agent starts again, it archives its old data and rejoins as a new member."""
+        """Remove a member from the cluster permanently.
+
+        If its agent starts again, it archives its old data and rejoins as a new member.
+        """
         redirect_to_leader(self._raftq, request)
         return await self._change(RemoveMember(self._find_member(request)))
 
+    @route(
+        "POST /v1/members/{name}/promote",
+        Access.ADMINISTER,
+        spec.response(spec.fields(name=spec.TEXT, incarnation=spec.TEXT)) | spec.REDIRECTED,
+        {404: "the member does not exist, or `incarnation` does not match", **spec.REFUSED},
+        (_MEMBER, _INCARNATION),
+    )
     async def promote_learner(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Promote a learner to a voter."""
         redirect_to_leader(self._raftq, request)
         return await self._change(PromoteLearner(self._find_member(request)))
 
@@ -208,8 +228,19 @@ class ClusterApi:
 
     # -------------------------------------------------------------------------------------------------------- transfer
 
+    @route(
+        "POST /v1/transfer",
+        Access.ADMINISTER,
+        spec.response(spec.fields(leader=spec.TEXT, term=spec.NUMBER)) | spec.REDIRECTED,
+        {
+            409: "the agent refused to start the transfer for the reason given in `detail`",
+            503: "the agent cannot serve the request now, or the transfer failed or timed out: check which member "
+            "is the leader before you retry",
+        },
+        body=spec.body(TransferRequest, required=False),
+    )
     async def transfer_leadership(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Transfer leadership, and respond with the new leader.
+        """Transfer leadership to another member.
 
         Writes that arrive during the transfer wait for the new leader. If this agent manages an application, it stops
         the application first, so that the successor's application can start without delay.
@@ -241,27 +272,57 @@ class ClusterApi:
 
     # ----------------------------------------------------------------------------------------------------------- pause
 
+    @route("GET /v1/pause", Access.READ, spec.response(spec.fields(paused=spec.TEXT_OR_NULL)))
     async def get_pause(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get whether automatic membership changes and leadership transfers are paused, and why."""
         return json_response({"paused": self._raftq.state.paused})
 
+    @route(
+        "POST /v1/pause",
+        Access.ADMINISTER,
+        spec.response(spec.fields(paused=spec.TEXT, revision=spec.NUMBER)),
+        body=spec.body(PauseRequest, required=False),
+    )
     async def pause(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Pause automatic promotions, removals and transfers. Elections and manual changes still work."""
+        """Pause automatic membership changes and leadership transfers.
+
+        Elections and manual changes still work.
+        """
         reason = (await self._pause_requests.read(request)).reason
         recorded = await self._raftq.submit(PauseCluster(reason), self._timeout_s)
         return json_response({"paused": reason, "revision": recorded.revision})
 
+    @route(
+        "DELETE /v1/pause", Access.ADMINISTER, spec.response(spec.fields(paused={"type": "null"}, revision=spec.NUMBER))
+    )
     async def resume(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Resume automatic membership changes and transfers. This succeeds even if the cluster is not paused."""
+        """Resume automatic membership changes and leadership transfers.
+
+        This succeeds even if the cluster is not paused.
+        """
         recorded = await self._raftq.submit(ResumeCluster(), self._timeout_s)
         return json_response({"paused": None, "revision": recorded.revision})
 
     # -------------------------------------------------------------------------------------------- history and snapshots
 
+    @route("GET /v1/history", Access.READ, spec.response(spec.fields(failovers={"type": "array", "items": Failover})))
     async def get_history(self, request: web.BaseRequest) -> web.StreamResponse:
+        """List the last 50 leader changes that this member recorded."""
         return json_response({"failovers": self._own_answer().failovers})
 
+    @route(
+        "GET /v1/snapshot",
+        Access.READ,
+        spec.response(
+            {"type": "string", "format": "binary"},
+            content_type="application/octet-stream",
+            X_Raftq_Applied_Index="index of the last Raft log entry included in the backup",
+            X_Raftq_Term="current Raft term",
+            X_Raftq_Cluster="ID of the cluster",
+        ),
+    )
     async def get_snapshot(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Stream a point-in-time snapshot of the state as a backup file.
+        """Download a backup of this member's copy of the data, which may lack the latest writes.
 
         The file has a trailing checksum, so an incomplete download cannot be restored by mistake.
         """

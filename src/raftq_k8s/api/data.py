@@ -21,9 +21,9 @@ from urllib.parse import unquote_to_bytes
 
 from aiohttp import hdrs, web
 
-from raftq_k8s.api import problems
+from raftq_k8s.api import problems, spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, Route, encode_json, redirect_if_asked, stream_response
+from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, encode_json, redirect_if_asked, route, stream_response
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.transactions import MAX_INTEGER, MAX_KEY_BYTES, DocumentWriter, key_too_long
 from raftq_k8s.node.errors import NoLeader
@@ -41,6 +41,62 @@ MAX_LARGE_READS = 4
 
 _ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
+_WRITTEN = spec.fields(revision=spec.NUMBER)
+_KEY_IN_PATH = spec.parameter(
+    "path", "key", spec.KEY, "name of the key, which is the rest of the path and may contain slashes"
+)
+_CONSISTENCY = spec.parameter(
+    "query",
+    "consistency",
+    {"enum": ["linearizable", "lease", "local"], "default": "linearizable"},
+    "consistency level of the read",
+)
+_TAG_PATTERN = r'^(\*|"[0-9]{1,18}")$'
+_IF_MATCH = spec.parameter(
+    "header",
+    "If-Match",
+    spec.matching(_TAG_PATTERN),
+    "perform the request only if the current revision matches this entity tag",
+)
+_IF_CHANGED = spec.parameter(
+    "header",
+    "If-None-Match",
+    spec.matching(_TAG_PATTERN),
+    "return the data only if its revision differs from this entity tag",
+)
+_IF_ABSENT = spec.parameter(
+    "header",
+    "If-None-Match",
+    spec.matching(r"^\*$"),
+    "write only if the key does not exist; always fails for `/v1/data` itself",
+)
+_READ = (_CONSISTENCY, spec.REDIRECT, _IF_MATCH, _IF_CHANGED)
+_READ_RESPONSES = (
+    spec.response(
+        spec.ANY,
+        "the stored JSON value, or with `prefix`, the matching keys with their values and revisions",
+        ETag="revision of the key, or of the whole document if the path has no key",
+        X_Raftq_Applied_Index="the response reflects all writes up to this revision",
+    )
+    | {304: {"description": "the revision still matches If-None-Match"}}
+    | spec.REDIRECTED
+)
+_READ_PROBLEMS = {
+    409: "the document is not a JSON object, so it has no keys",
+    412: "the current revision does not match If-Match",
+    429: spec.OVERLOADED,
+}
+_WRITE = (spec.REDIRECT, _IF_MATCH, _IF_ABSENT, spec.IDEMPOTENCY_KEY)
+_WRITE_RESPONSES = (
+    spec.response(_WRITTEN, "the write was committed and applied", ETag="revision of the write")
+    | spec.response(
+        _WRITTEN, "the write was committed and applied, and created the key", ETag="revision of the write", status=201
+    )
+    | spec.REDIRECTED
+)
+_LONG_KEY = {414: "the key is too long"}
+_KEY_PROBLEMS = {404: "the key does not exist", **_LONG_KEY}
+
 
 class DataApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
@@ -52,27 +108,11 @@ class DataApi:
         self._caught_up = False
         self._large_reads = 0
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v1/data", Access.READ, self.get_document)
-        yield Route("PUT", "/v1/data", Access.WRITE, self.put_document)
-        yield Route("PATCH", "/v1/data", Access.WRITE, self.patch_document)
-        yield Route("GET", "/v1/data/{key}", Access.READ, self.get_key)
-        yield Route("PUT", "/v1/data/{key}", Access.WRITE, self.put_key)
-        yield Route("DELETE", "/v1/data/{key}", Access.WRITE, self.delete_key)
-
     # --------------------------------------------------------------------------------------------------------- one key
 
-    async def put_key(self, request: web.BaseRequest) -> web.StreamResponse:
-        key = key_of(request)
-        redirect_if_asked(self._raftq, request)
-        body = await self._bodies.read(request)
-        try:
-            value = validate_value(body)
-        except InvalidJson as error:
-            raise problems.not_json(error) from None
-        return await self._write(request, key, commands.PutKey(key, value))
-
+    @route("GET /v1/data/{key}", Access.READ, _READ_RESPONSES, _READ_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_READ))
     async def get_key(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Read a key."""
         key = key_of(request)
         redirect_if_asked(self._raftq, request)
         await self._wait_readable(request)
@@ -92,10 +132,36 @@ class DataApi:
             return await stream_response(request, headers, chunks, len(value))
         return web.Response(headers=headers, body=value)
 
-    async def delete_key(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Delete a key, or respond with 404 if it does not exist.
+    @route(
+        "PUT /v1/data/{key}",
+        Access.WRITE,
+        _WRITE_RESPONSES,
+        spec.WRITE_PROBLEMS | _LONG_KEY,
+        (_KEY_IN_PATH, *_WRITE),
+        spec.body(spec.ANY),
+    )
+    async def put_key(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Set a key."""
+        key = key_of(request)
+        redirect_if_asked(self._raftq, request)
+        body = await self._bodies.read(request)
+        try:
+            value = validate_value(body)
+        except InvalidJson as error:
+            raise problems.not_json(error) from None
+        return await self._write(request, key, commands.PutKey(key, value))
 
-        A client that retries a successful delete without `Idempotency-Key` also gets 404.
+    @route(
+        "DELETE /v1/data/{key}",
+        Access.WRITE,
+        _WRITE_RESPONSES,
+        spec.WRITE_PROBLEMS | _KEY_PROBLEMS,
+        (_KEY_IN_PATH, *_WRITE),
+    )
+    async def delete_key(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Delete a key.
+
+        A client that retries a successful delete without `Idempotency-Key` gets 404.
         """
         key = key_of(request)
         redirect_if_asked(self._raftq, request)
@@ -103,10 +169,9 @@ class DataApi:
 
     # ----------------------------------------------------------------------------------------------- the whole document
 
+    @route("GET /v1/data", Access.READ, _READ_RESPONSES, _READ_PROBLEMS, (*_READ, spec.PREFIX))
     async def get_document(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Respond with the whole document. If the request has `?prefix=`, respond with the matching keys, their values
-        and their revisions instead.
-        """
+        """Read the whole document, or only the keys that start with a prefix."""
         redirect_if_asked(self._raftq, request)
         await self._wait_readable(request)
         document = self._raftq.state.document
@@ -126,12 +191,22 @@ class DataApi:
         finally:
             self._large_reads -= 1
 
+    @route("PUT /v1/data", Access.WRITE, _WRITE_RESPONSES, spec.WRITE_PROBLEMS, _WRITE, spec.body(spec.ANY))
     async def put_document(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Replace the document."""
         redirect_if_asked(self._raftq, request)
         return await self._write(request, None, commands.ReplaceDocument(await self._read_document(request)))
 
+    @route(
+        "PATCH /v1/data",
+        Access.WRITE,
+        _WRITE_RESPONSES,
+        spec.WRITE_PROBLEMS | spec.EXPENSIVE_PATCH | {415: "JSON Patch (RFC 6902) is not supported"},
+        _WRITE,
+        spec.body(spec.ANY, "application/merge-patch+json", "application/json"),
+    )
     async def patch_document(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Apply a merge patch (RFC 7396)."""
+        """Apply a JSON Merge Patch (RFC 7396) to the document."""
         if request.content_type == "application/json-patch+json":
             detail = "only JSON Merge Patch (RFC 7396) is supported, not JSON Patch; nothing was done"
             raise Problem(415, "not-a-merge-patch", "Not a merge patch", detail, headers=_ACCEPT_PATCH)

@@ -22,7 +22,7 @@ they resume on the same node.
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
@@ -31,10 +31,11 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 from aiohttp import hdrs, web
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import encode_leader
 from raftq_k8s.api.connections import Connection
-from raftq_k8s.api.http import RESPONSE_GRACE_S, SERVER, Route, encode_json
+from raftq_k8s.api.http import RESPONSE_GRACE_S, SERVER, encode_json, route
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, not_caught_up
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
@@ -217,10 +218,6 @@ class EventApi:
         self._leaders = Broadcast(lambda: partial(self._feed_leaders, raftq.leadership()), lambda _: b":\n\n")
         self._catching_up = asyncio.Lock()
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v1/events", Access.READ, self.stream_changes)
-        yield Route("GET", "/v1/leader/events", Access.READ, self.stream_leaders)
-
     def close(self) -> None:
         """Finish the streams of all clients."""
         self._changes.end()
@@ -229,7 +226,33 @@ class EventApi:
     def __len__(self) -> int:
         return len(self._changes) + len(self._leaders)
 
+    @route(
+        "GET /v1/events",
+        Access.READ,
+        spec.response(
+            spec.TEXT, content_type=spec.EVENTS, X_Raftq_Applied_Index="current revision when the stream opened"
+        ),
+        {
+            410: (
+                "the changes after the requested revision are no longer available: read the document, and then resume "
+                "from its revision"
+            )
+        },
+        (
+            spec.parameter(
+                "query", "after", spec.NUMBER, "stream the changes after this revision (default: the current revision)"
+            ),
+            spec.PREFIX,
+            spec.parameter(
+                "header",
+                "Last-Event-ID",
+                spec.matching("^[0-9]{1,18}$"),
+                "last revision that the client received; overrides `after`",
+            ),
+        ),
+    )
     async def stream_changes(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Stream changes to the document as server-sent events of type `change`, one per revision."""
         if not self._raftq.status().caught_up:
             raise not_caught_up()
         applied_index = self._raftq.state.document.applied_index
@@ -247,7 +270,9 @@ class EventApi:
         stream = EventStream(request, position=position, prefix=request.query.get("prefix", ""))
         return await self._serve(stream, self._changes, self._catch_up, {"X-Raftq-Applied-Index": str(applied_index)})
 
+    @route("GET /v1/leader/events", Access.READ, spec.response(spec.TEXT, content_type=spec.EVENTS))
     async def stream_leaders(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Stream the current leader and each leader change as server-sent events of type `leader`."""
         return await self._serve(EventStream(request), self._leaders, self._send_leader, {})
 
     async def _serve(

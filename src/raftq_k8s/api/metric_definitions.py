@@ -1,11 +1,7 @@
-"""The name, type, description and labels of every Prometheus metric that an agent can export.
+"""The name, type, description and labels of the core's Prometheus metrics. `metrics.py` collects their values."""
 
-`metrics.py` collects the values. The list in `docs/metrics.md` is generated from `METRICS`, and the alerts and
-dashboards are checked against it.
-"""
-
-from collections.abc import Mapping
-from typing import Literal, NamedTuple
+from collections.abc import Iterator
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 
 class MetricInfo(NamedTuple):
@@ -28,344 +24,256 @@ class MetricInfo(NamedTuple):
         return tuple(self.name + suffix for suffix in suffixes)
 
 
-METRICS: Mapping[str, MetricInfo] = {
-    metric.name: metric
-    for metric in (
-        # Leadership
-        MetricInfo("raftq_is_leader", "gauge", "1 if this agent is the Raft leader, otherwise 0"),
-        MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, and 0 for the other roles", ("role",)),
-        MetricInfo("raftq_term", "gauge", "Current Raft term of this agent"),
-        MetricInfo(
-            "raftq_leader_info", "info", "The leader known to this agent; absent if no leader is known", ("leader",)
-        ),
-        MetricInfo(
-            "raftq_leaderless_seconds",
-            "gauge",
-            "Time without a known leader; 0 if a leader is known, and absent until the volume is open",
-        ),
-        MetricInfo(
-            "raftq_leader_changes_total", "counter", "Leader changes observed by this agent, including its first leader"
-        ),
-        MetricInfo(
-            "raftq_elections_total",
-            "counter",
-            "This agent's Raft elections, by outcome: won, lost or pre-vote-lost; timeouts are not counted",
-            ("outcome",),
-        ),
-        MetricInfo("raftq_election_duration_seconds", "histogram", "Time without a leader during each leader change"),
-        MetricInfo(
-            "raftq_last_failover_timestamp_seconds",
-            "gauge",
-            "Unix time of the last failover that this agent observed; absent if there was none",
-        ),
-        MetricInfo(
-            "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
-        ),
-        MetricInfo(
-            "raftq_leader_change_timestamp_seconds",
-            "gauge",
-            "Unix times of the last 3 leader changes that this agent observed, even before a restart",
-            ("term", "leader", "reason"),
-        ),
-        # Members
-        MetricInfo(
-            "raftq_tolerable_failures",
-            "gauge",
-            "Additional voters that can fail without losing the quorum; reported only by the leader",
-        ),
-        MetricInfo(
-            "raftq_members",
-            "gauge",
-            "Number of voters (kind=voter), and of other voters connected to this agent (kind=connected)",
-            ("kind",),
-        ),
-        MetricInfo(
-            "raftq_member_info",
-            "info",
-            "One series for each member known to this agent, even if it is unreachable",
-            ("member",),
-        ),
-        MetricInfo(
-            "raftq_peer_lag_entries",
-            "gauge",
-            "Log entries by which a member lags behind; reported only by the leader",
-            ("peer",),
-        ),
-        MetricInfo(
-            "raftq_heartbeat_rtt_seconds",
-            "gauge",
-            "Latest round-trip time to a connected member; reported only by the leader",
-            ("peer",),
-        ),
-        MetricInfo("raftq_heartbeat_interval_seconds", "gauge", "Configured interval between the leader's heartbeats"),
-        MetricInfo("raftq_minimum_election_timeout_seconds", "gauge", "Configured minimum Raft election timeout"),
-        MetricInfo(
-            "raftq_discovery_peers",
-            "gauge",
-            "Discovered peers, by source: DNS records (dns), the pod list (kubernetes) or the peers setting (static)",
-            ("source",),
-        ),
-        MetricInfo(
-            "raftq_paused",
-            "gauge",
-            "1 if automatic membership changes and leadership transfers are paused, otherwise 0",
-        ),
-        MetricInfo(
-            "raftq_ignored_messages_total",
-            "counter",
-            "Raft messages and handshakes that this agent ignored, by reason",
-            ("kind",),
-        ),
-        MetricInfo(
-            "raftq_invalid_frames_total",
-            "counter",
-            "Invalid frames and rejected connections on the Raft port",
-            ("kind",),
-        ),
-        MetricInfo(
-            "raftq_bad_frames_total", "counter", "Deprecated: use raftq_invalid_frames_total instead", ("kind",)
-        ),
-        MetricInfo(
-            "raftq_certificate_expiry_timestamp_seconds",
-            "gauge",
-            "Unix time at which this member's TLS certificate or one of its CAs first expires; absent without TLS "
-            "between members",
-        ),
-        MetricInfo(
-            "raftq_http_certificate_expiry_timestamp_seconds",
-            "gauge",
-            "Unix time at which the HTTP API's TLS certificate or one of its CAs first expires; absent without TLS",
-        ),
-        # Log and volume
-        MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
-        MetricInfo("raftq_applied_index", "gauge", "Index of the last Raft log entry that this agent has applied"),
-        MetricInfo("raftq_log_entries", "gauge", "Index of the last Raft log entry, whether or not it is committed"),
-        MetricInfo("raftq_log_base_index", "gauge", "Index of the last Raft log entry removed by compaction"),
-        MetricInfo("raftq_snapshot_index", "gauge", "Index of the last Raft log entry included in the snapshot"),
-        MetricInfo(
-            "raftq_snapshot_age_seconds",
-            "gauge",
-            "Time since this agent last wrote a Raft snapshot; absent if it wrote none since it started",
-        ),
-        MetricInfo(
-            "raftq_backup_age_seconds",
-            "gauge",
-            "Time since this agent last sent a complete backup; absent if it sent none since it started",
-        ),
-        MetricInfo(
-            "raftq_volume_bytes",
-            "gauge",
-            "Disk space, by kind: files directly in the data directory (used), the Raft log since the snapshot (log), "
-            "the snapshot (snapshot), and free space (free)",
-            ("kind",),
-        ),
-        MetricInfo(
-            "raftq_volume_full", "gauge", "1 if the disk is full or has too little space for a snapshot, otherwise 0"
-        ),
-        MetricInfo("raftq_persist_seconds", "histogram", "Duration of each write to this agent's volume"),
-        MetricInfo(
-            "raftq_slow_sync_seconds",
-            "gauge",
-            "Duration of the last slow disk write; 0 unless the disk is slow enough to delay Raft elections",
-        ),
-        # Clients
-        MetricInfo(
-            "raftq_commit_seconds", "histogram", "Time to commit and apply this agent's client and internal writes"
-        ),
-        MetricInfo(
-            "raftq_proposals_total",
-            "counter",
-            "Client and internal writes from this agent, by outcome: applied, rejected or unknown",
-            ("outcome",),
-        ),
-        MetricInfo(
-            "raftq_http_requests_total",
-            "counter",
-            'HTTP requests by route, method and status code; those rejected before a route is found count as "other"',
-            ("route", "method", "code"),
-        ),
-        MetricInfo(
-            "raftq_http_request_seconds",
-            "histogram",
-            "Duration of HTTP requests, excluding streams, by type of access: probe, read, write, candidate or "
-            "administer",
-            ("access",),
-        ),
-        MetricInfo(
-            "raftq_http_problems_total",
-            "counter",
-            "HTTP error responses by problem type, such as no-leader. The /is-* routes are not counted",
-            ("kind",),
-        ),
-        MetricInfo(
-            "raftq_limit_refusals_total",
-            "counter",
-            "Requests and connections over a client's or namespace's limit, by setting and namespace (empty for a "
-            "client)",
-            ("limit", "limited_namespace"),
-        ),
-        # Kubernetes
-        MetricInfo("raftq_reconciles_total", "counter", "Reconciliations by each controller", ("controller",)),
-        MetricInfo(
-            "raftq_reconcile_errors_total",
-            "counter",
-            "Failed reconciliations; write conflicts do not count as failures",
-            ("controller",),
-        ),
-        MetricInfo(
-            "raftq_reconcile_duration_seconds",
-            "summary",
-            "Duration of reconciliations, including those that failed",
-            ("controller",),
-        ),
-        MetricInfo(
-            "raftq_label_pending",
-            "gauge",
-            "1 if the pods' role labels may not yet reflect the current Raft leader, otherwise 0",
-        ),
-        MetricInfo(
-            "raftq_labelled_leaders",
-            "gauge",
-            "Pods that had the leader label when this agent last read them; normally 1",
-        ),
-        MetricInfo("raftq_member_labelled", "gauge", "1 if a pod has the leader label, otherwise 0", ("member",)),
-        MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
-        MetricInfo(
-            "raftq_leader_endpoints",
-            "gauge",
-            "Ready pods with the leader label; if there are none, Services that select the label have no endpoint",
-        ),
-        MetricInfo(
-            "raftq_label_lag_seconds",
-            "histogram",
-            "Time from when this agent serves as the leader until its pod has the leader label",
-        ),
-        MetricInfo(
-            "raftq_label_writes_total",
-            "counter",
-            "Attempts to write a pod's role label, by outcome: written, conflict, gone (no such pod), rejected, "
-            "unreachable, or withheld (not sent because leadership changed)",
-            ("outcome",),
-        ),
-        MetricInfo(
-            "raftq_direct_route_pending",
-            "gauge",
-            "1 if the direct route's EndpointSlices may not yet reflect the current Raft leader, otherwise 0",
-        ),
-        MetricInfo(
-            "raftq_leader_service_led",
-            "gauge",
-            "1 if the leader Service (NAMESPACE/NAME) routes to a healthy pod, otherwise 0; reported only by the Raft "
-            "leader",
-            ("leader_service",),
-        ),
-        MetricInfo(
-            "raftq_leader_service_active_info",
-            "info",
-            "The pod to which a leader Service routes; reported only by the Raft leader",
-            ("leader_service", "active_pod"),
-        ),
-        MetricInfo(
-            "raftq_leader_service_spares",
-            "gauge",
-            "Ready standby pods that could take over a leader Service; reported only by the Raft leader",
-            ("leader_service",),
-        ),
-        MetricInfo(
-            "raftq_leader_service_changes_total",
-            "counter",
-            "Times that this agent moved a leader Service to another pod, by reason",
-            ("leader_service", "reason"),
-        ),
-        MetricInfo(
-            "raftq_leases_released_total",
-            "counter",
-            "Releases of a Kubernetes Lease (NAMESPACE/NAME) by this agent after its holder had exited",
-            ("lease",),
-        ),
-        MetricInfo(
-            "raftq_leases_ran_out_total",
-            "counter",
-            "Expirations of a Kubernetes Lease in release_leases, by the reason why the agents did not release it",
-            ("lease", "reason"),
-        ),
-        MetricInfo(
-            "raftq_election_held",
-            "gauge",
-            "1 if the singleton (NAMESPACE/NAME) may be running, otherwise 0. With --on-outage keep, it is 0 after 10 "
-            "seconds without a lease renewal. Absent if there is no holder or standby, except for 6 minutes after a "
-            "failure. Reported only by the Raft leader",
-            ("election",),
-        ),
-        MetricInfo(
-            "raftq_election_active_info",
-            "info",
-            "The pod or machine that runs a singleton; reported only by the Raft leader",
-            ("election", "active_pod"),
-        ),
-        MetricInfo(
-            "raftq_election_waiting",
-            "gauge",
-            "Standby candidates that are waiting to run a singleton; reported only by the Raft leader",
-            ("election",),
-        ),
-        MetricInfo(
-            "raftq_election_starts_total", "counter", "Starts of a singleton that this agent allowed", ("election",)
-        ),
-        MetricInfo(
-            "raftq_election_failures_total",
-            "counter",
-            "Failed exits of a singleton that this agent recorded",
-            ("election",),
-        ),
-        MetricInfo(
-            "raftq_api_requests_total",
-            "counter",
-            "Requests to the Kubernetes API, by method and status code; the code is none if no response arrived",
-            ("method", "code"),
-        ),
-        MetricInfo(
-            "raftq_api_last_success_timestamp_seconds",
-            "gauge",
-            "Unix time of the last successful request to the Kubernetes API; initially the agent's start time",
-        ),
-        # Application
-        MetricInfo(
-            "raftq_application_healthy",
-            "gauge",
-            "0 if the application counts as unhealthy, otherwise 1; absent without application_health_check",
-        ),
-        MetricInfo(
-            "raftq_application_state",
-            "gauge",
-            "1 for the current state of this agent's application, and 0 for the other states",
-            ("state",),
-        ),
-        MetricInfo(
-            "raftq_application_hooks_total",
-            "counter",
-            "Calls to application hooks, by outcome: done, failed, or killed (timed out or cancelled)",
-            ("hook", "outcome"),
-        ),
-        # Process
-        MetricInfo("raftq_build_info", "info", "The raftq version that this agent runs", ("version",)),
-        MetricInfo(
-            "raftq_event_loop_lag_seconds",
-            "histogram",
-            "Delay of the event loop's timers; high values mean that the agent is blocked or short of CPU",
-        ),
-        MetricInfo(
-            "raftq_event_loop_stalls_total",
-            "counter",
-            "Event loop stalls that lasted longer than 25% of the minimum election timeout",
-        ),
-        MetricInfo(
-            "process_cpu_seconds_total", "counter", "Total user and system CPU time of the agent process, in seconds"
-        ),
-        MetricInfo("process_resident_memory_bytes", "gauge", "Resident memory of the agent process, in bytes"),
-        MetricInfo("process_virtual_memory_bytes", "gauge", "Virtual memory of the agent process, in bytes"),
-        MetricInfo("process_start_time_seconds", "gauge", "Unix time at which the agent process started"),
-        MetricInfo("process_open_fds", "gauge", "Number of open file descriptors of the agent process"),
-        MetricInfo("process_max_fds", "gauge", "Maximum number of file descriptors that the agent process may open"),
-    )
-}
+Readings: TypeAlias = Iterator[tuple[str, Any]]
+"""The names of metrics with their current values: a number, a `Histogram`, or the count and sum of a summary.
+
+A metric with labels has a mapping from label values to such values. An info metric has only tuples of label values.
+"""
+
+CORE_METRICS = (
+    # Leadership
+    MetricInfo("raftq_is_leader", "gauge", "1 if this agent is the Raft leader, otherwise 0"),
+    MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, and 0 for the other roles", ("role",)),
+    MetricInfo("raftq_term", "gauge", "Current Raft term of this agent"),
+    MetricInfo(
+        "raftq_leader_info", "info", "The leader known to this agent; absent if no leader is known", ("leader",)
+    ),
+    MetricInfo(
+        "raftq_leaderless_seconds",
+        "gauge",
+        "Time without a known leader; 0 if a leader is known, and absent until the volume is open",
+    ),
+    MetricInfo(
+        "raftq_leader_changes_total", "counter", "Leader changes observed by this agent, including its first leader"
+    ),
+    MetricInfo(
+        "raftq_elections_total",
+        "counter",
+        "This agent's Raft elections, by outcome: won, lost or pre-vote-lost; timeouts are not counted",
+        ("outcome",),
+    ),
+    MetricInfo("raftq_election_duration_seconds", "histogram", "Time without a leader during each leader change"),
+    MetricInfo(
+        "raftq_last_failover_timestamp_seconds",
+        "gauge",
+        "Unix time of the last failover that this agent observed; absent if there was none",
+    ),
+    MetricInfo(
+        "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
+    ),
+    MetricInfo(
+        "raftq_leader_change_timestamp_seconds",
+        "gauge",
+        "Unix times of the last 3 leader changes that this agent observed, even before a restart",
+        ("term", "leader", "reason"),
+    ),
+    # Members
+    MetricInfo(
+        "raftq_tolerable_failures",
+        "gauge",
+        "Additional voters that can fail without losing the quorum; reported only by the leader",
+    ),
+    MetricInfo(
+        "raftq_members",
+        "gauge",
+        "Number of voters (kind=voter), and of other voters connected to this agent (kind=connected)",
+        ("kind",),
+    ),
+    MetricInfo(
+        "raftq_member_info",
+        "info",
+        "One series for each member known to this agent, even if it is unreachable",
+        ("member",),
+    ),
+    MetricInfo(
+        "raftq_peer_lag_entries",
+        "gauge",
+        "Log entries by which a member lags behind; reported only by the leader",
+        ("peer",),
+    ),
+    MetricInfo(
+        "raftq_heartbeat_rtt_seconds",
+        "gauge",
+        "Latest round-trip time to a connected member; reported only by the leader",
+        ("peer",),
+    ),
+    MetricInfo("raftq_heartbeat_interval_seconds", "gauge", "Configured interval between the leader's heartbeats"),
+    MetricInfo("raftq_minimum_election_timeout_seconds", "gauge", "Configured minimum Raft election timeout"),
+    MetricInfo(
+        "raftq_discovery_peers",
+        "gauge",
+        "Discovered peers, by source: DNS records (dns), the pod list (kubernetes) or the peers setting (static)",
+        ("source",),
+    ),
+    MetricInfo(
+        "raftq_paused", "gauge", "1 if automatic membership changes and leadership transfers are paused, otherwise 0"
+    ),
+    MetricInfo(
+        "raftq_ignored_messages_total",
+        "counter",
+        "Raft messages and handshakes that this agent ignored, by reason",
+        ("kind",),
+    ),
+    MetricInfo(
+        "raftq_invalid_frames_total", "counter", "Invalid frames and rejected connections on the Raft port", ("kind",)
+    ),
+    MetricInfo("raftq_bad_frames_total", "counter", "Deprecated: use raftq_invalid_frames_total instead", ("kind",)),
+    MetricInfo(
+        "raftq_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "Unix time at which this member's TLS certificate or one of its CAs first expires; absent without TLS "
+        "between members",
+    ),
+    MetricInfo(
+        "raftq_http_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "Unix time at which the HTTP API's TLS certificate or one of its CAs first expires; absent without TLS",
+    ),
+    # Log and volume
+    MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
+    MetricInfo("raftq_applied_index", "gauge", "Index of the last Raft log entry that this agent has applied"),
+    MetricInfo("raftq_log_entries", "gauge", "Index of the last Raft log entry, whether or not it is committed"),
+    MetricInfo("raftq_log_base_index", "gauge", "Index of the last Raft log entry removed by compaction"),
+    MetricInfo("raftq_snapshot_index", "gauge", "Index of the last Raft log entry included in the snapshot"),
+    MetricInfo(
+        "raftq_snapshot_age_seconds",
+        "gauge",
+        "Time since this agent last wrote a Raft snapshot; absent if it wrote none since it started",
+    ),
+    MetricInfo(
+        "raftq_backup_age_seconds",
+        "gauge",
+        "Time since this agent last sent a complete backup; absent if it sent none since it started",
+    ),
+    MetricInfo(
+        "raftq_volume_bytes",
+        "gauge",
+        "Disk space, by kind: files directly in the data directory (used), the Raft log since the snapshot (log), "
+        "the snapshot (snapshot), and free space (free)",
+        ("kind",),
+    ),
+    MetricInfo(
+        "raftq_volume_full", "gauge", "1 if the disk is full or has too little space for a snapshot, otherwise 0"
+    ),
+    MetricInfo("raftq_persist_seconds", "histogram", "Duration of each write to this agent's volume"),
+    MetricInfo(
+        "raftq_slow_sync_seconds",
+        "gauge",
+        "Duration of the last slow disk write; 0 unless the disk is slow enough to delay Raft elections",
+    ),
+    # Clients
+    MetricInfo("raftq_commit_seconds", "histogram", "Time to commit and apply this agent's client and internal writes"),
+    MetricInfo(
+        "raftq_proposals_total",
+        "counter",
+        "Client and internal writes from this agent, by outcome: applied, rejected or unknown",
+        ("outcome",),
+    ),
+    MetricInfo(
+        "raftq_http_requests_total",
+        "counter",
+        'HTTP requests by route, method and status code; those rejected before a route is found count as "other"',
+        ("route", "method", "code"),
+    ),
+    MetricInfo(
+        "raftq_http_request_seconds",
+        "histogram",
+        "Duration of HTTP requests, excluding streams, by type of access: probe, read, write, candidate or administer",
+        ("access",),
+    ),
+    MetricInfo(
+        "raftq_http_problems_total",
+        "counter",
+        "HTTP error responses by problem type, such as no-leader. The /is-* routes are not counted",
+        ("kind",),
+    ),
+    MetricInfo(
+        "raftq_limit_refusals_total",
+        "counter",
+        "Requests and connections over a client's or namespace's limit, by setting and namespace (empty for a client)",
+        ("limit", "limited_namespace"),
+    ),
+    # Kubernetes
+    MetricInfo("raftq_reconciles_total", "counter", "Reconciliations by each controller", ("controller",)),
+    MetricInfo(
+        "raftq_reconcile_errors_total",
+        "counter",
+        "Failed reconciliations; write conflicts do not count as failures",
+        ("controller",),
+    ),
+    MetricInfo(
+        "raftq_reconcile_duration_seconds",
+        "summary",
+        "Duration of reconciliations, including those that failed",
+        ("controller",),
+    ),
+    MetricInfo(
+        "raftq_label_pending",
+        "gauge",
+        "1 if the pods' role labels may not yet reflect the current Raft leader, otherwise 0",
+    ),
+    MetricInfo(
+        "raftq_labelled_leaders", "gauge", "Pods that had the leader label when this agent last read them; normally 1"
+    ),
+    MetricInfo("raftq_member_labelled", "gauge", "1 if a pod has the leader label, otherwise 0", ("member",)),
+    MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
+    MetricInfo(
+        "raftq_leader_endpoints",
+        "gauge",
+        "Ready pods with the leader label; if there are none, Services that select the label have no endpoint",
+    ),
+    MetricInfo(
+        "raftq_label_lag_seconds",
+        "histogram",
+        "Time from when this agent serves as the leader until its pod has the leader label",
+    ),
+    MetricInfo(
+        "raftq_label_writes_total",
+        "counter",
+        "Attempts to write a pod's role label, by outcome: written, conflict, gone (no such pod), rejected, "
+        "unreachable, or withheld (not sent because leadership changed)",
+        ("outcome",),
+    ),
+    MetricInfo(
+        "raftq_direct_route_pending",
+        "gauge",
+        "1 if the direct route's EndpointSlices may not yet reflect the current Raft leader, otherwise 0",
+    ),
+    MetricInfo(
+        "raftq_api_requests_total",
+        "counter",
+        "Requests to the Kubernetes API, by method and status code; the code is none if no response arrived",
+        ("method", "code"),
+    ),
+    MetricInfo(
+        "raftq_api_last_success_timestamp_seconds",
+        "gauge",
+        "Unix time of the last successful request to the Kubernetes API; initially the agent's start time",
+    ),
+    # Application
+    MetricInfo(
+        "raftq_application_healthy",
+        "gauge",
+        "0 if the application counts as unhealthy, otherwise 1; absent without application_health_check",
+    ),
+    # Process
+    MetricInfo("raftq_build_info", "info", "The raftq version that this agent runs", ("version",)),
+    MetricInfo(
+        "raftq_event_loop_lag_seconds",
+        "histogram",
+        "Delay of the event loop's timers; high values mean that the agent is blocked or short of CPU",
+    ),
+    MetricInfo(
+        "raftq_event_loop_stalls_total",
+        "counter",
+        "Event loop stalls that lasted longer than 25% of the minimum election timeout",
+    ),
+    MetricInfo(
+        "process_cpu_seconds_total", "counter", "Total user and system CPU time of the agent process, in seconds"
+    ),
+    MetricInfo("process_resident_memory_bytes", "gauge", "Resident memory of the agent process, in bytes"),
+    MetricInfo("process_virtual_memory_bytes", "gauge", "Virtual memory of the agent process, in bytes"),
+    MetricInfo("process_start_time_seconds", "gauge", "Unix time at which the agent process started"),
+    MetricInfo("process_open_fds", "gauge", "Number of open file descriptors of the agent process"),
+    MetricInfo("process_max_fds", "gauge", "Maximum number of file descriptors that the agent process may open"),
+)

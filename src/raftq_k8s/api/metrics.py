@@ -1,7 +1,7 @@
 """Prometheus metrics, read from the node at each scrape.
 
 They are served as OpenMetrics to clients that request it, and otherwise in the Prometheus text format.
-`metric_definitions.py` declares every metric that can be exported.
+`metric_definitions.py` declares the metrics of the core, and optional features add theirs with `Metrics.add`.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 from aiohttp import hdrs, web
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -24,19 +24,16 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import ClusterApi
-from raftq_k8s.api.http import Route
+from raftq_k8s.api.http import Route, route
 from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
-from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.api.metric_definitions import CORE_METRICS, MetricInfo, Readings
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.label.controller import LabelController
-from raftq_k8s.features.application.application_controller import ApplicationController
-from raftq_k8s.features.application.hooks import ApplicationCondition
-from raftq_k8s.features.leader_services.registry import LeaderServices
-from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
@@ -134,54 +131,56 @@ class Metrics(Collector):
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
+        self._sources: list[tuple[Mapping[str, MetricInfo], Callable[[NodeStatus], Readings]]] = []
+        self.add(CORE_METRICS, self._read)
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/metrics", Access.METRICS, self.get_metrics)
+    def add(self, metrics: Iterable[MetricInfo], read: Callable[[NodeStatus], Readings]) -> None:
+        """Export `metrics`. Each scrape calls `read` for their values."""
+        self._sources.append(({each.name: each for each in metrics}, read))
 
+    @route(
+        "GET /metrics",
+        Access.METRICS,
+        spec.PLAIN,
+        {403: f"the token is neither a metrics token nor one that may administer the cluster, or {spec.TLS_REQUIRED}"},
+    )
     async def get_metrics(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get the Prometheus metrics. A token is needed only if `metrics_token_file` is set."""
         if self._volume is not None:
             self._volume_bytes = await self._volume.measure()
         encode, content_type = choose_encoder(request.headers.get(hdrs.ACCEPT, ""))
         return web.Response(body=encode(self._registry), headers={hdrs.CONTENT_TYPE: content_type})
 
     def collect(self) -> Iterator[Metric]:
-        status, members = self._raftq.status(), self._raftq.members.statuses()
+        status = self._raftq.status()
+        return (_family(declared[name], values) for declared, read in self._sources for name, values in read(status))
+
+    def _read(self, status: NodeStatus) -> Readings:
+        members = self._raftq.members.statuses()
         health = self._parts.health(status)
-        yield _info("raftq_build_info", [(self._version,)])
+        yield "raftq_build_info", [(self._version,)]
         yield from _node_metrics(status)
         yield from _member_metrics(status, members)
         yield from _volume_metrics(status, self._volume_bytes)
         yield from _duration_metrics(self._raftq.histograms)
         yield from self._failover_metrics()
-        yield _metric("raftq_heartbeat_interval_seconds", self._raftq.options.heartbeat / 1000)
-        yield _metric("raftq_minimum_election_timeout_seconds", self._raftq.options.minimum_election_time / 1000)
-        yield _metric("raftq_paused", int(self._raftq.state.paused is not None))
+        yield "raftq_heartbeat_interval_seconds", self._raftq.options.heartbeat / 1000
+        yield "raftq_minimum_election_timeout_seconds", self._raftq.options.minimum_election_time / 1000
+        yield "raftq_paused", int(self._raftq.state.paused is not None)
         if self._cluster.backup_sent_at is not None:
-            yield _metric("raftq_backup_age_seconds", loop_time() - self._cluster.backup_sent_at)
-        yield _metrics("raftq_http_requests_total", self._requests.counts)
-        yield _histograms(
-            "raftq_http_request_seconds",
-            {(category,): durations for category, durations in self._requests.durations.items()},
-        )
-        yield _metrics("raftq_http_problems_total", self._http_problems())
+            yield "raftq_backup_age_seconds", loop_time() - self._cluster.backup_sent_at
+        yield "raftq_http_requests_total", self._requests.counts
+        yield "raftq_http_request_seconds", self._requests.durations
+        yield "raftq_http_problems_total", self._http_problems()
         if self._requests.limit_refusals:
-            yield _metrics("raftq_limit_refusals_total", self._requests.limit_refusals)
+            yield "raftq_limit_refusals_total", self._requests.limit_refusals
         if self._parts.pods is not None:
             yield from _reconcile_metrics(self._parts.pods.manager.metrics)
             yield from _label_metrics(self._parts.pods.label, sees_pods=health.leader_endpoints is not None)
-            if self._parts.pods.leader_services is not None:
-                yield from _service_metrics(self._parts.pods.leader_services, leads=status.role is RaftRole.LEADER)
-            if self._parts.pods.leases is not None:
-                yield _metrics("raftq_leases_released_total", self._parts.pods.leases.released())
-                yield _metrics("raftq_leases_ran_out_total", self._parts.pods.leases.ran_out())
-        if self._parts.elections is not None:
-            yield from _election_metrics(self._parts.elections, leads=status.role is RaftRole.LEADER)
-        if self._parts.application is not None:
-            yield from _application_metrics(self._parts.application)
         yield from _health_metrics(health)
         yield from _part_metrics(self._parts)
 
-    def _failover_metrics(self) -> Iterator[Metric]:
+    def _failover_metrics(self) -> Readings:
         """Yield the latest leader changes, and the time and duration of the last failover that this process saw.
 
         The times are cached, because they would otherwise vary slightly from one scrape to the next.
@@ -189,190 +188,138 @@ class Metrics(Collector):
         changes = (self._parts.failovers or self._raftq.failovers)()[-_LEADER_CHANGES:]
         own = self._raftq.failovers()[-1:]
         self._changed_at = {each.term: self._changed_at.get(each.term, each.at) for each in (*own, *changes)}
-        yield _metrics(
+        yield (
             "raftq_leader_change_timestamp_seconds",
             {(str(each.term), each.to, each.cause or each.reason): self._changed_at[each.term] for each in changes},
         )
         if own and own[0].from_ is not None:  # the first election is not a failover
-            yield _metric("raftq_last_failover_timestamp_seconds", self._changed_at[own[0].term])
-            yield _metric("raftq_failover_duration_seconds", own[0].duration_ms / 1000)
+            yield "raftq_last_failover_timestamp_seconds", self._changed_at[own[0].term]
+            yield "raftq_failover_duration_seconds", own[0].duration_ms / 1000
 
 
-def _node_metrics(status: NodeStatus) -> Iterator[Metric]:
-    yield _metric("raftq_term", status.term)
-    yield _metrics("raftq_role", {role.name.lower(): int(role is status.role) for role in RaftRole})
-    yield _metric("raftq_is_leader", int(status.role is RaftRole.LEADER))
+def _node_metrics(status: NodeStatus) -> Readings:
+    yield "raftq_term", status.term
+    yield "raftq_role", {role.name.lower(): int(role is status.role) for role in RaftRole}
+    yield "raftq_is_leader", int(status.role is RaftRole.LEADER)
     if status.leader is not None:
-        yield _info("raftq_leader_info", [(status.leader,)])
-    yield _metric("raftq_commit_index", status.commit_index)
-    yield _metric("raftq_applied_index", status.applied_index)
-    yield _metric("raftq_log_entries", status.last_index)
-    yield _metric("raftq_log_base_index", status.base_index)
-    yield _metrics("raftq_elections_total", status.elections)
-    yield _metric("raftq_leader_changes_total", status.leader_changes)
+        yield "raftq_leader_info", [(status.leader,)]
+    yield "raftq_commit_index", status.commit_index
+    yield "raftq_applied_index", status.applied_index
+    yield "raftq_log_entries", status.last_index
+    yield "raftq_log_base_index", status.base_index
+    yield "raftq_elections_total", status.elections
+    yield "raftq_leader_changes_total", status.leader_changes
     if status.incarnation is not None:  # the volume is open, which is when the leaderless time starts to count
-        yield _metric("raftq_leaderless_seconds", status.leaderless_ms / 1000)
-    yield _metrics("raftq_proposals_total", status.proposals)
-    yield _metrics("raftq_ignored_messages_total", status.ignored_messages)
+        yield "raftq_leaderless_seconds", status.leaderless_ms / 1000
+    yield "raftq_proposals_total", status.proposals
+    yield "raftq_ignored_messages_total", status.ignored_messages
 
 
-def _member_metrics(status: NodeStatus, members: Sequence[MemberStatus]) -> Iterator[Metric]:
+def _member_metrics(status: NodeStatus, members: Sequence[MemberStatus]) -> Readings:
     """Yield the metrics about members. Only the leader reports lag, round-trip times and tolerable failures."""
-    yield _metrics("raftq_members", {"voter": len(status.voters), "connected": len(status.connected)})
-    yield _info("raftq_member_info", {(member.name,) for member in members})
+    yield "raftq_members", {"voter": len(status.voters), "connected": len(status.connected)}
+    yield "raftq_member_info", {(member.name,) for member in members}
     if status.role is RaftRole.LEADER:
         failures = tolerable_failures([member.connected for member in members if member.kind == "voter"])
-        yield _metric("raftq_tolerable_failures", max(0, failures))  # a leader without a quorum soon steps down
+        yield "raftq_tolerable_failures", max(0, failures)  # a leader without a quorum soon steps down
     lags = {member.name: member.lag for member in members if member.lag is not None}
-    yield _metrics("raftq_peer_lag_entries", lags)
+    yield "raftq_peer_lag_entries", lags
     round_trips_s = {
         member.name: member.rtt_ms / 1000 for member in members if member.connected and member.rtt_ms is not None
     }
-    yield _metrics("raftq_heartbeat_rtt_seconds", round_trips_s)
+    yield "raftq_heartbeat_rtt_seconds", round_trips_s
 
 
-def _volume_metrics(status: NodeStatus, volume_bytes: Mapping[str, int]) -> Iterator[Metric]:
+def _volume_metrics(status: NodeStatus, volume_bytes: Mapping[str, int]) -> Readings:
     sizes = {"log": status.log_bytes, "snapshot": status.snapshot_bytes, **volume_bytes}
-    yield _metrics("raftq_volume_bytes", sizes)
-    yield _metric("raftq_volume_full", int(status.volume_full))
-    yield _metric("raftq_slow_sync_seconds", status.slow_sync_ms / 1000)
-    yield _metric("raftq_snapshot_index", status.snapshot_index)
+    yield "raftq_volume_bytes", sizes
+    yield "raftq_volume_full", int(status.volume_full)
+    yield "raftq_slow_sync_seconds", status.slow_sync_ms / 1000
+    yield "raftq_snapshot_index", status.snapshot_index
     if status.snapshot_age_ms is not None:
-        yield _metric("raftq_snapshot_age_seconds", status.snapshot_age_ms / 1000)
+        yield "raftq_snapshot_age_seconds", status.snapshot_age_ms / 1000
 
 
-def _duration_metrics(durations: histograms.NodeHistograms) -> Iterator[Metric]:
-    yield _histogram("raftq_persist_seconds", durations.persist)
-    yield _histogram("raftq_commit_seconds", durations.commit)
-    yield _histogram("raftq_election_duration_seconds", durations.election)
+def _duration_metrics(durations: histograms.NodeHistograms) -> Readings:
+    yield "raftq_persist_seconds", durations.persist
+    yield "raftq_commit_seconds", durations.commit
+    yield "raftq_election_duration_seconds", durations.election
 
 
-def _reconcile_metrics(controllers: Mapping[str, ReconcileMetrics]) -> Iterator[Metric]:
+def _reconcile_metrics(controllers: Mapping[str, ReconcileMetrics]) -> Readings:
     """Yield the metrics of each controller. Durations are a summary, because histograms would need too many series."""
-    yield _metrics("raftq_reconciles_total", {name: each.count for name, each in controllers.items()})
-    yield _metrics("raftq_reconcile_errors_total", {name: each.errors for name, each in controllers.items()})
+    yield "raftq_reconciles_total", {name: each.count for name, each in controllers.items()}
+    yield "raftq_reconcile_errors_total", {name: each.errors for name, each in controllers.items()}
     durations = {(name,): (each.count, each.seconds) for name, each in controllers.items()}
-    yield _summaries("raftq_reconcile_duration_seconds", durations)
+    yield "raftq_reconcile_duration_seconds", durations
 
 
-def _label_metrics(label: LabelController, *, sees_pods: bool) -> Iterator[Metric]:
-    yield _metrics("raftq_label_writes_total", label.writes)
-    yield _metric("raftq_label_pending", int(label.pending))
+def _label_metrics(label: LabelController, *, sees_pods: bool) -> Readings:
+    yield "raftq_label_writes_total", label.writes
+    yield "raftq_label_pending", int(label.pending)
     if label.labelled_leaders is not None:
-        yield _metric("raftq_labelled_leaders", label.labelled_leaders)
+        yield "raftq_labelled_leaders", label.labelled_leaders
     if sees_pods:
-        yield _metrics("raftq_member_labelled", label.labelled)
-    yield _histogram("raftq_label_lag_seconds", label.lag)
+        yield "raftq_member_labelled", label.labelled
+    yield "raftq_label_lag_seconds", label.lag
 
 
-def _health_metrics(health: HealthReport) -> Iterator[Metric]:
+def _health_metrics(health: HealthReport) -> Readings:
     if health.pod_ready is not None:
-        yield _metric("raftq_pod_ready", int(health.pod_ready))
+        yield "raftq_pod_ready", int(health.pod_ready)
     if health.leader_endpoints is not None:
-        yield _metric("raftq_leader_endpoints", len(health.leader_endpoints))
+        yield "raftq_leader_endpoints", len(health.leader_endpoints)
     if health.application_healthy is not None:
-        yield _metric("raftq_application_healthy", int(health.application_healthy))
+        yield "raftq_application_healthy", int(health.application_healthy)
 
 
-def _service_metrics(leader_services: LeaderServices, *, leads: bool) -> Iterator[Metric]:
-    listed = leader_services.list().services if leads else ()
-    services = {f"{each.namespace}/{each.name}": each for each in listed}
-    yield _metrics("raftq_leader_service_led", {name: int(each.works) for name, each in services.items()})
-    active = [(name, each.leader) for name, each in services.items() if each.leader is not None]
-    yield _info("raftq_leader_service_active_info", active)
-    yield _metrics("raftq_leader_service_spares", {name: len(each.spares) for name, each in services.items()})
-    yield _metrics("raftq_leader_service_changes_total", leader_services.changes())
-
-
-def _election_metrics(elections: Elections, *, leads: bool) -> Iterator[Metric]:
-    known = {each.full_name: each for each in elections.list()}
-    listed = known if leads else {}
-    held = {name: int(each.runs and not each.is_lost) for name, each in listed.items()}
-    yield _metrics("raftq_election_held", dict.fromkeys(elections.recently_failed() if leads else (), 0) | held)
-    active = [(name, each.holder) for name, each in listed.items() if each.runs and each.holder]
-    yield _info("raftq_election_active_info", active)
-    yield _metrics("raftq_election_waiting", {name: len(each.waiting) for name, each in listed.items()})
-    zeros = dict.fromkeys(known, 0)  # Prometheus sees the first increase only if the series existed before
-    yield _metrics("raftq_election_starts_total", {**zeros, **elections.runs.starts})
-    yield _metrics("raftq_election_failures_total", {**zeros, **elections.runs.failures})
-
-
-def _application_metrics(application: ApplicationController) -> Iterator[Metric]:
-    current = application.state().state
-    yield _metrics(
-        "raftq_application_state", {state: int(state == current) for state in get_args(ApplicationCondition)}
-    )
-    yield _metrics("raftq_application_hooks_total", application.hook_calls)
-
-
-def _part_metrics(parts: AgentParts) -> Iterator[Metric]:
+def _part_metrics(parts: AgentParts) -> Readings:
     if parts.transport is not None:
-        yield _metrics("raftq_invalid_frames_total", parts.transport.invalid_frames)
-        yield _metrics("raftq_bad_frames_total", renamed(parts.transport.invalid_frames, FRAME_KINDS))
+        yield "raftq_invalid_frames_total", parts.transport.invalid_frames
+        yield "raftq_bad_frames_total", renamed(parts.transport.invalid_frames, FRAME_KINDS)
         if parts.transport.certificate_expires_at is not None:
-            yield _metric("raftq_certificate_expiry_timestamp_seconds", parts.transport.certificate_expires_at)
+            yield "raftq_certificate_expiry_timestamp_seconds", parts.transport.certificate_expires_at
     if parts.http_tls is not None:
-        yield _metric("raftq_http_certificate_expiry_timestamp_seconds", parts.http_tls.expires_at)
+        yield "raftq_http_certificate_expiry_timestamp_seconds", parts.http_tls.expires_at
     if parts.discovery is not None:
-        yield _metrics("raftq_discovery_peers", parts.discovery.peer_counts)
+        yield "raftq_discovery_peers", parts.discovery.peer_counts
     if parts.pods is not None:
-        yield _metrics("raftq_api_requests_total", parts.pods.client.requests)
-        yield _metric("raftq_api_last_success_timestamp_seconds", parts.pods.client.last_success)
+        yield "raftq_api_requests_total", parts.pods.client.requests
+        yield "raftq_api_last_success_timestamp_seconds", parts.pods.client.last_success
         if parts.pods.direct_route is not None:
-            yield _metric("raftq_direct_route_pending", int(parts.pods.direct_route.pending))
+            yield "raftq_direct_route_pending", int(parts.pods.direct_route.pending)
     if parts.loop is not None:
-        yield _histogram("raftq_event_loop_lag_seconds", parts.loop.lag)
-        yield _metric("raftq_event_loop_stalls_total", parts.loop.stalls)
+        yield "raftq_event_loop_lag_seconds", parts.loop.lag
+        yield "raftq_event_loop_stalls_total", parts.loop.stalls
 
 
 # ----------------------------------------------------------------------------------------------------------- exposition
 
 
-def _metric(name: str, value: float) -> Metric:
-    """Build the Prometheus counter or gauge `name` with a single value and no labels."""
-    return _metrics(name, {(): value})
+_FAMILIES: Mapping[str, type[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily | SummaryMetricFamily]] = {
+    "counter": CounterMetricFamily,
+    "gauge": GaugeMetricFamily,
+    "histogram": HistogramMetricFamily,
+    "summary": SummaryMetricFamily,
+}
 
 
-def _metrics(name: str, values: Mapping[Any, float]) -> Metric:
-    """Build the Prometheus counter or gauge `name`, as it is declared in `METRICS`.
-
-    Each key of `values` is a tuple of label values, or a single value if the metric has one label.
-    """
-    _, kind, description, labels = declared = METRICS[name]
-    family_type = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
-    family = family_type(name, description, labels=labels, unit=declared.unit)
-    for key, value in values.items():
-        family.add_metric(key if isinstance(key, tuple) else (key,), value)
-    return family
-
-
-def _info(name: str, series: Iterable[tuple[str, ...]]) -> Metric:
-    """Build the info metric `name` from `METRICS`. Each item of `series` is the tuple of label values of one series."""
-    declared = METRICS[name]
-    family = InfoMetricFamily(name.removesuffix("_info"), declared.help, labels=declared.labels)
-    for label_values in sorted(series):
-        family.add_metric(label_values, {})
-    return family
-
-
-def _summaries(name: str, values: Mapping[Any, tuple[int, float]]) -> Metric:
-    """Build the Prometheus summary `name`. `values` maps each tuple of label values to a count and a sum."""
-    declared = METRICS[name]
-    family = SummaryMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
-    for key, (count, total) in values.items():
-        family.add_metric(key, count, total)
-    return family
-
-
-def _histogram(name: str, durations: histograms.Histogram) -> Metric:
-    return _histograms(name, {(): durations})
-
-
-def _histograms(name: str, durations: Mapping[Any, histograms.Histogram]) -> Metric:
-    """Build the Prometheus histogram `name`. `durations` maps each tuple of label values to its measurements."""
-    declared = METRICS[name]
-    family = HistogramMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
-    for key, histogram in durations.items():
-        buckets = [("+Inf" if bound == inf else str(bound), count) for bound, count in histogram.cumulative()]
-        family.add_metric(key, buckets, histogram.total)
+def _family(declared: MetricInfo, values: Any) -> Metric:
+    """Convert one of the `Readings` to the form that `prometheus_client` exports."""
+    name, kind, description, labels = declared
+    if kind == "info":
+        info = InfoMetricFamily(name.removesuffix("_info"), description, labels=labels)
+        for label_values in sorted(values):
+            info.add_metric(label_values, {})
+        return info
+    family = _FAMILIES[kind](name, description, labels=labels, unit=declared.unit)
+    for key, value in values.items() if labels else [((), values)]:
+        label_values = key if isinstance(key, tuple) else (key,)
+        if isinstance(family, HistogramMetricFamily):
+            buckets = [("+Inf" if bound == inf else str(bound), count) for bound, count in value.cumulative()]
+            family.add_metric(label_values, buckets, value.total)
+        elif isinstance(family, SummaryMetricFamily):
+            family.add_metric(label_values, *value)
+        else:
+            family.add_metric(label_values, value)
     return family

@@ -7,16 +7,8 @@ from typing import NamedTuple, Protocol
 from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.tls import HttpTls
-from raftq_k8s.controllers.direct_route import DirectRouteController
-from raftq_k8s.controllers.label.controller import LabelController
-from raftq_k8s.controllers.pod_readiness import PodReadiness
+from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.discovery.poller import DiscoveryPoller
-from raftq_k8s.features.leader_services.registry import LeaderServices
-from raftq_k8s.features.leases.registry import ReleasedLeases
-from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
-from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.runtime import Manager
 from raftq_k8s.node.application import Application
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
@@ -35,19 +27,6 @@ class LoopStatistics(Protocol):
     @property
     def stalls(self) -> int:
         """Number of event loop stalls. A stall counts if it lasts longer than 25% of the minimum election timeout."""
-
-
-class KubernetesParts(Protocol):
-    """The components that an agent has only on Kubernetes. The `agent` package implements this protocol."""
-
-    client: KubeClient
-    manager: Manager
-    label: LabelController
-    readiness: PodReadiness
-    direct_route: DirectRouteController | None
-    leader_services: LeaderServices | None
-    leases: ReleasedLeases | None
-    tokens: PodTokens
 
 
 class HealthWatch(Protocol):
@@ -72,12 +51,11 @@ class AgentParts(NamedTuple):
     volume: Path | None = None
     transport: WebsocketTransport | None = None
     discovery: DiscoveryPoller | None = None
-    pods: KubernetesParts | None = None
+    pods: Operator | None = None
     application: Application | None = None
     health_watch: HealthWatch | None = None
     handover: Handovers | None = None
     loop: LoopStatistics | None = None
-    elections: Elections | None = None
     http_tls: HttpTls | None = None
     failovers: Callable[[], tuple[Failover, ...]] | None = None
     """A function that returns this member's failover history. The history includes failovers from before the agent last

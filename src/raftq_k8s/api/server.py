@@ -1,14 +1,14 @@
 """The HTTP server of a node: it assembles the routes, and applies the checks that every request must pass.
 
 The routes are declared by the other modules of this package, such as `data`, `transactions`, `events`, `cluster`,
-`agent` and `metrics`.
+`agent` and `metrics`. Optional features add theirs with `HttpApi.add`.
 """
 
 import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from http import HTTPStatus
 from math import inf
@@ -17,7 +17,8 @@ import aiohttp
 import msgspec
 from aiohttp import HttpVersion10, hdrs, web
 
-from raftq_k8s.api.agent import AgentIdentity, AgentOperations, ApplicationApi, OperationApi, StatusApi, is_health_probe
+from raftq_k8s.api import openapi, spec
+from raftq_k8s.api.agent import AgentIdentity, AgentOperations, OperationApi, StatusApi, is_health_probe
 from raftq_k8s.api.aiohttp_internals import TESTED_VERSIONS, InspectingConnection, is_tested_version
 from raftq_k8s.api.auth import Access, Authorizer
 from raftq_k8s.api.client_connections import ClientConnections, too_many_client_connections
@@ -34,6 +35,8 @@ from raftq_k8s.api.http import (
     Route,
     Router,
     json_response,
+    route,
+    routes_of,
 )
 from raftq_k8s.api.metrics import Metrics, RequestStatistics
 from raftq_k8s.api.parts import AgentParts
@@ -45,10 +48,6 @@ from raftq_k8s.api.transactions import DocumentWriter, TransactionApi
 from raftq_k8s.api.ui import PageApi
 from raftq_k8s.api.uploads import UploadApi
 from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
-from raftq_k8s.features.leader_services.api import ServiceApi
-from raftq_k8s.features.leases.api import LeaseApi
-from raftq_k8s.features.singletons.api import ElectionApi
-from raftq_k8s.features.workloads import WorkloadApi
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId
@@ -102,21 +101,21 @@ class HttpApi:
         """Assemble the routes. The server does not listen until `start` is called.
 
         If `port` is 0, any free port is used. Without `auth`, no API token is configured. The routes for `operations`
-        and for the application exist only if those parts are given. `ui` enables the web UI.
+        exist only if that part is given. `ui` enables the web UI.
         """
         self._host = host
         self._port = port
         self._version = identity.version
-        self._auth = auth or Authorizer(host)
-        self._idle_timeout_s = limits.idle_timeout_s
-        self._raftq = raftq
-        self._transport = parts.transport
+        self.auth = auth or Authorizer(host)
+        self.limits = limits
+        self.node = raftq
+        self.parts = parts
         self._tls = tls = parts.http_tls
         self._is_tls_only = tls is not None and tls.only
-        self._requests = RequestStatistics()
+        self.requests = RequestStatistics()
         self.connections = Connections(
             limits.connections,
-            ClientConnections(limits.client_connections, self._is_member_address, self._requests.limit_refusals)
+            ClientConnections(limits.client_connections, self._is_member_address, self.requests.limit_refusals)
             if limits.client_connections
             else None,
         )
@@ -126,13 +125,10 @@ class HttpApi:
         self._runner: web.ServerRunner | None = None
         self._readiness = readiness or Readiness(raftq)
 
-        timeout_s, application = limits.operation_timeout_s, parts.application
+        timeout_s = limits.operation_timeout_s
         bodies, writer = BodyReader(limits.body_bytes), DocumentWriter(raftq, timeout_s)
-        leader_services = None if parts.pods is None else parts.pods.leader_services
-        leases = None if parts.pods is None else parts.pods.leases
-        tokens = None if parts.pods is None else parts.pods.tokens
         status = StatusApi(raftq, identity, self._readiness, parts)
-        reads_need_token = self._auth.needs_token(Access.READ)
+        reads_need_token = self.auth.needs_token(Access.READ)
 
         def pod_ip(member: MemberId) -> str | None:
             if parts.pods is None or parts.transport is None:
@@ -141,7 +137,7 @@ class HttpApi:
 
         cluster = ClusterApi(
             raftq,
-            application,
+            parts.application,
             timeout_s,
             status.answer,
             needs_token=reads_need_token,
@@ -149,42 +145,25 @@ class HttpApi:
             tls=tls,
             pod_ip=pod_ip,
         )
-        metrics = Metrics(raftq, identity.version, self._requests, self._all_problems, cluster, parts)
+        self.metrics = Metrics(raftq, identity.version, self.requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
         self._page = PageApi(raftq, status.answer, limits.connections // 8, needs_token=reads_need_token, tls=tls)
-        self._elections: ElectionApi | None = None
-        if parts.elections is not None:
-            self._elections = ElectionApi(
-                raftq,
-                parts.elections,
-                self._auth,
-                tokens,
-                parts.transport,
-                client_requests_per_s=limits.client_requests_per_s,
-                refusals=self._requests.limit_refusals,
-            )
-        self.routes = (
-            *status.routes(),
-            *TlsApi(tls).routes(),
-            *metrics.routes(),
-            *DataApi(raftq, bodies, writer, timeout_s).routes(),
-            *TransactionApi(raftq, bodies, writer, timeout_s).routes(),
-            *UploadApi(raftq, BodyReader(MAX_BODY_LIMIT_BYTES), writer, timeout_s).routes(),
-            *self._events.routes(),
-            *(self._page.routes() if ui else ()),
-            *(
-                WorkloadApi(raftq, parts.elections, leader_services, needs_token=reads_need_token, tls=tls).routes()
-                if ui
-                else ()
-            ),
-            *cluster.routes(),
-            *(OperationApi(operations).routes() if operations else ()),
-            *(ApplicationApi(application).routes() if application else ()),
-            *(ServiceApi(raftq, leader_services, timeout_s).routes() if leader_services else ()),
-            *(LeaseApi(leases).routes() if leases else ()),
-            *(self._elections.routes() if self._elections else ()),
-            Route("GET", "/v1/openapi.json", Access.READ, self._get_openapi),
-        )
+        self.on_close: list[Callable[[], None]] = [self._events.close, self._page.close]
+        """Functions that end long-running requests when the server closes."""
+        self.on_response: list[Callable[[web.BaseRequest, web.StreamResponse], None]] = []
+        """Functions that may add headers to any response, including errors."""
+        self.routes: list[Route] = []
+        self.add(self, status, cluster, TlsApi(tls), self.metrics, self._events)
+        self.add(DataApi(raftq, bodies, writer, timeout_s), TransactionApi(raftq, bodies, writer, timeout_s))
+        self.add(UploadApi(raftq, BodyReader(MAX_BODY_LIMIT_BYTES), writer, timeout_s))
+        if ui:
+            self.add(self._page)
+        if operations:
+            self.add(OperationApi(operations))
+
+    def add(self, *apis: object) -> None:
+        """Serve the methods of these objects that have the decorator `route`."""
+        self.routes += (each for api in apis for each in routes_of(api))
         self._router = Router(self.routes)
 
     @property
@@ -212,7 +191,11 @@ class HttpApi:
         await self._runner.setup()
         tls_context = None if self._tls is None else self._tls.server_context
         connect = partial(
-            connection_class, server, self.connections, idle_timeout_s=self._idle_timeout_s, tls_context=tls_context
+            connection_class,
+            server,
+            self.connections,
+            idle_timeout_s=self.limits.idle_timeout_s,
+            tls_context=tls_context,
         )
         loop = asyncio.get_running_loop()
         self._listener = await loop.create_server(connect, self._host, self._port, backlog=BACKLOG)
@@ -240,10 +223,8 @@ class HttpApi:
         if self._listener is not None:
             self._listener.close()
             self._listener = None
-        self._events.close()
-        self._page.close()
-        if self._elections is not None:
-            self._elections.close()
+        for close in self.on_close:
+            close()
         if self._runner is not None:
             await self._runner.cleanup()
 
@@ -264,7 +245,7 @@ class HttpApi:
             route = self._router.find(request.method, path)
             if self.connections.is_surplus(connection) and route.access not in _SERVED_BEYOND_LIMIT:
                 raise too_many_connections()
-            self._auth.check(request, route.access)
+            self.auth.check(request, route.access)
             response = await route.handler(request)
         except Problem as raised:
             response = self._respond(raised)
@@ -280,34 +261,31 @@ class HttpApi:
                 log.exception("%s %s failed with an unexpected error", request.method, request.rel_url.raw_path)
             response = self._respond(problem)
         response.headers[hdrs.SERVER] = SERVER
-        if self._elections is not None:
-            self._elections.name_cluster(request, response)
+        for amend in self.on_response:
+            amend(request, response)
         if request.method in _READS:
             response.headers.setdefault(hdrs.CACHE_CONTROL, REVALIDATE)
         if connection.closes_after_response:
             response.force_close()
-        self._requests.observe(route, response, time.perf_counter() - received_at)
+        self.requests.observe(route, response, time.perf_counter() - received_at)
         return response
 
     def _is_member_address(self, address: str) -> bool:
         """Return whether `address` is the IP address at which this agent last reached another member."""
-        transport = self._transport
+        transport = self.parts.transport
         return transport is not None and any(
-            transport.remote_host(member.name) == address for member in self._raftq.members.statuses()
+            transport.remote_host(member.name) == address for member in self.node.members.statuses()
         )
 
     def _respond(self, problem: Problem) -> web.StreamResponse:
         self._problems[problem.kind] += 1
         return problem.response()
 
+    @route("GET /v1/openapi.json", Access.READ, spec.response({"type": "object"}))
     async def _get_openapi(self, request: web.BaseRequest) -> web.StreamResponse:
-        return json_response(await asyncio.to_thread(self._describe))
-
-    def _describe(self) -> Mapping[str, object]:
-        """Build the OpenAPI document. Call this in a thread, because importing `openapi` would block the event loop."""
-        from raftq_k8s.api import openapi
-
-        return openapi.document(self.routes, version=self._version, needs_token=self._auth.needs_token)
+        """Get the OpenAPI description of this API."""
+        describe = partial(openapi.document, self.routes, version=self._version, needs_token=self.auth.needs_token)
+        return json_response(await asyncio.to_thread(describe))
 
     def _all_problems(self) -> Mapping[str, int]:
         return self._problems + self.connections.malformed_requests

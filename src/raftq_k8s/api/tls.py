@@ -12,7 +12,7 @@ import logging
 import re
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -21,8 +21,9 @@ from typing import Final, NamedTuple
 import msgspec
 from aiohttp import web
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import Route, json_response
+from raftq_k8s.api.http import json_response, route
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import to_utf8
@@ -221,10 +222,9 @@ class TlsApi:
     def __init__(self, tls: HttpTls | None) -> None:
         self._tls = tls
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v1/tls", Access.PROBE, self.get_tls)
-
+    @route("GET /v1/tls", Access.PROBE, spec.response(TlsReport))
     async def get_tls(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get whether the HTTP API uses TLS, and how to verify its certificate."""
         return json_response(TlsReport() if self._tls is None else self._tls.report())
 
 

@@ -15,19 +15,20 @@ long as the session still stores that response. Idle sessions expire, so a clien
 """
 
 import re
-from collections.abc import Iterator
 from typing import TypeAlias
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, Raw, UnsetType
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import BodyReader, Route, json_response, path_parameter, redirect_if_asked
+from raftq_k8s.api.http import BodyReader, json_response, path_parameter, redirect_if_asked, route
 from raftq_k8s.api.problems import Problem, from_document_rejection, not_json
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import NO_INDEX, MemberId
 from raftq_k8s.state import commands
+from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 from raftq_k8s.state.sessions import KEPT_REPLIES, SESSION_TIMEOUT_MS
 from raftq_k8s.text_input import to_utf8
@@ -105,6 +106,38 @@ class DocumentWriter:
         return self._leader_header
 
 
+_TRANSACTION: spec.Json = {
+    "type": "object",
+    "properties": {
+        "if": {
+            "type": "array",
+            "maxItems": MAX_TRANSACTION_SIZE,
+            "items": {
+                "type": "object",
+                "properties": {"key": spec.KEY, "revision": spec.NUMBER, "exists": {"type": "boolean"}},
+                "oneOf": [{"required": ["revision"]}, {"required": ["key", "exists"]}],
+                "additionalProperties": False,
+            },
+        },
+        "do": {
+            "type": "array",
+            "maxItems": MAX_TRANSACTION_SIZE,
+            "items": {
+                "oneOf": [
+                    spec.only_fields(put=spec.KEY, value=spec.ANY),
+                    spec.only_fields(delete=spec.KEY),
+                    spec.only_fields(patch=spec.ANY),
+                    spec.only_fields(replace=spec.ANY),
+                ]
+            },
+        },
+    },
+    "required": ["do"],
+    "additionalProperties": False,
+}
+_SESSION = spec.parameter("path", "session", spec.NUMBER, "session ID returned by POST /v1/sessions")
+
+
 class TransactionApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
         self._raftq = raftq
@@ -112,12 +145,19 @@ class TransactionApi:
         self._writer = writer
         self._timeout_s = timeout_s
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("POST", "/v1/transactions", Access.WRITE, self.post_transaction)
-        yield Route("POST", "/v1/sessions", Access.WRITE, self.open_session)
-        yield Route("DELETE", "/v1/sessions/{session}", Access.WRITE, self.close_session)
-
+    @route(
+        "POST /v1/transactions",
+        Access.WRITE,
+        spec.response(spec.fields(revision=spec.NUMBER, existed={"type": "array", "items": {"type": "boolean"}}))
+        | spec.REDIRECTED,
+        spec.WRITE_PROBLEMS
+        | spec.INVALID_WRITE
+        | {413: f"the transaction has too many conditions or operations, {spec.EXPENSIVE_PATCH[413]}"},
+        (spec.REDIRECT, spec.IDEMPOTENCY_KEY),
+        spec.body(_TRANSACTION),
+    )
     async def post_transaction(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Apply several changes atomically if all conditions are met."""
         redirect_if_asked(self._raftq, request)
         transaction = parse_transaction(await self._bodies.read(request))
         result = await self._writer.submit(request, transaction)
@@ -125,14 +165,37 @@ class TransactionApi:
         body = {"revision": result.revision, "existed": result.existed}
         return json_response(body, headers=self._writer.leader_header())
 
+    @route(
+        "POST /v1/sessions",
+        Access.WRITE,
+        spec.response(
+            spec.fields(session=spec.NUMBER, idle_ms=spec.NUMBER, window=spec.NUMBER),
+            Location="path of the new session",
+            status=201,
+        )
+        | spec.REDIRECTED,
+        {429: f"the maximum number of sessions is open, {spec.OVERLOADED}"},
+        (spec.REDIRECT,),
+    )
     async def open_session(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Open a session, which lets a client retry writes without applying them twice."""
         redirect_if_asked(self._raftq, request)
         opened = await self._raftq.submit(commands.OpenSession(), self._timeout_s)
         body = {"session": opened.session, "idle_ms": SESSION_TIMEOUT_MS, "window": KEPT_REPLIES}
         return json_response(body, status=201, headers={"Location": f"/v1/sessions/{opened.session}"})
 
+    @route(
+        "DELETE /v1/sessions/{session}",
+        Access.WRITE,
+        {204: {"description": "the session is closed"}} | spec.REDIRECTED,
+        {404: "the session ID is invalid"},
+        (_SESSION, spec.REDIRECT),
+    )
     async def close_session(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Close a session. This succeeds even if the session does not exist."""
+        """Close a session.
+
+        This succeeds even if the session does not exist.
+        """
         session = path_parameter(request)
         if not _NUMBER.fullmatch(session) or int(session) > MAX_INTEGER:
             raise Problem(

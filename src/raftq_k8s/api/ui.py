@@ -9,17 +9,18 @@ require the token, the UI prompts for it, and this agent passes it on to the oth
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from aiohttp import hdrs, web
 
 import raftq_k8s
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster_view import Answer, Collector
 from raftq_k8s.api.events import Broadcast, EventStream
-from raftq_k8s.api.http import Redirect, Route, encode_json, path_parameter
+from raftq_k8s.api.http import Redirect, encode_json, path_parameter, route
 from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
 from raftq_k8s.node.errors import NotStarted
@@ -50,6 +51,9 @@ _HEADERS = {
     # The next request may reach an agent of another release, whose files can have the same timestamp and size.
     hdrs.CACHE_CONTROL: "no-store",
 }
+
+_FILE_NAME = spec.parameter("path", "name", spec.matching(r"^[a-z-]+\.(js|css)$"), "name of the file")
+_PAGE_RESPONSE = spec.response(spec.TEXT, content_type="text/html")
 
 
 class PageApi:
@@ -82,30 +86,46 @@ class PageApi:
         immediately.
         """
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/", Access.PROBE, self.redirect_to_page)
-        yield Route("GET", "/ui", Access.PROBE, self.get_page)
-        yield Route("GET", "/ui/files/{name}", Access.PROBE, self.get_file)
-        yield Route("GET", "/ui/events", Access.READ, self.stream_cluster)
-
     def close(self) -> None:
         """Finish the event streams of all open web UI pages."""
         self._pages.end()
 
+    @route(
+        "GET /",
+        Access.PROBE,
+        {
+            307: {
+                "description": "redirect to the web UI",
+                "headers": {"Location": {"description": "the relative URL `ui`", "schema": spec.TEXT}},
+            }
+        },
+    )
     async def redirect_to_page(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Redirect to the web UI."""
         raise Redirect("ui")  # relative, like the UI's own links, because a proxy may add a path prefix
 
+    @route("GET /ui", Access.PROBE, _PAGE_RESPONSE)
     async def get_page(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get the web UI, which shows the state of the whole cluster."""
         return await _file_response(self._files["index.html"])
 
+    @route(
+        "GET /ui/files/{name}",
+        Access.PROBE,
+        spec.response(spec.TEXT, content_type="*/*"),
+        {404: "the file does not exist"},
+        (_FILE_NAME,),
+    )
     async def get_file(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get a script or style sheet of the web UI."""
         file = self._files.get(path_parameter(request))
         if file is None or file.suffix not in _CONTENT_TYPES:
             raise Problem(404, "no-such-resource", "No such resource", "the web UI has no such file")
         return await _file_response(file)
 
+    @route("GET /ui/events", Access.READ, spec.response(spec.TEXT, content_type=spec.EVENTS))
     async def stream_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Stream the state of all members as server-sent events.
+        """Stream the state of all members as server-sent events (used by the web UI).
 
         With `?once=1`, send one event and close the stream. The web UI polls in this way if a proxy buffers the stream.
         """

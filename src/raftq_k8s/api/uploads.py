@@ -6,15 +6,13 @@ methods require `Idempotency-Key`, so a retried request takes effect only once. 
 the new one.
 """
 
-from collections.abc import Iterator
-
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.api import problems
+from raftq_k8s.api import problems, spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.data import write_conditions
-from raftq_k8s.api.http import BodyReader, JsonReader, Route, json_response, redirect_to_leader
+from raftq_k8s.api.http import BodyReader, JsonReader, json_response, redirect_to_leader, route
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.transactions import DocumentWriter
 from raftq_k8s.node.raftq import Raftq
@@ -40,11 +38,18 @@ class UploadApi:
         self._timeout_s = timeout_s
         self._finish_requests = JsonReader(FinishRequest)
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("POST", "/v1/upload", Access.WRITE, self.add_keys)
-        yield Route("PUT", "/v1/upload", Access.WRITE, self.finish)
-
+    @route(
+        "POST /v1/upload",
+        Access.WRITE,
+        spec.response(spec.fields(revision=spec.NUMBER)) | spec.REDIRECTED,
+        spec.WRITE_PROBLEMS
+        | spec.INVALID_WRITE
+        | {409: "the session has expired or was closed, or the cluster does not support uploads yet"},
+        (spec.IDEMPOTENCY_KEY | {"required": True},),
+        spec.body({"type": "object"}),
+    )
     async def add_keys(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Upload some keys of a document that is too large for a single request."""
         await self._prepare(request)
         body = await self._bodies.read(request)
         try:
@@ -61,7 +66,21 @@ class UploadApi:
         result = await self._writer.submit(request, commands.UploadKeys(members))
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
+    @route(
+        "PUT /v1/upload",
+        Access.WRITE,
+        spec.response(spec.fields(revision=spec.NUMBER)) | spec.REDIRECTED,
+        spec.WRITE_PROBLEMS
+        | spec.INVALID_WRITE
+        | {
+            409: "the upload does not have the expected number of keys, the session has expired or was closed, or the "
+            "cluster does not support uploads yet"
+        },
+        (spec.IDEMPOTENCY_KEY | {"required": True},),
+        spec.body(FinishRequest),
+    )
     async def finish(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Finish an upload by replacing the document with the uploaded keys."""
         await self._prepare(request)
         keys = (await self._finish_requests.read(request)).keys
         result = await self._writer.submit(request, commands.FinishUpload(keys, write_conditions(request, None)))

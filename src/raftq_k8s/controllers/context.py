@@ -5,12 +5,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.controllers.own_route import OwnRoute
 from raftq_k8s.discovery.poller import DiscoveryPoller
-from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.objects import Uid
 from raftq_k8s.kube.runtime import Manager
@@ -38,14 +36,10 @@ class OperatorSettings:
     """How long a member must have had no leader before it may join a recovered cluster."""
     recovered: RecoveryRecord | None
     direct_route: OwnRoute | None
-    service_namespaces: tuple[str, ...]
-    """The namespaces in which the agents manage leader Services."""
-    released_leases: tuple[ReleasedLease, ...]
     auth_secret: Path | None
     """The directory in which the Secret `NAME-auth` is mounted, or `None` if the agents do not generate credentials."""
     token_files: tuple[Path, ...]
     """The files from which the agent reads the admin token and the metrics token."""
-    reviews_pod_tokens: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,7 +52,6 @@ class Context:
     manager: Manager
     node: Raftq
     discovery: DiscoveryPoller
-    elections: Elections
     application: PromotedApplication | None
     """The application that this agent starts and stops, if there is one."""
     begin_shutdown: Callable[[str], object]

@@ -17,24 +17,12 @@ from raftq_k8s.controllers.label.protocol import LEADER
 from raftq_k8s.controllers.leader_routes import LeaderRoutes
 from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
-from raftq_k8s.features.leader_services import registry as services
-from raftq_k8s.features.leader_services.registry import LeaderServices
-from raftq_k8s.features.leases import registry as leases
-from raftq_k8s.features.leases.registry import ReleasedLeases
-from raftq_k8s.features.singletons import crashes, pod_watches, start_events
-from raftq_k8s.features.singletons.coordinator import namespace_of
-from raftq_k8s.features.singletons.start_events import StartEvents
-from raftq_k8s.features.singletons.tokens import signing_keys, token_reviews
-from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
-from raftq_k8s.features.singletons.tokens.signing_keys import SigningKeys
-from raftq_k8s.features.singletons.tokens.token_reviews import TokenReviews
 from raftq_k8s.kube.resources import PODS
-from raftq_k8s.state.commands import ElectionStarting
 
 
 class ControllerInfo(NamedTuple):
     setup: Callable[..., object]
-    """The function or class that adds the controller to the manager."""
+    """The function that adds the controller to the manager. A feature may give the controller's class instead."""
     watches: str
     """What makes the controller run."""
     writes: str
@@ -46,7 +34,7 @@ class ControllerInfo(NamedTuple):
     """
 
 
-CONTROLLERS: Final = (
+CORE_CONTROLLERS: Final = (
     ControllerInfo(
         members.setup,
         watches="Removed pods, and a 30-second timer",
@@ -95,61 +83,17 @@ CONTROLLERS: Final = (
         writes="The Secret `NAME-auth`, and its copy on the volume",
         permissions="get, patch secrets; list pods",
     ),
-    ControllerInfo(
-        services.setup,
-        watches="Services, EndpointSlices and Leases with kopf, the Raft role, singleton starts, probes of the pods, "
-        "and a 30-second timer",
-        writes="The EndpointSlices of leader Services, and Events",
-        permissions="list, watch services; list, watch leases; list, watch, create, patch, delete endpointslices; "
-        "create events",
-    ),
-    ControllerInfo(
-        leases.setup,
-        watches="Each Lease in `releaseLeases` and its holder's pod with plain watches, the Raft role, and a "
-        "30-second timer",
-        writes="The holder of a Lease, which it clears when the holder has exited, and Events",
-        permissions="get, list, watch, patch leases; get, list, watch pods; create events",
-    ),
-    ControllerInfo(
-        signing_keys.setup,
-        watches="Tokens with an unknown signing key, and a one-hour timer",
-        writes="A copy of the public keys that verify service account tokens, on the volume",
-        permissions="",
-    ),
-    ControllerInfo(
-        token_reviews.setup,
-        watches="The service account tokens that singletons present",
-        writes="TokenReviews",
-        permissions="create tokenreviews",
-    ),
-    ControllerInfo(
-        crashes.setup,
-        watches="Singletons that have stopped renewing their lease",
-        writes="The exit of a singleton, to the Raft log",
-        permissions="get pods",
-    ),
-    ControllerInfo(
-        pod_watches.setup,
-        watches="The pods of singletons with `--on-outage keep` that have stopped renewing, with plain watches",
-        writes="The exit of a singleton, to the Raft log",
-        permissions="get, list, watch pods",
-    ),
-    ControllerInfo(
-        start_events.setup,
-        watches="The starts of singletons",
-        writes="The Event `ProgramStarted`",
-        permissions="create events",
-    ),
 )
 
 
 class Operator:
     def __init__(self, context: Context) -> None:
         """Add all controllers to `context.manager`. They start when the manager does."""
-        for controller in CONTROLLERS:
+        for controller in CORE_CONTROLLERS:
             controller.setup(context)
         settings = context.settings
         self._pod_set = settings.pods
+        self.context = context
         self.client = context.client
         self.manager = manager = context.manager
         self.routes = LeaderRoutes(context.client, settings.pods.statefulset)
@@ -158,16 +102,6 @@ class Operator:
         self.readiness = manager.get(PodReadiness)
         self.follows_readiness = settings.follows_readiness
         self.direct_route = manager.find(DirectRouteController)
-        self.leader_services = manager.find(LeaderServices)
-        self.leases = manager.find(ReleasedLeases)
-        self.tokens = PodTokens(manager.get(SigningKeys), manager.find(TokenReviews))
-        self._start_events = manager.get(StartEvents)
-
-    def singleton_started(self, start: ElectionStarting) -> None:
-        """Create a Kubernetes Event about the start of a singleton, and wake the leader Services that may follow it."""
-        self._start_events.record(start)
-        if self.leader_services is not None:
-            self.leader_services.election_changed(namespace_of(start.election))
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
         """Return the names of the Ready pods with the leader label. Raise `KubeError` if they cannot be listed."""

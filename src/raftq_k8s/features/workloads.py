@@ -4,20 +4,22 @@ A browser can often reach only one agent, and only the Raft leader knows the wai
 agent fetches the elections from the leader.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
 from aiohttp import web
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import Route, json_response
-from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
+from raftq_k8s.api.http import json_response, route
+from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, describe_failure
+from raftq_k8s.api.server import HttpApi
+from raftq_k8s.features.context import Feature, FeatureContext
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.models.services import ServiceList, ServiceStatus
-from raftq_k8s.node.raftq import Raftq
 
 MOST: Final = 200
 """Maximum number of singletons in the response of `/ui/workloads`. The same limit applies separately to leader
@@ -37,26 +39,16 @@ class Workloads(msgspec.Struct, frozen=True):
 
 
 class WorkloadApi:
-    def __init__(
-        self,
-        raftq: Raftq,
-        elections: Elections | None,
-        services: LeaderServices | None,
-        *,
-        needs_token: bool,
-        tls: MemberTls | None = None,
-    ) -> None:
-        """Create the handler. If `needs_token` is true, the client's API token is passed on to the leader."""
-        self._raftq = raftq
+    def __init__(self, http: HttpApi, elections: Elections | None, services: LeaderServices | None) -> None:
+        self._raftq = http.node
         self._elections = elections
         self._services = services
-        self._needs_token = needs_token
-        self._tls = tls
+        self._needs_token = http.auth.needs_token(Access.READ)
+        self._tls = http.parts.http_tls
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/ui/workloads", Access.READ, self.get_workloads)
-
+    @route("GET /ui/workloads", Access.READ, spec.response(Workloads))
     async def get_workloads(self, request: web.BaseRequest) -> web.StreamResponse:
+        """List the singletons and leader Services (used by the web UI)."""
         credentials = Credentials.of_client(request) if self._needs_token else None
         elections, problem = await self._read_elections(credentials)
         services = ServiceList((), {}) if self._services is None else self._services.list()
@@ -79,3 +71,13 @@ class WorkloadApi:
 
 def _first(found: Iterable[_T]) -> tuple[_T, ...]:
     return tuple(sorted(found, key=lambda each: each.problem is None)[:MOST])
+
+
+def setup(context: FeatureContext) -> None:
+    if context.resolved.config.ui == "on":
+        context.http.add(
+            WorkloadApi(context.http, context.manager.get(Elections), context.manager.find(LeaderServices))
+        )
+
+
+WORKLOADS = Feature(setup)

@@ -9,7 +9,7 @@ from aiohttp import ClientSession, TCPConnector
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi, HttpLimits
+from raftq_k8s.api.server import HttpLimits
 from raftq_k8s.boottime import boottime
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE
 from raftq_k8s.features.singletons.election_controller import Elections
@@ -19,6 +19,7 @@ from raftq_k8s.raft.bootstrap import lowest_name_rule
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
 from tests.support.api.fake_raftq import fake_pods
+from tests.support.api.features import api_with_features
 from tests.support.waiting import until
 
 OPTIONS = RaftqOptions(minimum_election_time=1500, maximum_election_time=3000)
@@ -50,8 +51,10 @@ class ElectionMember:
         )
         self.elections = Elections(self.node, self.node.options.minimum_election_time, clock=clock, limits=limits)
         pods = SimpleNamespace(**{**vars(fake_pods()), "tokens": FakeTokens()})
-        parts = AgentParts(pods=pods, elections=self.elections, transport=self.transport)
-        self.api = HttpApi(self.node, "127.0.0.1", 0, parts=parts, auth=auth, limits=http_limits)
+        parts = AgentParts(pods=pods, transport=self.transport)
+        self.api = api_with_features(
+            self.node, "127.0.0.1", 0, parts=parts, auth=auth, limits=http_limits, elections=self.elections
+        )
 
     async def send(self, method, path, body=None, *, token=None, headers=None, source="127.0.0.1"):
         """Send a request on a connection of its own, from the address `source`."""

@@ -20,6 +20,7 @@ from tests.support.api.fake_raftq import (
     FakeRaftq,
     fake_pods,
 )
+from tests.support.api.features import api_with_features
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 
@@ -65,18 +66,15 @@ async def api(
     application: FakeApplicationController,
     leader_services: FakeLeaderServices,
 ) -> AsyncIterator[HttpApi]:
-    api = HttpApi(
+    api = api_with_features(
         raftq,
         "127.0.0.1",
         0,
         identity=AgentIdentity("9.9.9", commit="530d61d", node="worker-1", address="10.0.0.1"),
         limits=HttpLimits(body_bytes=1 << 16),
-        parts=AgentParts(
-            application=application,
-            pods=fake_pods(leader_services),
-            elections=Elections(raftq, vote_refusal_period=200.0),
-        ),
+        parts=AgentParts(application=application, pods=fake_pods(leader_services)),
         operations=operations,
+        elections=Elections(raftq, vote_refusal_period=200.0),
     )
     await api.start()
     yield api

@@ -12,14 +12,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi
 from raftq_k8s.cli.main import main
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.api.features import api_with_features
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig
 
 COMMANDS = {
@@ -52,8 +51,9 @@ async def serve(token_file: Path) -> int:
     """Returns the port."""
     node = Raftq(RaftqOptions(bootstrap=True), volume=MemoryVolume(MemberId("raftq-0")))
     await node.dispatch("serviceStarted", {"node": {"id": "raftq-0", "time": 1}})
-    parts = AgentParts(elections=Elections(node, 1000.0))
-    api = HttpApi(node, "127.0.0.1", 0, auth=Authorizer("127.0.0.1", token_file), parts=parts)
+    api = api_with_features(
+        node, "127.0.0.1", 0, auth=Authorizer("127.0.0.1", token_file), elections=Elections(node, 1000.0)
+    )
     await api.start()
     while node.get_leader() is None:  # `status` fails without one
         await node.next_leadership(node.leadership())

@@ -4,12 +4,15 @@ import contextlib
 from unittest.mock import Mock, create_autospec
 
 from raftq_k8s.agent.operator_setup import operator_settings
+from raftq_k8s.api.server import HttpApi
 from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.features.context import FeatureContext
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
+from tests.support.api.fake_raftq import FakeRaftq
 from tests.support.kube.fake_leadership import FakeNode
 
 PEERS = "raftq-0=127.0.0.1:1,raftq-1=127.0.0.1:2,raftq-2=127.0.0.1:3"
@@ -31,7 +34,6 @@ async def context_for(api, data, *, application=None, **settings):
             manager=Manager(),
             node=FakeNode(),
             discovery=create_autospec(DiscoveryPoller, instance=True),
-            elections=Mock(),
             application=application,
             begin_shutdown=Mock(),
             reconnect_clients=Mock(),
@@ -39,3 +41,8 @@ async def context_for(api, data, *, application=None, **settings):
         )
     finally:
         await client.close()
+
+
+def feature_context(context, resolved):
+    """Return the context of a feature on Kubernetes. Its HTTP API serves a fake node, and does not listen."""
+    return FeatureContext(resolved, context.node, context.manager, HttpApi(FakeRaftq(), "127.0.0.1", 0), context)

@@ -13,6 +13,7 @@ from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.reloading_file import UnusableFile
 from tests.support.api.fake_raftq import FakeApplicationController, FakeOperations, FakeRaftq
+from tests.support.api.features import api_with_features
 
 CHANGES = [Access.WRITE, Access.ADMINISTER]
 
@@ -269,7 +270,9 @@ async def test_every_protected_route_needs_the_token(
     """Also from loopback, where these requests come from."""
     auth = Authorizer("", path, protect_reads=protect_reads)
     protected = [*CHANGES, Access.READ] if protect_reads else CHANGES
-    api = HttpApi(raftq, "127.0.0.1", 0, auth=auth, operations=operations, parts=AgentParts(application=application))
+    api = api_with_features(
+        raftq, "127.0.0.1", 0, auth=auth, operations=operations, parts=AgentParts(application=application)
+    )
     await api.start()
     try:
         async with ClientSession(f"http://127.0.0.1:{api.port}") as http:

@@ -12,12 +12,12 @@ import uvloop
 
 from raftq_k8s.api.connections import MAX_HEADER_BYTES, PROBE_CONNECTIONS, RESERVED_FILES, Connection
 from raftq_k8s.api.http import CHUNK_BYTES
-from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.state.commands import PutKey
 from tests.support.api.fake_raftq import FakeRaftq
+from tests.support.api.features import api_with_features
 from tests.support.waiting import until
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
@@ -75,7 +75,7 @@ async def test_only_probes_are_served_beyond_the_connection_limit(raftq: FakeRaf
 async def test_program_renews_its_lease_beyond_the_connection_limit(raftq: FakeRaftq) -> None:
     """Otherwise a crowd of clients would stop it."""
     elections = Elections(raftq, vote_refusal_period=200.0)
-    api = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(connections=1), parts=AgentParts(elections=elections))
+    api = api_with_features(raftq, "127.0.0.1", 0, limits=HttpLimits(connections=1), elections=elections)
     await api.start()
     streams = [await asyncio.open_connection("127.0.0.1", api.port) for _ in range(2)]
     body = b'{"token": 1, "key": "%s"}' % (b"k" * 16)

@@ -13,11 +13,11 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.member_client import Credentials, MemberClient, MemberWithoutTls
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.peer_health import PeerHealth, ask_peer
-from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.status import MemberStatus, RaftRole
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
+from tests.support.api.features import api_with_features
 
 STEPS = ("off", "enabled", "only")
 ROLLOUT = [*((step, step) for step in STEPS), *pairwise(STEPS), *pairwise(reversed(STEPS))]
@@ -50,8 +50,10 @@ def tls_at(step, certificate):
 async def agent(tls, auth=None, node=None, version="9.9.8"):
     """Serve the API of a leader, unless `node` is given. Yield the API and its address."""
     node = node or FakeRaftq()
-    parts = AgentParts(http_tls=tls, elections=Elections(node, 200.0))
-    api = HttpApi(node, "127.0.0.1", 0, identity=AgentIdentity(version), parts=parts, auth=auth)
+    parts = AgentParts(http_tls=tls)
+    api = api_with_features(
+        node, "127.0.0.1", 0, identity=AgentIdentity(version), parts=parts, auth=auth, elections=Elections(node, 200.0)
+    )
     await api.start()
     try:
         yield api, f"127.0.0.1:{api.port}"
@@ -90,7 +92,7 @@ async def test_failed_verification_is_not_followed_by_plain_http(certificate, tm
         with pytest.raises(ClientConnectorCertificateError):
             await client.get_json(address, "/v1/status", dict)
         assert await ask_peer(address, 30.0, own) is None
-        assert not api._requests.counts
+        assert not api.requests.counts
 
 
 @pytest.mark.parametrize(("own", "needs_tls"), [("only", False), ("enabled", True)])
@@ -98,7 +100,7 @@ async def test_plain_http_is_not_used_with_tls_only_or_with_a_token_that_needs_t
     async with agent(None) as (api, address), MemberClient(tls_at(own, certificate)) as client:
         with pytest.raises(MemberWithoutTls):
             await client.get_json(address, "/v1/status", dict, Credentials("Bearer secret", needs_tls))
-        assert not api._requests.counts
+        assert not api.requests.counts
 
 
 @pytest.mark.parametrize("path", ["/v1/cluster", "/ui/events?once=1", "/ui/workloads"])
@@ -122,7 +124,7 @@ async def test_token_of_a_client_is_passed_on_unless_it_would_lose_its_encryptio
     ):
         await response.read()
         assert response.status == 200
-        assert {status for _, _, status in leader._requests.counts} == ({200} if is_asked else set())
+        assert {status for _, _, status in leader.requests.counts} == ({200} if is_asked else set())
 
 
 async def test_health_of_a_hardened_member_needs_no_token(certificate, hardened):

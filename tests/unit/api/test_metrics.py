@@ -15,10 +15,10 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as openmetrics
 from prometheus_client.parser import text_string_to_metric_families as plain
 
+from raftq_k8s.agent.features import METRICS
 from raftq_k8s.api import metrics
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.api.tls import TlsReport
@@ -37,6 +37,7 @@ from tests.support.api.fake_raftq import (
     FakeTransport,
     fake_pods,
 )
+from tests.support.api.features import api_with_features
 from tests.support.prerequisites import PROMETHEUS
 
 OPENMETRICS = {"Accept": "application/openmetrics-text;version=1.0.0"}
@@ -143,14 +144,22 @@ async def parts(tmp_path: Path, leader_services: FakeLeaderServices, http_tls: o
         health_watch=SimpleNamespace(is_healthy=False),
         application=FakeApplicationController(),
         loop=FakeLoopMonitor(),
-        elections=FakeElections(),
         http_tls=http_tls,
     )
 
 
 @pytest.fixture
-async def api(raftq: FakeRaftq, operations: FakeOperations, parts: AgentParts) -> AsyncIterator[HttpApi]:
-    api = HttpApi(raftq, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), parts=parts, operations=operations)
+def elections() -> FakeElections:
+    return FakeElections()
+
+
+@pytest.fixture
+async def api(
+    raftq: FakeRaftq, elections: FakeElections, operations: FakeOperations, parts: AgentParts
+) -> AsyncIterator[HttpApi]:
+    api = api_with_features(
+        raftq, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), parts=parts, operations=operations, elections=elections
+    )
     await api.start()
     yield api
     await api.close()
@@ -176,7 +185,7 @@ async def test_values_of_the_node_and_its_parts(http: ClientSession) -> None:
 
 
 async def test_every_declared_metric_is_exported(http: ClientSession, api: HttpApi) -> None:
-    api._requests.limit_refusals["namespace_join_limit", "shop"] += 1
+    api.requests.limit_refusals["namespace_join_limit", "shop"] += 1
     for path in "/v1/snapshot", "/v1/data/a":
         await http.get(path)
     exported = {name.partition("{")[0] for name in await scrape(http)}
@@ -341,9 +350,9 @@ async def test_only_the_leader_reports_the_active_pods(http: ClientSession, raft
     assert not [name for name in await scrape(http) if "_active_info" in name]
 
 
-async def test_singleton_that_has_stopped_has_no_active_pod(http: ClientSession, parts: AgentParts) -> None:
-    stopped = replace(parts.elections.list()[0], runs=False)
-    parts.elections.list = lambda: (stopped,)
+async def test_singleton_that_has_stopped_has_no_active_pod(http: ClientSession, elections: FakeElections) -> None:
+    stopped = replace(elections.list()[0], runs=False)
+    elections.list = lambda: (stopped,)
     assert not [name for name in await scrape(http) if name.startswith("raftq_election_active_info")]
 
 
@@ -398,8 +407,8 @@ async def test_latest_leader_changes_have_their_cause_or_else_their_reason(
     }
 
 
-async def test_failed_singleton_without_candidates_is_not_held(http: ClientSession, parts: AgentParts) -> None:
-    parts.elections.list = tuple
+async def test_failed_singleton_without_candidates_is_not_held(http: ClientSession, elections: FakeElections) -> None:
+    elections.list = tuple
     held = {name: value for name, value in (await scrape(http)).items() if name.startswith("raftq_election_held")}
     assert held == {"raftq_election_held{election=shop/jobs}": 0}
 

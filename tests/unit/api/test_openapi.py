@@ -15,9 +15,9 @@ from schemathesis import GenerationMode
 from schemathesis.checks import load_all_checks
 from schemathesis.schemas import BaseSchema
 
+from raftq_k8s.agent.features import OPERATIONS
 from raftq_k8s.api import openapi
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.singletons.election_controller import Elections
@@ -32,6 +32,7 @@ from tests.support.api.fake_raftq import (
     FakeRaftq,
     fake_pods,
 )
+from tests.support.api.features import api_with_features
 
 load_all_checks()
 
@@ -71,8 +72,8 @@ class ServerThread:
         operations, application = FakeOperations(), FakeApplicationController()
         application.promoted = leadership.term
         elections = Elections(self._raftq, 200.0)
-        parts = AgentParts(application=application, pods=fake_pods(FakeLeaderServices()), elections=elections)
-        api = HttpApi(self._raftq, "127.0.0.1", 0, operations=operations, parts=parts)
+        parts = AgentParts(application=application, pods=fake_pods(FakeLeaderServices()))
+        api = api_with_features(self._raftq, "127.0.0.1", 0, operations=operations, parts=parts, elections=elections)
         await api.start()
         return api
 

@@ -14,6 +14,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
+from tests.support.api.features import api_with_features
 from tests.support.cli.fixtures import closed_address, no_system_certificates  # noqa: F401
 
 
@@ -35,7 +36,9 @@ class NodeInThread:
         open_api = HttpApi(self._node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"))
         auth = Authorizer("127.0.0.1", self.token_file)
         parts = AgentParts(pods=fake_pods(FakeLeaderServices()))
-        guarded_api = HttpApi(self._node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), auth=auth, parts=parts)
+        guarded_api = api_with_features(
+            self._node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), auth=auth, parts=parts
+        )
         self._apis = open_api, guarded_api
         for api in self._apis:
             await api.start()

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.remote import release_tls
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, of_whole_release
@@ -30,6 +29,7 @@ from raftq_k8s.storage.volume import MemoryVolume
 from tests.support import fake_time
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.fake_raftq import fake_pods
+from tests.support.api.features import api_with_features
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
 
 NAME = "raftq.shop.svc"
@@ -56,8 +56,8 @@ async def start_agent(folder, certificate):
     pods = fake_pods()
     pods.tokens = SimpleNamespace(verify_namespace=verify_namespace)
     tls = certificate.load(server_name=NAME, only=True)
-    parts = AgentParts(pods=pods, elections=TwoElections(node, 1000.0), http_tls=tls)
-    http = HttpApi(node, "127.0.0.1", 0, auth=auth, parts=parts)
+    parts = AgentParts(pods=pods, http_tls=tls)
+    http = api_with_features(node, "127.0.0.1", 0, auth=auth, parts=parts, elections=TwoElections(node, 1000.0))
     await http.start()
     while node.get_leader() is None:
         await node.next_leadership(node.leadership())

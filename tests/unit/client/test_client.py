@@ -29,6 +29,7 @@ from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
+from tests.support.api.features import api_with_features
 from tests.support.api.scripted_server import (
     CloseConnection,
     Events,
@@ -52,7 +53,7 @@ async def node():
 @pytest.fixture
 async def http_api(node):
     parts = AgentParts(pods=fake_pods(FakeLeaderServices()))
-    http_api = HttpApi(node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), parts=parts)
+    http_api = api_with_features(node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), parts=parts)
     await http_api.start()
     yield http_api
     await http_api.close()

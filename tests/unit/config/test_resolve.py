@@ -2,7 +2,6 @@ import socket
 
 import pytest
 
-from raftq_k8s.config import settings as config
 from raftq_k8s.config.resolve import PROFILES, RaftTimings, resolve
 from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError, describe_settings
 from raftq_k8s.kube.objects import EndpointPort
@@ -117,7 +116,7 @@ def test_warning_for_an_even_number_of_members(snapshot):
     [("off", True, False), ("on", False, True), ("auto", True, True), ("auto", False, False)],
 )
 def test_config_map_decides_the_bootstrap_if_kubernetes_is_on(monkeypatch, tmp_path, kubernetes, token, uses_api):
-    monkeypatch.setattr(config, "SERVICE_ACCOUNT", tmp_path)
+    monkeypatch.setattr("raftq_k8s.config.resolve.SERVICE_ACCOUNT", tmp_path)
     if token:
         (tmp_path / "token").touch()
     resolved = resolve(in_a_pod(kubernetes=kubernetes))

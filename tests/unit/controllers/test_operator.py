@@ -89,12 +89,6 @@ async def test_service_that_leads_here_is_found(api, controllers, service, pod, 
     assert await controllers.routes.include("raftq-0") is is_routed
 
 
-@pytest.mark.parametrize("setting", ["on", "off"])
-async def test_setting_enables_token_reviews(api, tmp_path, setting):
-    async with context_for(api, tmp_path, pod_token_review=setting) as context:
-        assert (Operator(context).tokens._reviews is not None) is (setting == "on")
-
-
 async def test_settings_enable_the_generated_tokens(api, tmp_path, monkeypatch):
     api.create_secret("raftq-auth")
     monkeypatch.setattr(operator_setup, "create_client", lambda _: KubeClient(KubeClientConfig(api.url, "test")))

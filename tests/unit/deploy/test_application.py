@@ -12,7 +12,7 @@ from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S
 from raftq_k8s.config.legacy_settings import RENAMED
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import AgentConfig
-from raftq_k8s.features.application.options import ApplicationOptions
+from raftq_k8s.features.application.options import manages_application
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
 
 WEB = {"name": "web", "image": "web"}
@@ -102,10 +102,7 @@ def test_hook_is_added_unless_the_agent_starts_the_application(
 ) -> None:
     chart = deployment.template(extraContainers=[WEB], extraEnv=environment, extraArgs=arguments)
     config = agent_config(chart)
-    options = ApplicationOptions(
-        **{key: getattr(config, f"application_{key}") for key in ApplicationOptions.__struct_fields__}
-    )
-    assert lifecycles(chart) == ({} if options.is_enabled else {"web": sleep(3)})
+    assert lifecycles(chart) == ({} if manages_application(config) else {"web": sleep(3)})
 
 
 @pytest.mark.parametrize(

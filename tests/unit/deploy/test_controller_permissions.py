@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftq_k8s.controllers.operator import CONTROLLERS, ControllerInfo
+from raftq_k8s.agent.features import CONTROLLERS
+from raftq_k8s.controllers.operator import ControllerInfo
 from tests.support.deploy.rendered_chart import Deployment
 
 NOT_FOR_CONTROLLERS = {

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from deploy.monitoring import without_operator
-from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.agent.features import METRICS
 from tests.support import processes
 from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused, allowed

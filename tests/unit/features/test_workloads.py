@@ -7,12 +7,12 @@ from aiohttp import ClientSession, web
 
 from raftq_k8s.api.http import json_response
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features import workloads
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.node.status import RaftRole
 from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_pods
+from tests.support.api.features import api_with_features
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-1-a", True, 7, None, (), 10_000, None)
 MAIL = ElectionStatus("shop", "mail", None, False, None, None, (), None, "no program runs")
@@ -41,8 +41,8 @@ async def read(leader_http, *, leads=False):
     raftq.set_status(role=RaftRole.LEADER if leads else RaftRole.FOLLOWER, leader_http=leader_http)
     services = FakeLeaderServices()
     services.problems = {"stock": "the agents may not list services"}
-    parts = AgentParts(pods=fake_pods(services), elections=Elections(raftq, 200.0))
-    api = HttpApi(raftq, "127.0.0.1", 0, parts=parts)
+    parts = AgentParts(pods=fake_pods(services))
+    api = api_with_features(raftq, "127.0.0.1", 0, parts=parts, elections=Elections(raftq, 200.0))
     await api.start()
     async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/ui/workloads") as response:
         found = await response.json()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.agent.features import METRICS
 from raftq_k8s.cli.proxy.metrics import render_metrics
 from tests.support import processes
 from tests.support.documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
@@ -66,8 +66,8 @@ def test_only_the_page_for_maintainers_mentions_published_artifacts() -> None:
 
 def test_the_page_about_http_names_every_request_and_no_other() -> None:
     page = (ROOT / "docs" / "http.md").read_text()
-    modules = [path.read_text() for path in (ROOT / "src" / "raftq_k8s" / "api").glob("*.py")]
-    routes = re.findall(r'\bRoute\("([A-Z]+)", "([^"]+)"', "\n".join(modules))
+    modules = [path.read_text() for path in (ROOT / "src" / "raftq_k8s").rglob("*.py")]
+    routes = re.findall(r'@route\(\s*"([A-Z]+) ([^"]+)"', "\n".join(modules))
     table = " ".join(line.split("|")[1] for line in page.partition("\n## ")[0].splitlines() if line.startswith("|"))
     assert {*re.findall(r"`([A-Z]+) (/[^`]*)`", table)} == {*routes}
 

@@ -11,14 +11,11 @@ the command of `exec`, and only with the literal values in `env` (`ExpandContain
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.run.probes import FIRST_TRIES, INTERVAL_S, TRIES, parse_probes
 from raftq_k8s.text_input import trim
-
-if TYPE_CHECKING:
-    from raftq_k8s.cli.adopt.injection import AgentsInfo
 
 PROBES: Final = ("startupProbe", "livenessProbe", "readinessProbe")
 DEFAULTS: Final[Mapping[str, Any]] = {
@@ -86,9 +83,9 @@ def failure_s(probe: Mapping[str, Any]) -> int:
     return int(settings["periodSeconds"]) * int(settings["failureThreshold"])
 
 
-def describe_probes(container: Manifest, agents: "AgentsInfo") -> Iterator[str]:
+def describe_probes(container: Manifest, old_wrapper: bool) -> Iterator[str]:
     """Yield a warning for everything that the probes of `container` lose when the wrapper takes them over."""
-    if agents.is_outdated:
+    if old_wrapper:
         yield from _describe_health_check(container)
         return
     for name in PROBES:

@@ -177,7 +177,7 @@ def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInf
     generated = [("--health-check", health_check(former)), ("--probes", probes_option(former))]
     options = [each for each in options if each not in generated]
     if not (chosen := [name for name in ("--health-check", "--probes") if name in dict(options)]):
-        notes += describe_probes(probed, agents)
+        notes += describe_probes(probed, agents.is_outdated)
         if (probes := probes_option(probed)) is not None:
             added.append(Option("--probes", probes))
     elif any(name in probed for name in PROBES):

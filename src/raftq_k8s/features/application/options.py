@@ -3,11 +3,9 @@
 import secrets
 from collections.abc import Callable
 from pathlib import Path
-from typing import Literal
 from urllib.parse import urlsplit
 
-import msgspec
-
+from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.features.application.application_controller import ApplicationController, HookTimeouts
 from raftq_k8s.features.application.application_lease import ApplicationLease, LeaseTimings
 from raftq_k8s.features.application.file_hook import FileHook, is_mount_point
@@ -24,122 +22,101 @@ A leader may need one election timeout just to notice that it has been replaced.
 """
 
 
-class InvalidApplicationOptions(Exception):
+class InvalidApplicationOptions(ConfigError):
     """The `application_*` settings are invalid. The message says which setting is wrong and why."""
 
 
-class ApplicationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent's `application_*` settings, which are documented in `config/settings.py`."""
+def manages_application(config: AgentConfig) -> bool:
+    """Return whether the agent starts and stops an application. Raise `InvalidApplicationOptions` for a conflict."""
+    if config.application_mode == "off" and config.application_watchdog is not None:
+        raise InvalidApplicationOptions(
+            "application_mode off cannot be used with raftq run, because COMMAND would never start"
+        )
+    return config.application_mode != "off" and (config.application_mode != "auto" or _has_hook(config))
 
-    mode: Literal["auto", "off", "exclusive", "fenced"] = "auto"
-    exec: str = ""
-    webhook: str = ""
-    file: str = ""
-    status_source: Literal["hook", "put"] = "hook"
-    watchdog: int | None = None
-    stop_timeout_ms: Milliseconds = 10_000.0
-    start_timeout_ms: Milliseconds = 60_000.0
-    unhealthy_after_ms: Milliseconds = 30_000.0
 
-    @property
-    def has_hook(self) -> bool:
-        return bool(self.exec or self.webhook or self.file or self.watchdog is not None or self.status_source == "put")
-
-    @property
-    def is_enabled(self) -> bool:
-        """Whether the agent manages an application.
-
-        Raises `InvalidApplicationOptions` if the agent was started by `raftq run` and `application_mode` is `off`.
-        """
-        if self.mode == "off" and self.watchdog is not None:
-            raise InvalidApplicationOptions(
-                "application_mode off cannot be used with raftq run, because COMMAND would never start"
-            )
-        return self.mode != "off" and (self.mode != "auto" or self.has_hook)
+def _has_hook(config: AgentConfig) -> bool:
+    is_notified = bool(config.application_exec or config.application_webhook or config.application_file)
+    return is_notified or config.application_watchdog is not None or config.application_status_source == "put"
 
 
 def create_application_controller(
-    options: ApplicationOptions,
-    node: Raftq,
-    member: MemberId,
-    minimum_election_timeout: Milliseconds,
-    pod_uid: str = "",
+    config: AgentConfig, node: Raftq, member: MemberId, minimum_election_timeout: Milliseconds
 ) -> ApplicationController:
-    """Create the controller that starts and stops the application.
-
-    Raise `InvalidApplicationOptions` for invalid options.
-    """
-    _check(options, minimum_election_timeout)
+    """Create the controller that starts and stops the application. Raise `InvalidApplicationOptions` if it cannot."""
+    _check(config, minimum_election_timeout)
     timings = LeaseTimings(
         minimum_election_timeout,
-        options.stop_timeout_ms,
-        fenced=options.mode == "fenced",
-        unhealthy_after=options.unhealthy_after_ms,
+        config.application_stop_timeout_ms,
+        fenced=config.application_mode == "fenced",
+        unhealthy_after=config.application_unhealthy_after_ms,
     )
-    holder = f"{member}@{_place(options, pod_uid)}"
+    holder = f"{member}@{_place(config)}"
     controller: ApplicationController
     controller = ApplicationController(
         node,
         member,
         holder,
         ApplicationLease(holder, timings),
-        _create_hooks(options, lambda term: controller.application_exited(term)),
+        _create_hooks(config, lambda term: controller.application_exited(term)),
         HookTimeouts(
-            start=options.start_timeout_ms / 1000,
-            stop=options.stop_timeout_ms / 1000,
-            renew=min(500.0, options.stop_timeout_ms / 20),
+            start=config.application_start_timeout_ms / 1000,
+            stop=config.application_stop_timeout_ms / 1000,
+            renew=min(500.0, config.application_stop_timeout_ms / 20),
         ),
         stops_within_ms=timings.stops_within_ms,
     )
     return controller
 
 
-def _check(options: ApplicationOptions, minimum_election_timeout: Milliseconds) -> None:
-    if not options.has_hook:
+def _check(config: AgentConfig, minimum_election_timeout: Milliseconds) -> None:
+    if not _has_hook(config):
         raise InvalidApplicationOptions(
-            f"application_mode {options.mode} needs a way to tell the application its role: set application_exec, "
-            "application_webhook or application_file, or set application_status_source to put"
+            f"application_mode {config.application_mode} needs a way to tell the application its role: set "
+            "application_exec, application_webhook or application_file, or set application_status_source to put"
         )
     minimum = _MIN_ELECTION_TIMEOUTS * minimum_election_timeout
-    if options.stop_timeout_ms < minimum:
+    if config.application_stop_timeout_ms < minimum:
         raise InvalidApplicationOptions(
-            f"application_stop_timeout_ms is {options.stop_timeout_ms:g}, but must be at least {minimum:g} (four "
-            "times minimum_election_timeout_ms). The minimum gives a replaced leader time to notice the change and "
-            "stop the application"
+            f"application_stop_timeout_ms is {config.application_stop_timeout_ms:g}, but must be at least "
+            f"{minimum:g} (four times minimum_election_timeout_ms). The minimum gives a replaced leader time to notice "
+            "the change and stop the application"
         )
-    url = urlsplit(options.webhook)
-    if options.webhook and (url.scheme not in ("http", "https") or not url.hostname):
-        raise InvalidApplicationOptions(f"application_webhook {options.webhook!r} is not an http(s) URL")
-    if options.file and not Path(options.file).parent.is_dir():
-        raise InvalidApplicationOptions(f"cannot use application_file {options.file}: its directory does not exist")
-    if options.file and is_mount_point(Path(options.file)):
+    url = urlsplit(config.application_webhook)
+    if config.application_webhook and (url.scheme not in ("http", "https") or not url.hostname):
+        raise InvalidApplicationOptions(f"application_webhook {config.application_webhook!r} is not an http(s) URL")
+    if config.application_file and not Path(config.application_file).parent.is_dir():
         raise InvalidApplicationOptions(
-            f"application_file {options.file} is mounted as a single file, so the agent cannot replace it: mount its "
-            "directory instead"
+            f"cannot use application_file {config.application_file}: its directory does not exist"
+        )
+    if config.application_file and is_mount_point(Path(config.application_file)):
+        raise InvalidApplicationOptions(
+            f"application_file {config.application_file} is mounted as a single file, so the agent cannot replace it: "
+            "mount its directory instead"
         )
 
 
-def _create_hooks(options: ApplicationOptions, on_exit: Callable[[Term], None]) -> list[Hook]:
+def _create_hooks(config: AgentConfig, on_exit: Callable[[Term], None]) -> list[Hook]:
     # Imported late, because these hooks load the watchdog, which an agent without an application does not need.
     from raftq_k8s.features.application.exec_hook import ExecHook
     from raftq_k8s.features.application.watchdog_hook import WatchdogHook
 
     hooks: list[Hook] = []
-    if options.exec:
-        hooks.append(ExecHook(_split_command(options.exec)))
-    if options.webhook:
-        hooks.append(Webhook(options.webhook))
-    if options.file:
-        hooks.append(FileHook(Path(options.file), options.stop_timeout_ms, on_exit))
-    if options.status_source == "put":
-        hooks.append(HttpHook(on_exit) if options.watchdog is None else HttpPromotionHook(on_exit))
-    if options.watchdog is not None:
+    if config.application_exec:
+        hooks.append(ExecHook(_split_command(config.application_exec)))
+    if config.application_webhook:
+        hooks.append(Webhook(config.application_webhook))
+    if config.application_file:
+        hooks.append(FileHook(Path(config.application_file), config.application_stop_timeout_ms, on_exit))
+    if config.application_status_source == "put":
+        hooks.append(HttpHook(on_exit) if config.application_watchdog is None else HttpPromotionHook(on_exit))
+    if config.application_watchdog is not None:
         try:
-            hooks.append(WatchdogHook(options.watchdog, options.stop_timeout_ms, on_exit))
+            hooks.append(WatchdogHook(config.application_watchdog, config.application_stop_timeout_ms, on_exit))
         except OSError as error:
             raise InvalidApplicationOptions(
-                f"cannot use file descriptor {options.watchdog} from application_watchdog ({error.strerror}): remove "
-                "this setting, which is only for internal use by raftq run"
+                f"cannot use file descriptor {config.application_watchdog} from application_watchdog "
+                f"({error.strerror}): remove this setting, which is only for internal use by raftq run"
             ) from error
     return hooks
 
@@ -156,7 +133,7 @@ def _split_command(text: str) -> list[str]:
     return command
 
 
-def _place(options: ApplicationOptions, pod_uid: str) -> str:
+def _place(config: AgentConfig) -> str:
     """Return an ID for the place where the application runs.
 
     It identifies the container, the pod or the current boot of the machine, or else it is random.
@@ -165,12 +142,12 @@ def _place(options: ApplicationOptions, pod_uid: str) -> str:
     if the next agent could not verify that the application has stopped. This applies to a program that reports over
     HTTP, because it outlives its agent. It also applies to `raftq run`, unless that is PID 1 of its container.
     """
-    if options.watchdog is not None:
+    if config.application_watchdog is not None:
         return container_of_watchdog() or secrets.token_hex(8)
-    if options.status_source == "put":
+    if config.application_status_source == "put":
         return secrets.token_hex(8)
-    if pod_uid:
-        return pod_uid
+    if config.pod_uid:
+        return config.pod_uid
     try:
         return _BOOT_ID.read_text().strip()
     except OSError:

@@ -1,17 +1,18 @@
 """HTTP routes for leader Services. Any agent can list them, but only the Raft leader can move them."""
 
 import asyncio
-from collections.abc import Iterator
 
 import msgspec
 from aiohttp import web
 
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response, path_parameter, redirect_to_leader
+from raftq_k8s.api.http import JsonReader, find_namespace, json_response, path_parameter, redirect_to_leader, route
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leader_services.service_controller import ServiceController
+from raftq_k8s.models.services import ServiceList
 from raftq_k8s.node.raftq import Raftq
 
 
@@ -22,6 +23,9 @@ class MoveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Name of the pod to route to. If `None`, the most suitable pod is chosen."""
 
 
+_SERVICE = spec.parameter("path", "name", {"type": "string", "minLength": 1}, "name of the leader Service")
+
+
 class ServiceApi:
     def __init__(self, raftq: Raftq, services: LeaderServices, timeout_s: float) -> None:
         """Create the handlers. `timeout_s` limits how long a request waits for a move."""
@@ -30,15 +34,24 @@ class ServiceApi:
         self._timeout_s = timeout_s
         self._moves = JsonReader(MoveRequest)
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v1/services", Access.READ, self.get_services)
-        yield Route("POST", "/v1/services/{name}/move", Access.ADMINISTER, self.move)
-
+    @route("GET /v1/services", Access.READ, spec.response(ServiceList))
     async def get_services(self, request: web.BaseRequest) -> web.StreamResponse:
+        """List the leader Services."""
         return json_response(self._services.list())
 
+    @route(
+        "POST /v1/services/{name}/move",
+        Access.ADMINISTER,
+        spec.response(spec.fields(leader=spec.TEXT)) | spec.REDIRECTED,
+        {404: "the leader Service does not exist", **spec.REFUSED},
+        (_SERVICE,),
+        spec.body(MoveRequest, required=False),
+    )
     async def move(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Move a leader Service to another pod, and respond once the Service routes to it."""
+        """Route a leader Service to another pod.
+
+        The response follows once the move is complete.
+        """
         redirect_to_leader(self._raftq, request)
         wanted = await self._moves.read(request)
         controller = self._find(path_parameter(request), wanted.namespace)

@@ -16,22 +16,15 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, Resource
 from raftq_k8s.models.services import ServiceList
 
 
-def setup(context: Context) -> None:
-    """Add the controllers of leader Services to the manager, if the agents manage them in any namespace."""
-    if context.settings.service_namespaces:
-        services = context.manager.add("leader-services", LeaderServices(context))
-        context.on_role_change(services.role_changed)
-
-
 class LeaderServices:
     """The leader Services of all namespaces, as the HTTP API reads them."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, namespaces: tuple[str, ...]) -> None:
         """Add the cache, the watch and the other parts of each namespace to the manager."""
         self._node = context.node
         limiter = RateLimiter(lambda: sum(len(each.controllers) for each in self._namespaces.values()))
         self._namespaces: dict[str, _NamespaceControllers] = {
-            each: _NamespaceControllers(context, each, limiter) for each in context.settings.service_namespaces
+            each: _NamespaceControllers(context, each, limiter) for each in namespaces
         }
 
     async def run(self) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Final
 
+from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leases.lease_controller import LeaseController
 from raftq_k8s.features.leases.proof import REASONS
@@ -17,24 +18,17 @@ connection of its own, just when the new leader needs the CPU and the Kubernetes
 """
 
 
-def setup(context: Context) -> None:
-    """Add the controllers of the released Leases to the manager, if there are any such Leases."""
-    if context.settings.released_leases:
-        leases = context.manager.add("lease-events", ReleasedLeases(context))
-        context.on_role_change(leases.enqueue_if_leading)
-
-
 class ReleasedLeases:
     """The controllers of all released Leases. It reports their state to the HTTP API, and records their Events."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, wanted: tuple[ReleasedLease, ...]) -> None:
         """Add one controller for each Lease to the manager."""
         self._node = context.node
         self._events = EventRecorder("a released or expired Lease")
         workers = asyncio.Semaphore(_WORKERS)
         self._controllers = [
             context.manager.add("lease", LeaseController(context, each, self._events, workers), instance=each.full_name)
-            for each in context.settings.released_leases
+            for each in wanted
         ]
 
     async def run(self) -> None:

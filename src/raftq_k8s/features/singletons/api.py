@@ -12,32 +12,31 @@ their requests are ignored.
 """
 
 import asyncio
-from collections import Counter
-from collections.abc import Iterator
 from functools import partial
 from hashlib import sha256
-from typing import Annotated, Final, Protocol
+from typing import Annotated, Final
 
 import msgspec
 from aiohttp import hdrs, web
 
-from raftq_k8s.api.auth import Access, Authorizer
+from raftq_k8s.api import spec
+from raftq_k8s.api.auth import Access
 from raftq_k8s.api.connections import Connection
-from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response, path_parameter, redirect_to_leader
+from raftq_k8s.api.http import JsonReader, find_namespace, json_response, path_parameter, redirect_to_leader, route
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_connections
+from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.features.singletons.callers import Callers
 from raftq_k8s.features.singletons.coordinator import Refused, SingletonCandidate, namespace_of
 from raftq_k8s.features.singletons.election_calls import Call, JoinCall, RenewCall, Reply, StopCall
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
-from raftq_k8s.features.singletons.election_relay import ElectionRelay, Peers
+from raftq_k8s.features.singletons.election_relay import ElectionRelay
 from raftq_k8s.features.singletons.limits import LimitReached
 from raftq_k8s.features.singletons.request_limits import RequestLimits
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
 from raftq_k8s.features.singletons.trials import TrialReport, Trials
 from raftq_k8s.models.elections import ElectionList, Outcome, full_name
 from raftq_k8s.node.errors import COMMIT_ERRORS
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS, TRIALS_HEADER
 
@@ -161,53 +160,57 @@ class ReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Namespace of the election. It may be `None` if only one namespace has an election with this name."""
 
 
-class PeerAddresses(Peers, Protocol):
-    def remote_host(self, peer: MemberId) -> str | None:
-        """Return the IP address at which this agent last reached a member, or `None` if none is known."""
+_ELECTION = spec.parameter("path", "name", {"type": "string", "minLength": 1}, "name of the singleton's election")
+_CLUSTER = spec.parameter(
+    "header", "Raftq-Cluster", spec.TEXT, "serve the request only if the agent's cluster has this ID"
+)
+_TRIALS = spec.parameter(
+    "header",
+    "Raftq-Trials",
+    spec.TEXT,
+    "take part in trials: a JSON object with the `trials` of the last response, and the `outcome` of the program's "
+    "current run (`running`, `failed` or `passed`); an invalid value counts as an empty report",
+)
+_FAILED = spec.parameter(
+    "header", "Raftq-Failed", spec.TEXT, "`true` if the program has failed; affects only the metrics"
+)
+_RENEW_PROBLEMS = {
+    421: "the header `Raftq-Cluster` names another cluster; nothing was done",
+    503: "the agent is overloaded, or no Raft leader confirmed the request: retry it",
+}
+_CANDIDATE_PROBLEMS = {
+    **_RENEW_PROBLEMS,
+    403: "the service account token, API token or admin token is not accepted, a header such as `Host` is not allowed, "
+    f"or {spec.TLS_REQUIRED}",
+    504: "it is unknown whether the request took effect: retry it",
+    **spec.REFUSED,
+}
 
 
 class ElectionApi:
-    def __init__(
-        self,
-        raftq: Raftq,
-        elections: Elections,
-        auth: Authorizer,
-        tokens: PodTokens | None,
-        peers: PeerAddresses | None,
-        *,
-        client_requests_per_s: int = 0,
-        refusals: Counter[tuple[str, str]] | None = None,
-    ) -> None:
-        """Create the handlers. `tokens` verifies projected tokens, and is `None` outside of Kubernetes.
-
-        Requests that exceed a limit are counted in `refusals`, by the name of the setting and the namespace.
-        """
-        self._raftq = raftq
+    def __init__(self, http: HttpApi, elections: Elections, tokens: PodTokens | None) -> None:
+        """Create the handlers. `tokens` verifies projected tokens, and is `None` outside of Kubernetes."""
+        self._raftq = http.node
         self._elections = elections
-        self._relay = ElectionRelay(raftq, elections, peers)
-        self._callers = Callers(auth, tokens)
-        self._peers = peers
-        self._limits = RequestLimits(client_requests_per_s, Counter() if refusals is None else refusals)
+        self._peers = http.parts.transport
+        self._relay = ElectionRelay(http.node, elections, self._peers)
+        self._callers = Callers(http.auth, tokens)
+        self._limits = RequestLimits(http.limits.client_requests_per_s, http.requests.limit_refusals)
         self._joins = JsonReader(JoinRequest)
         self._renewals = JsonReader(RenewRequest)
         self._stops = JsonReader(StopReport)
         self._moves = JsonReader(ElectionMoveRequest)
         self._releases = JsonReader(ReleaseRequest)
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v1/elections", Access.NAMESPACE_READ, self.get_elections)
-        yield Route("POST", "/v1/elections/{name}/join", Access.CANDIDATE, self.join)
-        yield Route("POST", "/v1/elections/{name}/renew", Access.CANDIDATE, self.renew)
-        yield Route("POST", "/v1/elections/{name}/stopped", Access.CANDIDATE, self.report_stopped)
-        yield Route("POST", "/v1/elections/{name}/move", Access.ADMINISTER, self.move)
-        yield Route("POST", "/v1/elections/{name}/release", Access.ADMINISTER, self.release)
-
     def close(self) -> None:
         """Answer the requests that are waiting for another member, so that their candidates turn to another agent."""
         self._relay.close()
 
+    @route("GET /v1/elections", Access.NAMESPACE_READ, spec.response(ElectionList) | spec.REDIRECTED)
     async def get_elections(self, request: web.BaseRequest) -> web.StreamResponse:
-        """List the elections. If reads need a token, a service account token shows only its own namespace."""
+        """List the singletons and where each one runs. If reads need a token, a request with a service account token
+        gets only the singletons of that account's namespace.
+        """
         self._limits.check_client(request)
         namespace = await self._callers.find_visible_namespace(request)
         redirect_to_leader(self._raftq, request)
@@ -247,9 +250,21 @@ class ElectionApi:
         except COMMIT_ERRORS as error:
             raise from_error(error) from None
 
+    @route(
+        "POST /v1/elections/{name}/join",
+        Access.CANDIDATE,
+        spec.response(JoinAnswer),
+        {
+            **_CANDIDATE_PROBLEMS,
+            409: "the agent refused the candidate for the reason given in `detail`. If the cluster version is too "
+            "low for singletons, the leader may still raise it later",
+        },
+        (_ELECTION, _CLUSTER, _TRIALS),
+        spec.body(JoinRequest),
+    )
     async def join(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Add a candidate to a singleton's election. Wait up to `hold_ms` for the candidate to be chosen, and then
-        respond.
+        """Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run` and
+        `Client.lead`). A follower forwards the request to the leader.
         """
         self._check_candidate(request)
         asked = await self._joins.read(request)
@@ -275,9 +290,19 @@ class ElectionApi:
             JoinAnswer(members, pod.namespace, reply.token, reply.previous, reply.problem, reply.trials, reply.outcome)
         )
 
+    @route(
+        "POST /v1/elections/{name}/renew",
+        Access.CANDIDATE,
+        spec.response(RenewAnswer),
+        _RENEW_PROBLEMS,
+        (_ELECTION, _CLUSTER, _TRIALS),
+        spec.body(RenewRequest),
+    )
     async def renew(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Renew a singleton's lease. The response may be delayed for up to `hold_ms` (long polling). If the program
-        should stop, respond immediately.
+        """Renew a singleton's lease, so that its program may start or keep running (used by `raftq run` and
+        `Client.lead`). A follower forwards the request to the leader.
+
+        The response may be delayed for up to `hold_ms` (long polling), unless the program should stop.
         """
         self._check_candidate(request)
         asked = await self._renewals.read(request)
@@ -289,8 +314,17 @@ class ElectionApi:
             RenewAnswer(self._members(request), reply.lease_ms, reply.stop, reply.trials, reply.outcome)
         )
 
+    @route(
+        "POST /v1/elections/{name}/stopped",
+        Access.CANDIDATE,
+        spec.response(spec.fields(members={"type": "array", "items": spec.TEXT})),
+        _CANDIDATE_PROBLEMS,
+        (_ELECTION, _CLUSTER, _FAILED),
+        spec.body(StopReport),
+    )
     async def report_stopped(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Record in the Raft log that a singleton's program has exited.
+        """Report that a singleton's program has exited (used by `raftq run` and `Client.lead`). A follower forwards the
+        request to the leader.
 
         If the request's fencing token is not the current holder's, record nothing and respond with success.
         """
@@ -333,8 +367,24 @@ class ElectionApi:
 
     # ----------------------------------------------------------------------------------------------------------- people
 
+    @route(
+        "POST /v1/elections/{name}/move",
+        Access.ADMINISTER,
+        spec.response(spec.fields(holder=spec.TEXT)) | spec.REDIRECTED,
+        {
+            404: "the election does not exist",
+            **spec.REFUSED,
+            503: "the agent cannot serve the request now, or the Raft leader changed during the move: check where the "
+            "singleton runs before you retry",
+        },
+        (_ELECTION,),
+        spec.body(ElectionMoveRequest, required=False),
+    )
     async def move(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Move a singleton to another candidate, and respond once it runs there."""
+        """Move a singleton to another candidate.
+
+        The response follows once the move is complete.
+        """
         redirect_to_leader(self._raftq, request)
         wanted = await self._moves.read(request)
         name = self._find(path_parameter(request), wanted.namespace)
@@ -347,8 +397,17 @@ class ElectionApi:
             raise _refused(error) from None
         return json_response({"holder": pod})
 
+    @route(
+        "POST /v1/elections/{name}/release",
+        Access.ADMINISTER,
+        spec.response(spec.fields(released=spec.TEXT)) | spec.REDIRECTED,
+        {404: "the election does not exist", **spec.REFUSED},
+        (_ELECTION,),
+        spec.body(ReleaseRequest, required=False),
+    )
     async def release(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Record an operator's confirmation that a singleton with `--on-outage keep` has exited.
+        """Let a standby replace a singleton that was started with `--on-outage keep`. First make sure that the program
+        has stopped, or two instances will run.
 
         The agent cannot verify the exit. Respond once the record is in the Raft log.
         """

@@ -67,8 +67,8 @@ class Silence(msgspec.Struct):
     """Time at which the program's pod is read next."""
 
 
-def setup(context: Context) -> None:
-    controller = SingletonCrashController(context.client, context.node, context.elections)
+def setup(context: Context, elections: Elections) -> None:
+    controller = SingletonCrashController(context.client, context.node, elections)
     context.manager.add("singleton-crashes", controller)
     context.on_role_change(controller.enqueue)
 

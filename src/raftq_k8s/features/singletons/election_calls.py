@@ -45,7 +45,7 @@ Call: TypeAlias = JoinCall | RenewCall | StopCall
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True, tag="reply"):
-    """The leader's reply to a call. The fields mean the same as in the HTTP responses (`features/singletons/api.py`)."""
+    """The leader's reply to a call. The fields mean the same as in the HTTP responses (`api.py`)."""
 
     token: int | None = None
     previous: int | None = None

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
@@ -97,11 +97,11 @@ class Elections:
         self,
         node: Raftq,
         vote_refusal_period: Milliseconds,
-        on_started: Callable[[ElectionStarting], None] = lambda start: None,
+        on_started: Sequence[Callable[[ElectionStarting], None]] = (),
         clock: Callable[[], Instant] = boottime,
         limits: NamespaceLimits = NamespaceLimits(),  # noqa: B008 (it is frozen)
     ) -> None:
-        """Create the controller. `on_started` is called when this member allows a singleton to start.
+        """Create the controller. It calls the functions in `on_started` when this member allows a singleton to start.
 
         `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
         """
@@ -403,7 +403,8 @@ class Elections:
             log.info(
                 "election %s: starting the program in %s with fencing token %d", start.election, start.pod, start.token
             )
-            self._on_started(start)
+            for notify in self._on_started:
+                notify(start)
 
     async def report_stopped(
         self, name: str, token: int, *, key_digest: bytes | None, container: str, failed: bool = False

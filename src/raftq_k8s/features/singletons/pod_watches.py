@@ -47,8 +47,8 @@ _MAX_WATCHES: Final = 32
 log = logging.getLogger(__name__)
 
 
-def setup(context: Context, timings: WatchTimings = WatchTimings()) -> None:  # noqa: B008 (it is frozen)
-    manager, client, elections = context.manager, context.client, context.elections
+def setup(context: Context, elections: Elections, timings: WatchTimings = WatchTimings()) -> None:  # noqa: B008 (it is frozen)
+    manager, client = context.manager, context.client
     preparation = manager.add("singleton-permissions", WatchPreparation(client, elections.may_watch_pods, timings))
     record_exit = manager.get(SingletonCrashController).record_exit
     watches = PodWatches(client, context.node, elections, manager, preparation, record_exit, timings)

@@ -1,14 +1,9 @@
 """Creates the Kubernetes Event `ProgramStarted` on the pod in which a singleton starts."""
 
-from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.objects import ObjectReference, Uid
 from raftq_k8s.state.commands import ElectionStarting
-
-
-def setup(context: Context) -> None:
-    context.manager.add("singleton-events", StartEvents(context.client))
 
 
 class StartEvents(EventRecorder):

@@ -40,7 +40,7 @@ def as_received(option):
 def test_probe_reaches_the_wrapper_unchanged_and_without_a_warning(name, probe):
     found = container(env=ENV, **{name: probe})
     assert as_received(probes_option(found)) == {name: probe}
-    assert [*describe_probes(found, AGENTS)] == []
+    assert [*describe_probes(found, AGENTS.is_outdated)] == []
     assert edited_probes(found, probes_option(found)) == {}
 
 
@@ -79,7 +79,7 @@ def test_exec_probe_gets_only_the_variables_that_the_kubelet_gave_it(word, recei
 def test_probe_that_cannot_be_kept_gets_a_warning(probe, kept, named):
     found = container(env=ENV, livenessProbe=probe)
     assert json.loads(probes_option(found) or "{}").get("livenessProbe") == kept
-    (warning,) = describe_probes(found, AGENTS)
+    (warning,) = describe_probes(found, AGENTS.is_outdated)
     assert (named in warning, "cret" in warning) == (True, False)
 
 
@@ -125,5 +125,5 @@ def test_liveness_probe_becomes_a_health_check_for_an_outdated_wrapper(probe, ta
     ],
 )
 def test_outdated_wrapper_gets_a_warning_for_rollouts_and_for_each_loss(fields, named):
-    warnings = describe_probes(container(**fields, **WEB), OUTDATED)
+    warnings = describe_probes(container(**fields, **WEB), OUTDATED.is_outdated)
     assert all(value in warning for value, warning in zip(["0.3.0", *named], warnings, strict=True))

@@ -1,15 +1,19 @@
 """Leader Services over HTTP."""
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import ClientSession
 
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi, HttpLimits
+from raftq_k8s.api.server import HttpLimits
+from raftq_k8s.features.leader_services.feature import LEADER_SERVICES
 from raftq_k8s.node.status import RaftRole
 from tests.support.api.fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_pods, problem
+from tests.support.api.features import api_with_features
 from tests.support.api.fixtures import api  # noqa: F401
+from tests.support.kube.operators import feature_context, resolved_settings
 
 MOVE = "/v1/services/orders-leader/move"
 
@@ -87,7 +91,7 @@ async def test_move_that_takes_too_long_may_still_be_done(
 ) -> None:
     leader_services.controllers[0].hangs = True
     parts = AgentParts(pods=fake_pods(leader_services))
-    server = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(operation_timeout_s=0.01), parts=parts)
+    server = api_with_features(raftq, "127.0.0.1", 0, limits=HttpLimits(operation_timeout_s=0.01), parts=parts)
     await server.start()
     async with (
         ClientSession(f"http://127.0.0.1:{server.port}") as http,
@@ -97,6 +101,8 @@ async def test_move_that_takes_too_long_may_still_be_done(
     await server.close()
 
 
-async def test_agent_without_leader_services_has_no_such_paths(raftq: FakeRaftq) -> None:
-    server = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(pods=fake_pods()))
+async def test_agent_without_leader_services_has_no_such_paths(tmp_path) -> None:
+    context = feature_context(Mock(), resolved_settings(tmp_path))
+    LEADER_SERVICES.setup(context)
+    server = context.http
     assert [route.path for route in server.routes if "services" in route.path] == []

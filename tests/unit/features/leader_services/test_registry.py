@@ -7,7 +7,7 @@ import pytest
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.features.leader_services import orphaned_slices, port_probe
+from raftq_k8s.features.leader_services import feature, orphaned_slices, port_probe
 from raftq_k8s.features.leader_services import registry as controller
 from raftq_k8s.features.leader_services.probe_state import CLOSED_PORT, Attempt
 from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
@@ -17,6 +17,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.operators import feature_context
 from tests.support.kube.workload import pod, service, slice_of
 
 
@@ -44,10 +45,10 @@ async def api():
 
 def set_up(client, namespaces):
     """Call `setup` with the parts of a context that leader Services use, and return the manager."""
-    settings = SimpleNamespace(service_namespaces=namespaces, pods=SimpleNamespace(statefulset="raftq"))
+    settings = SimpleNamespace(pods=SimpleNamespace(statefulset="raftq"))
     parts = {"settings": settings, "client": client, "manager": Manager(), "node": FakeNode()}
     context = Context(**dict.fromkeys(each.name for each in dataclasses.fields(Context)) | parts)
-    controller.setup(context)
+    feature.setup(feature_context(context, SimpleNamespace(leader_services=namespaces)))
     return context.manager
 
 
@@ -77,7 +78,7 @@ def services(running):
     return running.manager.get(LeaderServices)
 
 
-def test_agent_without_namespaces_has_no_leader_services():
+async def test_agent_without_namespaces_has_no_leader_services():
     assert set_up(None, ()).find(LeaderServices) is None
 
 

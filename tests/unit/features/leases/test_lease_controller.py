@@ -8,8 +8,7 @@ import pytest
 
 from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.features.leases import lease_controller, proof
-from raftq_k8s.features.leases import registry as controller
+from raftq_k8s.features.leases import feature, lease_controller, proof
 from raftq_k8s.features.leases.registry import ReleasedLeases
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.object_watch import ObjectWatch
@@ -17,6 +16,7 @@ from raftq_k8s.kube.runtime import Manager
 from tests.support.agents.local_holder import LocalHolder, identity
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.operators import feature_context
 from tests.support.kube.recorded_pod import POD, restarted, running
 
 FIRST, SECOND = identity(1), identity(2)
@@ -73,8 +73,8 @@ async def releasing(api, *names):
     client, manager = KubeClient(KubeClientConfig(api.url, "infra")), Manager()
     settings = SimpleNamespace(released_leases=[ReleasedLease("test", name, "test") for name in names])
     unused = dict.fromkeys(each.name for each in dataclasses.fields(Context))
-    used = {"settings": settings, "client": client, "manager": manager, "node": FakeNode()}
-    controller.setup(Context(**unused | used))
+    used = {"client": client, "manager": manager, "node": FakeNode()}
+    feature.setup(feature_context(Context(**unused | used), settings))
     task = asyncio.create_task(manager.run())
     try:
         yield manager

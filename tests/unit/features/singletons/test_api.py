@@ -9,7 +9,6 @@ from aiohttp import ClientSession
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.server import HttpApi
 from raftq_k8s.boottime import boottime
 from raftq_k8s.features.singletons import coordinator
 from raftq_k8s.features.singletons import election_controller as controller
@@ -23,6 +22,7 @@ from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.election_members import FakeTokens
 from tests.support.api.fake_raftq import fake_pods, problem
+from tests.support.api.features import api_with_features
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -84,7 +84,9 @@ async def scene():
     clock = Clock()
     elections = Elections(node, node.options.minimum_election_time, clock=clock)
     pods = SimpleNamespace(**{**vars(fake_pods()), "tokens": FakeTokens()})
-    api = HttpApi(node, "127.0.0.1", 0, parts=AgentParts(pods=pods, elections=elections), auth=Authorizer("127.0.0.1"))
+    api = api_with_features(
+        node, "127.0.0.1", 0, parts=AgentParts(pods=pods), auth=Authorizer("127.0.0.1"), elections=elections
+    )
     await api.start()
     running = asyncio.create_task(elections.run())
     elections.list()  # it has seen the election

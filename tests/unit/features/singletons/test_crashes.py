@@ -129,7 +129,7 @@ async def test_namespace_whose_pods_may_not_be_read_is_left_alone(run, caplog):
     with caplog.at_level(logging.INFO, logger="raftq_k8s"):
         await run(controller, 130.0)
     assert sorted(kube.reads) == 3 * ["mail"] + 3 * ["shop"]
-    assert sum("shop" in each for each in logged(caplog, "controllers.singletons.crashes", logging.INFO)) == 1
+    assert sum("shop" in each for each in logged(caplog, "features.singletons.crashes", logging.INFO)) == 1
 
 
 async def test_program_without_a_container_of_its_own_is_left_alone(run):

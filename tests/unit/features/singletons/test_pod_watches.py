@@ -107,9 +107,9 @@ async def running_controllers(api, node, elections):
     """Run the controllers for singletons as an agent does, and yield their manager."""
     client, manager = KubeClient(KubeClientConfig(api.url, "agents")), Manager()
     unused = dict.fromkeys(field.name for field in fields(Context))
-    context = Context(**unused | {"client": client, "manager": manager, "node": node, "elections": elections})
-    crashes.setup(context)
-    pod_watches.setup(context, FAST)
+    context = Context(**unused | {"client": client, "manager": manager, "node": node})
+    crashes.setup(context, elections)
+    pod_watches.setup(context, elections, FAST)
     task = asyncio.create_task(manager.run())
     try:
         yield manager

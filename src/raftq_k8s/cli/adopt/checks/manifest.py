@@ -120,7 +120,7 @@ def check_memory_limit(proposal: ProposedAdoption) -> Iterator[Concern]:
 
 
 def check_own_probes(proposal: ProposedAdoption) -> Iterator[Concern]:
-    return map(warning, describe_probes(proposal.container, proposal.agents))
+    return map(warning, describe_probes(proposal.container, proposal.agents.is_outdated))
 
 
 def check_stop_signal(proposal: ProposedAdoption) -> Iterator[Concern]:

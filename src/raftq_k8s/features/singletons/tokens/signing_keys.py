@@ -14,7 +14,6 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from raftq_k8s.control_loop import backoff, loop_time
-from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import TokenKeys
@@ -39,10 +38,6 @@ WebKey: TypeAlias = dict[str, Any]
 """A JSON Web Key (RFC 7517)."""
 
 log = logging.getLogger(__name__)
-
-
-def setup(context: Context) -> None:
-    context.manager.add("signing-keys", SigningKeys(context.client, context.settings.data))
 
 
 class SigningKeys(Reconciler):

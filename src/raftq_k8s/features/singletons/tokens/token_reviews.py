@@ -26,7 +26,6 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
-from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 
@@ -87,11 +86,6 @@ class _Namespace:
     def finish(self, digest: bytes) -> None:
         if (review := self.reviews.pop(digest, None)) is not None:
             review.done.set()
-
-
-def setup(context: Context) -> None:
-    if context.settings.reviews_pod_tokens:
-        context.manager.add("token-reviews", TokenReviews(context.client, AUDIENCE))
 
 
 class TokenReviews:

@@ -62,7 +62,7 @@ async def test_keys_that_cannot_be_saved_are_used_and_saved_later(api, restart, 
         await keys.reconcile()
     assert (keys.by_id, restart().by_id) == ({"b": B}, {"a": A})
     assert [file.name for file in tmp_path.iterdir()] == [KEYS_FILE]
-    assert len(logged(caplog, "controllers.tokens.signing_keys")) == 1
+    assert len(logged(caplog, "features.singletons.tokens.signing_keys")) == 1
     await keys.reconcile()
     assert restart().by_id == {"b": B}
 

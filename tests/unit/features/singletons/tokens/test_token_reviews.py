@@ -108,7 +108,7 @@ async def test_failure_pauses_reviews_and_keeps_rejections(scene, error, caplog)
         await scene.settle()
         assert not await scene.is_rejected("mail.unknown.x")
     assert scene.sent == 4 * ["shop.gone.x"]
-    (warning,) = logged(caplog, "controllers.tokens.token_reviews")
+    (warning,) = logged(caplog, "features.singletons.tokens.token_reviews")
     assert ("tokenreviews.authentication.k8s.io" in warning) == isinstance(error, KubeForbidden)
     scene.error, scene.now = None, scene.now + 10
     assert await scene.is_rejected("mail.unknown.x")

@@ -1,0 +1,72 @@
+"""The route `/v1/application`, over which the application in this pod talks to its agent."""
+
+import msgspec
+from aiohttp import web
+
+from raftq_k8s.api import spec
+from raftq_k8s.api.agent import refused
+from raftq_k8s.api.auth import Access
+from raftq_k8s.api.http import JsonReader, json_response, route
+from raftq_k8s.api.problems import Problem
+from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
+from raftq_k8s.features.application.program_claim import ProgramIdentity
+from raftq_k8s.run.container import PROGRAM_HEADER
+
+_LOOK = spec.parameter(
+    "query",
+    "look",
+    {"enum": ["0", "1"], "default": "0"},
+    "set to 1 for monitoring, so that the request has no side effects. With 0, the agent treats the caller as the "
+    "application. If the response allows a start, the agent assumes that the application starts",
+)
+
+
+class ApplicationApi:
+    """Serves `/v1/application` (see `docs/hooks.md`). The application in this pod reads there whether it may run as the
+    leader. It also reports there that it has started or stopped.
+    """
+
+    def __init__(self, application: ApplicationController) -> None:
+        self._application = application
+        self._reports = JsonReader(ApplicationReport)
+
+    @route("GET /v1/application", Access.READ, spec.response(ApplicationState), parameters=(_LOOK,))
+    async def get_state(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Get whether the application in this agent's pod should run as the leader.
+
+        With `?look=1`, the request has no side effects, which suits operators and monitoring. Without it, the agent
+        assumes that the caller is the application, and that it will start if the response allows it.
+        """
+        match request.query.get("look", "0"):
+            case "0":
+                return json_response(await self._application.programs.answer(_program(request)))
+            case "1":
+                return json_response(self._application.state())
+            case _:
+                raise Problem(400, "bad-look", "Invalid look parameter", "the query parameter look must be 0 or 1")
+
+    @route(
+        "PUT /v1/application",
+        Access.ADMINISTER,
+        spec.response(ApplicationState),
+        spec.REFUSED,
+        body=spec.body(ApplicationReport, required=False),
+    )
+    async def put_report(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Report the application's state to its agent."""
+        report = await self._reports.read(request)
+        try:
+            return json_response(await self._application.programs.report(report, _program(request)))
+        except ReportRejected as error:
+            raise refused(error) from None
+
+
+def _program(request: web.BaseRequest) -> ProgramIdentity:
+    """Identify the calling program from `PROGRAM_HEADER`. Raise `Problem` if the header is invalid."""
+    try:
+        return msgspec.json.decode(request.headers.get(PROGRAM_HEADER, "{}"), type=ProgramIdentity)
+    except msgspec.DecodeError as error:
+        raise Problem(
+            400, "bad-header", "Invalid header", f"the header {PROGRAM_HEADER} is invalid: {error}; nothing was done"
+        ) from None

@@ -1,0 +1,25 @@
+"""An HTTP API that also serves the routes and metrics of optional features."""
+
+from raftq_k8s.api.server import HttpApi
+from raftq_k8s.features.application import feature as application_feature
+from raftq_k8s.features.leader_services import feature as services_feature
+from raftq_k8s.features.leases import feature as leases_feature
+from raftq_k8s.features.singletons import feature as singletons_feature
+from raftq_k8s.features.workloads import WorkloadApi
+
+
+def api_with_features(*arguments, elections=None, **options) -> HttpApi:
+    """Create an `HttpApi` that serves `elections`, the application in its parts, and the features of `fake_pods`."""
+    api = HttpApi(*arguments, **options)
+    pods = api.parts.pods
+    services = pods and pods.leader_services
+    if api.parts.application is not None:
+        application_feature.serve(api, api.parts.application)
+    if services is not None:
+        services_feature.serve(api, services)
+    if pods is not None:
+        leases_feature.serve(api, pods.leases)
+    if elections is not None:
+        singletons_feature.serve(api, elections, pods and pods.tokens)
+    api.add(WorkloadApi(api, elections, services))
+    return api
