@@ -4,7 +4,9 @@ This machine reaches Services through a kube-proxy of its own, which a partition
 """
 
 import time
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
@@ -23,8 +25,10 @@ MAX_FAILED_S = 5.0
 AFTER_MARK_S = 2 * MAX_FAILED_S
 """Long enough for an outage that begins when Kubernetes marks the node to exceed the limit."""
 API_OUTAGE_S = 45.0
-API_RECOVERY_S = 30.0
-"""A leader that still considered the API lost would hand over within this time."""
+API_RECOVERY_S = 60.0
+"""Longer than the 50 seconds after which Kubernetes marks a node whose heartbeats it does not see."""
+RENEW_DEADLINE_S = 10.0
+"""By default, kube-controller-manager exits when it has been unable to renew its Lease for this long."""
 ALL_BROKEN_S = 600.0
 
 
@@ -61,29 +65,45 @@ def test_traffic_leaves_a_node_that_has_lost_the_api(
 
 
 @pytest.mark.parametrize("action", ["stop", "freeze"])
-def test_outage_of_the_whole_api_moves_no_leader_whose_pod_stays_ready(
+def test_outage_of_the_whole_api_does_not_move_the_leader(
     release: Release, example: WebExample, image: Image, faults: Faults, figures: list[str], action: str
 ) -> None:
+    """This cluster's controller manager has no Lease, so the test restarts it when a default one would restart."""
+    example.wait_routed()
+    before = release.wait_settled()
+    with Visitors(release.access, example.service) as visitors:
+        with ExitStack() as until_api_is_back, faults.control_plane("apiserver", action):
+            time.sleep(RENEW_DEADLINE_S)
+            until_api_is_back.enter_context(faults.control_plane("controller-manager", "stop"))
+            time.sleep(API_OUTAGE_S - RENEW_DEADLINE_S)
+        time.sleep(API_RECOVERY_S)
+        wait_recovered(release.access, image)
+    figures.append(f"API {action} for {API_OUTAGE_S:g} s: connections failed for {visitors.failed_s:.2f} s")
+    assert release.wait_settled() == before
+    assert {each.pod for each in visitors.attempts} == {before.name}
+
+
+def test_controller_manager_that_survives_an_api_outage_moves_only_leaders_that_it_marks(
+    release: Release, example: WebExample, image: Image, faults: Faults, figures: list[str]
+) -> None:
+    """It takes the missed heartbeats for lost nodes. A marked leader gets no traffic, so it has to hand over."""
     example.wait_routed()
     before, start = release.wait_settled(), time.monotonic()
     with Visitors(release.access, example.service) as visitors:
-        with faults.control_plane("apiserver", action):
+        with faults.control_plane("apiserver", "stop"):
             time.sleep(API_OUTAGE_S)
-            during = eventually(release.leading, "a leader")
+            assert eventually(release.leading, "a leader") == before
         time.sleep(API_RECOVERY_S)
         wait_recovered(release.access, image)
-        after = release.wait_settled()
-    history = release.json(release.place(release.pods[after.name]), "/v1/cluster")["failovers"]
+        leader = release.pods[example.wait_routed()]
+    history = release.json(release.place(leader), "/v1/cluster")["failovers"]
     changes = [(each["from"], each["cause"]) for each in history if each["term"] > before.term]
     marked = [pod for pod in release.members if example.marked_unready_at(pod, since=start)]
     figures.append(
-        f"API {action} for {API_OUTAGE_S:g} s: changes of leader {changes}, connections failed for "
-        f"{visitors.failed_s:.2f} s, pods marked as not Ready: {', '.join(marked) or 'none'}"
+        f"API stop for {API_OUTAGE_S:g} s, surviving controller manager: changes of leader {changes}, connections "
+        f"failed for {visitors.failed_s:.2f} s, pods marked as not Ready: {', '.join(marked) or 'none'}"
     )
-    assert before == during
-    # After the outage, Kubernetes may mark the pods on nodes whose heartbeats it has missed. If that hits the leader,
-    # the Service has no endpoint until the leader hands over. Nothing else may move the leadership.
-    assert before == after or (before.name in marked and changes == [(before.name, "pod-not-ready")])
+    assert Counter(changes) <= Counter((pod, "pod-not-ready") for pod in marked)
 
 
 @pytest.mark.timeout(ALL_BROKEN_S + timeouts.LONG_CLUSTER_TEST_S)
