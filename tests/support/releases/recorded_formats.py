@@ -21,6 +21,7 @@ from raftq_k8s.agent import failover_log, startup_tasks
 from raftq_k8s.controllers import direct_route
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
 from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
+from raftq_k8s.controllers.own_route import own_route
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.application.program_record import _holder
 from raftq_k8s.features.leader_services import route
@@ -245,7 +246,7 @@ def kubernetes() -> Iterator[str]:
     leader, ports = LeaderAnnotations(5, "c1"), (EndpointPort("http", 7480),)
     label = LabelWrite(LabelWritePurpose.LABEL_LEADER, "m-0", "uid-0", "7", LEADER, leader)
     pod = label_patch(label, "role")["metadata"]
-    (own,) = direct_route.own_route("direct", PodReference("m-0", "uid-0"), "node", ("10.0.0.1",), ports).endpoints
+    (own,) = own_route("direct", PodReference("m-0", "uid-0"), "node", ("10.0.0.1",), ports).endpoints
     serving = direct_route.Serving(leader)
     candidate = CandidatePod(own.pod, {"IPv4": "10.0.0.1"}, ports, serving=True, node="node")
     change = route.RouteChange(Reason.FIRST, "2026-12-22T00:00:00Z")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.config import loader as config_loader
+from raftq_k8s.config import loader
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig, ConfigError, describe_settings
@@ -19,7 +19,7 @@ EARLIER = {
 
 @pytest.fixture(autouse=True)
 def outside_of_a_pod(monkeypatch, tmp_path):
-    monkeypatch.setattr(config_loader, "_NAMESPACE_FILE", tmp_path / "none")
+    monkeypatch.setattr(loader, "_NAMESPACE_FILE", tmp_path / "none")
 
 
 @pytest.fixture(params=["option", "variable", "key"])

@@ -6,7 +6,7 @@ import tomllib
 
 import pytest
 
-from raftq_k8s.config import loader as config_loader
+from raftq_k8s.config import loader
 from raftq_k8s.config.loader import all_settings, load_config
 from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.features.application.hooks import RoleNotice, environment
@@ -14,7 +14,7 @@ from raftq_k8s.features.application.hooks import RoleNotice, environment
 
 @pytest.fixture(autouse=True)
 def no_service_account(monkeypatch, tmp_path):
-    monkeypatch.setattr(config_loader, "_NAMESPACE_FILE", tmp_path / "none")
+    monkeypatch.setattr(loader, "_NAMESPACE_FILE", tmp_path / "none")
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def test_name_defaults_to_that_of_the_pod():
 
 def test_namespace_of_the_service_account(monkeypatch, tmp_path):
     (tmp_path / "namespace").write_text("here\n")
-    monkeypatch.setattr(config_loader, "_NAMESPACE_FILE", tmp_path / "namespace")
+    monkeypatch.setattr(loader, "_NAMESPACE_FILE", tmp_path / "namespace")
     assert load_config([], {}).namespace == "here"
 
 

@@ -1,7 +1,7 @@
 """Decides whether a member should start its application, stop it, or transfer the leadership.
 
-`lease.py` has the rules that apply to every program, and their proof. The Raft leader runs the application itself, so
-it grants time to itself, until `LeaseDeadlines.kill_at`. These additional rules apply to the application:
+`features/lease.py` has the rules that apply to every program, and their proof. The Raft leader runs the application
+itself, so it grants time to itself, until `LeaseDeadlines.kill_at`. These additional rules apply to the application:
 
  1. *The log records one holder.* A leader acquires the application lease (`ApplicationStarting`) only after it has
     applied everything that was committed before its term, and only if the previous holder's exit is recorded or its
@@ -23,7 +23,7 @@ it grants time to itself, until `LeaseDeadlines.kill_at`. These additional rules
     allowed the program to run has lost that leadership (`program_record.py`).
  5. *A cluster that begins in term 1 does not wait for an application that is missing from its log.* Such an application
     would have run in the same pod as a volume that no longer exists. A cluster that is known to replace an earlier one
-    begins in a higher term, and does wait (rule 6 in `lease.py`).
+    begins in a higher term, and does wait (rule 6 in `features/lease.py`).
 
 The application counts as stopped when the hooks report that it has stopped. The `fenced` mode needs none of these
 rules. In that mode no leader waits (`stops_within_ms` is 0), and the application has its term checked on each access to

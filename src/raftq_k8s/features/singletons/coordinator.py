@@ -2,9 +2,9 @@
 
 Candidates are wrappers (`raftq run --election NAME -- COMMAND`) and calls of `Client.lead`, so one pod can have
 several. They are not Raft members. Their requests reach the Raft leader, whose coordinator decides according to the
-rules in `lease.py`. The coordinator does no I/O. `election_controller.py` reads the Raft state and the log, commits the
-coordinator's proposals, and responds to the candidates. The simulator and the tests drive the same coordinator with
-simulated environments.
+rules in `features/lease.py`. The coordinator does no I/O. `election_controller.py` reads the Raft state and the log,
+commits the coordinator's proposals, and responds to the candidates. The simulator and the tests drive the same
+coordinator with simulated environments.
 
  1. *A candidate joins the election and waits for a grant.* The coordinator proposes the start of one candidate at
     a time. Once that start is in the log, it sends the candidate a grant, which contains the fencing token. A grant
@@ -400,7 +400,7 @@ class ElectionCoordinator:
     def _may_renew(self, name: str, holder: ElectionStarting) -> bool:
         """Return whether this Raft leader may renew the lease of the singleton's current holder.
 
-        It must not once it has proposed another holder or this holder's exit (rule 3 in `lease.py`).
+        It must not once it has proposed another holder or this holder's exit (rule 3 in `features/lease.py`).
         """
         return self._of(name).started in (None, holder.token)
 

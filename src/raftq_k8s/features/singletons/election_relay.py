@@ -5,7 +5,7 @@ Calls travel over the members' connection, because that connection works in ever
 can therefore trust the identity that the follower has verified, and needs no further connection for each candidate.
 
 The follower decides nothing and stores no reply. Each reply belongs to one call, which the leader received after the
-candidate had sent its request, so forwarding is only a delay in the network (rule 7 in `lease.py`).
+candidate had sent its request, so forwarding is only a delay in the network (rule 7 in `features/lease.py`).
 
 The leader treats a call like a request of its own client. If the candidate disconnects, the follower cancels the call,
 so that the leader does not choose a candidate that is gone. If the follower disconnects, the leader cancels all of its

@@ -183,7 +183,9 @@ async def test_timeout_of_a_hook_is_logged(caplog, monkeypatch, call, consequenc
         if call != "start":
             await scene.promoted(3)
             scene.node.follow("raftq-1", 4)
-        await until(lambda: any(consequence in each for each in logged(caplog, "programs.application_controller")))
+        await until(
+            lambda: any(consequence in each for each in logged(caplog, "features.application.application_controller"))
+        )
 
 
 async def test_failed_commits_are_repeated():
@@ -410,8 +412,8 @@ async def test_cluster_that_continues_another_one_starts_nothing_at_first(caplog
     async with Scene() as scene:
         scene.node.bootstrap_record = SimpleNamespace(first_term=1003)
         scene.node.lead(1003)
-        await until(lambda: logged(caplog, "programs.application_controller"))
-        (warning,) = logged(caplog, "programs.application_controller")
+        await until(lambda: logged(caplog, "features.application.application_controller"))
+        (warning,) = logged(caplog, "features.application.application_controller")
         assert f"{LONGEST_LEASE / 1000:g}" in warning
         assert scene.node.submitted == []
         scene.node.hold(ApplicationStarting(1003, "raftq-1@there", 0))  # another leader has already done the wait
