@@ -27,7 +27,7 @@ import msgspec
 
 from benchmarks.agents import running_agents
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.open_files import raise_open_file_limit
+from raftq_k8s.util.open_files import raise_open_file_limit
 
 CLIENTS = 50
 MANY_CONNECTIONS = 4000

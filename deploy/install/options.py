@@ -6,7 +6,7 @@ from typing import NamedTuple, Self
 
 from deploy.commands import Refused, is_set, split_options
 from raftq_k8s.release import VERSION
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 DEFAULT_REPOSITORY = "localhost/raftq"
 _PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"

@@ -24,12 +24,12 @@ from zlib import crc32
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover, merge_failovers
 from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.storage.permissions import share_with_group
+from raftq_k8s.util.control_loop import ControlLoop
 
 FILE = "failovers.json"
 MAX_BYTES = 64 << 10

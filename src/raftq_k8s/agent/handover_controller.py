@@ -17,7 +17,6 @@ from typing import Final, Protocol
 from raftq_k8s.agent.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
 from raftq_k8s.api.parts import HealthWatch
 from raftq_k8s.api.peer_health import PeerHealth
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
@@ -29,6 +28,7 @@ from raftq_k8s.node.status import TransferCause
 from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.control_loop import ControlLoop
 
 _POLL_S: Final = 1.0
 _TRANSFER_TIMEOUT_S: Final = 5.0

@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from raftq_k8s.agent.successors import LONG_WAIT_S, Successors
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
@@ -30,6 +29,7 @@ from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transfer_target import choose_successor
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.control_loop import ControlLoop
 
 _CHECK_INTERVAL_S = 10.0
 _ZONES_INTERVAL_S = 60.0

@@ -14,9 +14,9 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 
-from raftq_k8s import log_markers
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.raft.types import Milliseconds
+from raftq_k8s.util import log_markers
 
 _BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 _LOG_INTERVAL_S = 10.0

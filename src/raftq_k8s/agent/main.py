@@ -16,16 +16,16 @@ from typing import Any
 
 import uvloop
 
-from raftq_k8s import nonblocking_output
 from raftq_k8s.agent import process
 from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.operator_setup import obtain_auth_secret
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import ResolvedConfig, resolve
 from raftq_k8s.config.settings import ConfigError
-from raftq_k8s.open_files import raise_open_file_limit
 from raftq_k8s.release import release
 from raftq_k8s.storage.volume import DiskFull, VolumeUnusable, WriteFailed
+from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.open_files import raise_open_file_limit
 
 CLOSE_TIMEOUT_S = 5.0
 """Timeout for closing the agent, in seconds. When it expires, the process exits without waiting any longer.

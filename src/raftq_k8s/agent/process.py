@@ -16,10 +16,10 @@ from typing import NamedTuple, NoReturn, TypeAlias
 
 from pythonjsonlogger.json import JsonFormatter
 
-from raftq_k8s import nonblocking_output
 from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.config.settings import ConfigError, LogFormat, LogLevel
 from raftq_k8s.raft.output import LeadershipState
+from raftq_k8s.util import nonblocking_output
 
 log = logging.getLogger(__name__)
 

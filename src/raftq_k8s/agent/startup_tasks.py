@@ -42,7 +42,7 @@ from raftq_k8s.raft.types import ClusterId, Incarnation, Milliseconds
 from raftq_k8s.storage.offline import archive_volume, finish_archiving, owner_of_volume
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import replace_file
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.text_input import to_utf8
 
 _FENCED_FILE = "raftq.fenced"
 _JOIN_FILE = "raftq.joins"

@@ -31,8 +31,8 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.text_input import to_utf8
 
 TOKEN_CHECK_INTERVAL_S = 1.0
 _MAX_TOKEN_FILE_BYTES = 64 << 10

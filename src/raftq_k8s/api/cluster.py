@@ -32,7 +32,6 @@ from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.parts import Handovers
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -42,6 +41,7 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PauseCluster, ResumeCluster
+from raftq_k8s.util.control_loop import loop_time
 
 MAX_SNAPSHOTS = 2
 """Maximum number of concurrent downloads of `/v1/snapshot`.

@@ -19,8 +19,8 @@ import aiohttp
 import msgspec
 from aiohttp import hdrs, web
 
-from raftq_k8s.tls_files import describe_tls_error
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.tls_files import describe_tls_error
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 ANSWER_TIMEOUT_S: Final = 2.0
 MAX_ANSWER_BYTES: Final = 1 << 20

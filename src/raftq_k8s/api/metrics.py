@@ -32,7 +32,6 @@ from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
 from raftq_k8s.api.metric_definitions import CORE_METRICS, MetricInfo, Readings
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.label.controller import LabelController
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
@@ -40,6 +39,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.storage.disk_space import free_bytes, used_bytes
+from raftq_k8s.util.control_loop import loop_time
 
 # --------------------------------------------------------------------------------------------------------- measurements
 

@@ -19,11 +19,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
+from raftq_k8s.util.control_loop import ControlLoop
 
 READY_WITHOUT_LEADER_MS: Milliseconds = 60_000.0
 _REPORT_AFTER_MS: Milliseconds = 10_000.0

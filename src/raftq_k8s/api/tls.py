@@ -25,10 +25,10 @@ from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import json_response, route
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.text_input import to_utf8
-from raftq_k8s.tls_context import create_tls_context
-from raftq_k8s.tls_files import (
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.tls_context import create_tls_context
+from raftq_k8s.util.tls_files import (
     SELF_SIGNED_PROBLEM,
     SELF_SIGNED_REMEDY,
     VerifiedChain,

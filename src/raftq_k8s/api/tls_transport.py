@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final
 
-from raftq_k8s.tls_files import describe_tls_error
+from raftq_k8s.util.tls_files import describe_tls_error
 
 HANDSHAKE_RECORD: Final = 0x16
 """The first byte that a TLS client sends. No HTTP request begins with it."""

@@ -31,7 +31,7 @@ from raftq_k8s.state import commands
 from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 from raftq_k8s.state.sessions import KEPT_REPLIES, SESSION_TIMEOUT_MS
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.text_input import to_utf8
 
 MAX_KEY_BYTES = 512
 MAX_INTEGER = (1 << 63) - 1

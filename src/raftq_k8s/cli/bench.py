@@ -31,7 +31,7 @@ from raftq_k8s.cli.repository_tools import run_tool
 from raftq_k8s.client import TokenUnreadable
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
-from raftq_k8s.connection_errors import HANDSHAKE_FAILED
+from raftq_k8s.util.connection_errors import HANDSHAKE_FAILED
 
 Workload = Literal["puts", "gets"]
 

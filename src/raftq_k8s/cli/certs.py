@@ -24,7 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftq_k8s.cli.common.client_options import AsJson
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 SHARED = "all-pods"
 """Name of the directory for the wildcard certificate that all pods of a Service share."""

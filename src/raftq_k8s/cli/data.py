@@ -15,7 +15,7 @@ from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Presence, Value
 from raftq_k8s.client.http import key_path
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.text_input import to_utf8
 
 commands = typer.Typer()
 data = typer.Typer(name="data", help="Read, write and watch the replicated JSON document.", no_args_is_help=True)

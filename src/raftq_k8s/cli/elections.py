@@ -34,7 +34,7 @@ from raftq_k8s.cli.common.workload_namespace import (
 )
 from raftq_k8s.client import Client, RequestRejected
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 _SILENT_MS = 3000.0
 """Milliseconds that a singleton's pod may send no heartbeat before `raftq elections` shows a warning."""

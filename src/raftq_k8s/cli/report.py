@@ -33,7 +33,7 @@ from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.release import release
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.text_input import to_utf8
 
 _TIMEOUT_S = 3.0
 _MIN_SECRET_LENGTH = 8

@@ -32,7 +32,7 @@ from raftq_k8s.client.models import (
 )
 from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch, Presence, Put, Replace, WriteSession
 from raftq_k8s.models.node import Failover
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 __all__ = [
     "AgentStatus",

@@ -23,10 +23,10 @@ from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.models.leases import LeaseList
 from raftq_k8s.models.node import Failover
 from raftq_k8s.models.services import ServiceList
-from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S
 from raftq_k8s.state.json_text import encode_value
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.renamed import deprecated_aliases
+from raftq_k8s.util.text_input import trim
 
 Consistency: TypeAlias = Literal["linearizable", "lease", "local"]
 """Consistency of a read.

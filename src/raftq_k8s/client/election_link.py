@@ -20,7 +20,6 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
@@ -30,6 +29,7 @@ from raftq_k8s.run.agent_connection import Selector
 from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused, Remedies
 from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.run.pod_identity import find_projected_token
+from raftq_k8s.util.boottime import boottime
 
 # `getaddrinfo` would import this codec in the link's thread. A process that is forked at that moment inherits the held
 # import lock, and hangs when it needs the codec, as Flask does for every request.

@@ -19,10 +19,10 @@ from yarl import URL
 
 from raftq_k8s.client.errors import TokenUnreadable, Unreachable
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
-from raftq_k8s.connection_errors import describe_error
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.text_input import read_text, trim
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.connection_errors import describe_error
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.text_input import read_text, trim
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 DEFAULT_ENDPOINT = "http://127.0.0.1:7480"
 DATA_PATH = "/v1/data"

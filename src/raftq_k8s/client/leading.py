@@ -21,7 +21,6 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.client.election_link import Credentials, ElectionLink, Exchange
 from raftq_k8s.client.fencing_token import FencingToken
 from raftq_k8s.client.http import BearerToken
@@ -32,7 +31,8 @@ from raftq_k8s.run.agents import AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.run.election_client import LEASE_RANGE_S, CandidateState, ElectionRequest, check_election_name
 from raftq_k8s.run.pod_identity import describe_place
 from raftq_k8s.run.request_schedule import REPORT_MS, RequestSchedule
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.text_input import trim
 
 _POLL_MS = 100.0
 """Milliseconds between two checks of the deadlines while the work runs.

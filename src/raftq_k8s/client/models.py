@@ -6,7 +6,7 @@ import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
 from raftq_k8s.models.node import NodeStatus
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 _T = TypeVar("_T")
 

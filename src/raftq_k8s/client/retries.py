@@ -26,8 +26,8 @@ from raftq_k8s.client import errors, http
 from raftq_k8s.client.errors import ClientError, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent
 from raftq_k8s.client.shared_transport import SharedTransport
-from raftq_k8s.control_loop import backoff
 from raftq_k8s.run.agent_address import PROBLEM_PREFIX, describe_other_server
+from raftq_k8s.util.control_loop import backoff
 
 STREAM_IDLE_TIMEOUT_S = 45.0
 """Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""

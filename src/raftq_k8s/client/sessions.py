@@ -23,8 +23,8 @@ from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse, key_path
 from raftq_k8s.client.models import TransactionResult, WriteResult, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety
 from raftq_k8s.client.shared_transport import LoopIdentity, current_loop
-from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state.json_text import encode_value
+from raftq_k8s.util.renamed import deprecated_aliases
 
 REPLY_WINDOW = 32
 _EXPIRED = "no-such-session"

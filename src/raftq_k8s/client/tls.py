@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.text_input import read_text, trim
-from raftq_k8s.tls_context import create_tls_context, system_tls_context
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.text_input import read_text, trim
+from raftq_k8s.util.tls_context import create_tls_context, system_tls_context
 
 _CHECK_INTERVAL_S = 1.0
 # The verification error codes of OpenSSL (`X509_V_ERR_*` in x509_vfy.h).

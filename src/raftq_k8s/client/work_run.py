@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from threading import Lock
 from typing import Generic, TypeVar
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.client.fencing_token import FencingToken
 from raftq_k8s.run.election_client import CandidateState
+from raftq_k8s.util.boottime import boottime
 
 _T = TypeVar("_T")
 

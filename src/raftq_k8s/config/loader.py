@@ -28,7 +28,7 @@ import msgspec
 
 from raftq_k8s.config.legacy_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
 from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError
-from raftq_k8s.text_input import read_text, suggest, trim
+from raftq_k8s.util.text_input import read_text, suggest, trim
 
 PREFIX = "RAFTQ_"
 CONFIG = "RAFTQ_CONFIG"

@@ -30,8 +30,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s import log_markers
-from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.context import Context
@@ -44,6 +42,8 @@ from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
+from raftq_k8s.util import log_markers
+from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
 COPIES: Final = {
     "secret": "raftq.secret",

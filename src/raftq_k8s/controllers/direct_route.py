@@ -44,7 +44,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop, all_completed
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.controllers.own_route import OwnEndpoint, OwnRoute
@@ -58,6 +57,7 @@ from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice, sen
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, PromotedApplication, serving_role, watch_serving_role
 from raftq_k8s.raft.types import MemberId, Term
+from raftq_k8s.util.control_loop import ControlLoop, all_completed
 
 log = logging.getLogger(__name__)
 

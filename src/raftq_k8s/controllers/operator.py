@@ -6,7 +6,6 @@
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from raftq_k8s.control_loop import all_completed
 from raftq_k8s.controllers import auth_secret, direct_route, members, pod_readiness, pods, stale_routes
 from raftq_k8s.controllers.bootstrap import controller as bootstrap
 from raftq_k8s.controllers.context import Context
@@ -18,6 +17,7 @@ from raftq_k8s.controllers.leader_routes import LeaderRoutes
 from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.kube.resources import PODS
+from raftq_k8s.util.control_loop import all_completed
 
 
 class ControllerInfo(NamedTuple):

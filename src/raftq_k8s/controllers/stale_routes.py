@@ -14,12 +14,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S, LeaderRoutes
 from raftq_k8s.kube.errors import KubeError, KubeRejected
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.util.control_loop import ControlLoop
 
 FIRST_DELAY_S, LAST_DELAY_S, REJECTED_DELAY_S = 1.0, 5.0, 60.0
 """Seconds between checks of whether `NAME-leader` or `NAME-leader-direct` still routes to this pod.

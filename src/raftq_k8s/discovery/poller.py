@@ -20,10 +20,10 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
-from raftq_k8s import log_markers
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.discovery.source import DiscoveredPeer, DiscoveryFailed, PeerSource
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util import log_markers
+from raftq_k8s.util.control_loop import ControlLoop
 
 POLL_INTERVAL_S = 1.0
 CONNECTED_POLL_INTERVAL_S = 15.0

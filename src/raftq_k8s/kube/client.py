@@ -19,7 +19,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 import aiohttp
 import msgspec
 
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.kube.api_certificate import api_tls
 from raftq_k8s.kube.errors import (
     KubeConflict,
@@ -42,8 +41,9 @@ from raftq_k8s.kube.timeouts import (
 )
 from raftq_k8s.kube.verbs import KubeApi, KubeRequest
 from raftq_k8s.kube.watch_events import WatchEvent, WatchFailed, read_events
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 

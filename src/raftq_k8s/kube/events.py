@@ -5,12 +5,12 @@ import logging
 import time
 from typing import Final, NamedTuple
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import ObjectReference
 from raftq_k8s.kube.resources import EVENTS
-from raftq_k8s.timestamp import rfc3339
+from raftq_k8s.util.control_loop import ControlLoop
+from raftq_k8s.util.timestamp import rfc3339
 
 _MAX_WAITING: Final = 100
 

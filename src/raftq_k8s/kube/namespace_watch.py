@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 import aiohttp
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube import go_json, timeouts
 from raftq_k8s.kube.api_certificate import TlsOption, api_tls
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, create_api_socket
 from raftq_k8s.kube.resources import Resource
+from raftq_k8s.util.control_loop import ControlLoop
 
 if TYPE_CHECKING:
     import kopf

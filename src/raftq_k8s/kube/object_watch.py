@@ -23,7 +23,6 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeRejected, KubeUnreachable
 from raftq_k8s.kube.heap import trim_heap
@@ -32,6 +31,7 @@ from raftq_k8s.kube.resources import Resource
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.timeouts import CONNECT_LIMIT_S
 from raftq_k8s.kube.watch_events import WatchEvent
+from raftq_k8s.util.control_loop import ControlLoop
 
 _DURATIONS_S: Final = (1800, 3600)
 """The range of seconds after which the API server is asked to end a watch. It is the API server's own default."""

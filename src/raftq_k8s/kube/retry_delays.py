@@ -2,8 +2,8 @@
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.errors import KubeError, KubeRejected
+from raftq_k8s.util.control_loop import ControlLoop
 
 
 class RetryDelays(msgspec.Struct, frozen=True):

@@ -24,9 +24,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from raftq_k8s.control_loop import ControlLoop, run_with_restarts
 from raftq_k8s.kube.errors import KubeConflict, KubeError
 from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.util.control_loop import ControlLoop, run_with_restarts
 
 _FIRST_REQUEUE_S: Final = 0.01
 _LONGEST_REQUEUE_S: Final = 1.0

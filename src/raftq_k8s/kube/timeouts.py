@@ -28,7 +28,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from typing import Final, TypeAlias
 
-from raftq_k8s.control_loop import backoff, loop_time
+from raftq_k8s.util.control_loop import backoff, loop_time
 
 CONNECT_LIMIT_S: Final = 1.0
 FIRST_LIMIT_S: Final = 2.0

@@ -5,7 +5,7 @@ from enum import IntEnum
 import msgspec
 
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Milliseconds, Term
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 
 class RaftRole(IntEnum):

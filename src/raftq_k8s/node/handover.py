@@ -30,11 +30,11 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.control_loop import backoff
 from raftq_k8s.node.health_history import ROLE_CHANGE_S
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.node.transfer_target import Peer, PodHealth, choose_successor
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.control_loop import backoff
 
 FIRST_BACK_OFF_S: Final = 10.0
 MAX_BACK_OFF_S: Final = 600.0

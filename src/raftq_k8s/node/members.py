@@ -11,7 +11,7 @@ from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transport import ProposalUnknown
 from raftq_k8s.raft.membership import ConfigurationChange, Member, PromoteLearner, RemoveMember, ReplaceVoters
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 _EXPECTED_CHANGE = (
     "a membership change, such as AddLearner(Member(name, incarnation)) with two strings, or RemoveMember(name) with "

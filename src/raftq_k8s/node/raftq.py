@@ -14,7 +14,6 @@ from typing import Any, overload
 
 import msgspec
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.eventbus import bus
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.eventbus.transport import EventBusTransport
@@ -44,12 +43,13 @@ from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Index, Instant, MemberId, Term
-from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state import commands
 from raftq_k8s.state.json_text import InvalidJson, encode_value, validate_document
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.persist_agent import PersistAgentVolume
 from raftq_k8s.storage.volume import Volume
+from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.renamed import deprecated_aliases
 
 _REPLICATE_ELECTION_TIMEOUTS = 10
 """How long `replicateData` waits for its write to be committed, as a multiple of the maximum election timeout."""

@@ -13,8 +13,8 @@ from raftq_k8s.raft.membership import Member, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
-from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.storage.volume import DiskSpace
+from raftq_k8s.util.renamed import deprecated_aliases
 
 _ROLES = {
     "follower": RaftRole.FOLLOWER,

@@ -64,7 +64,7 @@ from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.quorum import restored_configurations
 from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NEVER, NO_INDEX, Index, Instant, MemberId, Term
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 MAX_UNSYNCED_ENTRIES = 1 << 16
 """Limit on the log entries that wait to be written to the leader's disk. Above it, proposals are rejected.

@@ -15,7 +15,7 @@ import msgspec
 
 from raftq_k8s.raft import types
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Term
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 MAX_NAME_LENGTH = 253
 """Maximum number of characters in a member's name or incarnation. This is the limit of a DNS name."""

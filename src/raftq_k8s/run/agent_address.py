@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftq_k8s.release import VERSION
-from raftq_k8s.text_input import read_text, trim
+from raftq_k8s.util.text_input import read_text, trim
 
 RELEASE = {"User-Agent": f"raftq/{VERSION}"}
 """The `User-Agent` header, which tells the agents the version of `raftq run` or of the Python client."""

@@ -5,8 +5,8 @@ import socket
 import ssl
 from pathlib import Path
 
-from raftq_k8s.text_input import read_text, trim
-from raftq_k8s.tls_context import create_tls_context
+from raftq_k8s.util.text_input import read_text, trim
+from raftq_k8s.util.tls_context import create_tls_context
 
 MOUNTED_CA = Path("/var/run/secrets/raftq/ca.crt")
 _SYSTEM_BUNDLES = (

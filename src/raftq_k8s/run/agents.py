@@ -9,7 +9,6 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.run.agent_address import (
     GATEWAY_ERRORS,
     PROBLEM_PREFIX,
@@ -26,6 +25,7 @@ from raftq_k8s.run.connect_timeout import ConnectTimeout
 from raftq_k8s.run.election_client import FAILED_HEADER, TRIALS_HEADER, ElectionRequest
 from raftq_k8s.run.http_messages import IncompleteResponse, MalformedResponse, Response
 from raftq_k8s.run.names import Names
+from raftq_k8s.util.boottime import boottime
 
 CLUSTER_HEADER = "Raftq-Cluster"
 _TOKEN_PROBLEMS = (f"{PROBLEM_PREFIX}token-missing", f"{PROBLEM_PREFIX}invalid-token")

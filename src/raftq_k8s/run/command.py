@@ -20,7 +20,6 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
-from raftq_k8s.nonblocking_output import print_unless_full
 from raftq_k8s.run import image_variables, watchdog
 from raftq_k8s.run.agent_address import parse_address, split_addresses, uses_tls
 from raftq_k8s.run.container import IDENTITY_VARIABLE, claim_container, hold_name
@@ -28,7 +27,8 @@ from raftq_k8s.run.election_client import DEFAULT_LEASE_S, KEEPS_MS, LEASE_RANGE
 from raftq_k8s.run.probes import FIRST_TRIES, INTERVAL_S, TRIES, parse_probes, probes_of_health_check
 from raftq_k8s.run.stop_signal import Candidacy, parse_stop_signal
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S, TRIAL_RANGE_S
-from raftq_k8s.text_input import suggest, trim
+from raftq_k8s.util.nonblocking_output import print_unless_full
+from raftq_k8s.util.text_input import suggest, trim
 
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
 _INTERPRETER = [sys.executable, *(["-I"] if sys.flags.isolated else [])]

@@ -25,7 +25,7 @@ import re
 import socket
 from pathlib import Path
 
-from raftq_k8s.nonblocking_output import print_unless_full
+from raftq_k8s.util.nonblocking_output import print_unless_full
 
 PROGRAM_HEADER = "Raftq-Program"
 """HTTP header in which `raftq run --server` identifies its program.

@@ -8,8 +8,8 @@ import contextlib
 import socket
 from threading import Thread
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.run.agent_choice import CHECK_MS
+from raftq_k8s.util.boottime import boottime
 
 _CURRENT_MS = 1.5 * CHECK_MS
 """Milliseconds for which a lookup counts as current. It lasts from one return to `--server` until the next."""

@@ -195,7 +195,7 @@ def _time_left(deadline: float) -> float:
 def _unverified_context() -> "ssl.SSLContext":
     import ssl  # imported late, so that only wrappers that use TLS load OpenSSL
 
-    from raftq_k8s.tls_context import create_tls_context
+    from raftq_k8s.util.tls_context import create_tls_context
 
     context = create_tls_context()
     context.check_hostname = False

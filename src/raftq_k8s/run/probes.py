@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from raftq_k8s.run.agent_address import RELEASE
 from raftq_k8s.run.http_messages import join_address
 from raftq_k8s.run.pod_address import is_local
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 INTERVAL_S = 3.0
 """Seconds between two attempts of `--health-check`. This is also the timeout of each attempt."""

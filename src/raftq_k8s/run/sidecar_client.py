@@ -22,8 +22,6 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from raftq_k8s import nonblocking_output
-from raftq_k8s.boottime import boottime
 from raftq_k8s.run.agent_address import (
     PROBLEM_PREFIX,
     RELEASE,
@@ -40,7 +38,9 @@ from raftq_k8s.run.container import PROGRAM_HEADER, container_of_watchdog
 from raftq_k8s.run.http_messages import MalformedResponse, Response
 from raftq_k8s.run.image_variables import variables_for_command
 from raftq_k8s.run.watchdog_link import WatchdogLink
-from raftq_k8s.text_input import trim
+from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.text_input import trim
 
 _POLL_INTERVAL_S = 0.25
 _RETRY_INTERVAL_S = 0.05

@@ -20,7 +20,7 @@ import signal
 from collections.abc import Collection
 from typing import Literal, NamedTuple
 
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 _OWN_SIGNALS = {
     *(signal.SIGCHLD, signal.SIGKILL, signal.SIGSTOP, signal.SIGTTIN, signal.SIGTTOU),

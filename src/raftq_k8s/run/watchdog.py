@@ -52,11 +52,11 @@ from typing import Any
 if __name__ == "__main__":  # when run as a script, the interpreter has only the standard library on its path
     sys.path.append(str(Path(__file__).parents[2]))
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.run.process_tree import ExecFailed, ProcessTree
 from raftq_k8s.run.signal_reader import SignalReader
 from raftq_k8s.run.stop_signal import FORWARDED_SIGNALS, Candidacy, SignalRules
 from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
+from raftq_k8s.util.boottime import boottime
 
 PACKET_BYTES = 65536
 _FINAL_KILL_MS = 1000.0

@@ -14,8 +14,8 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state import json_text
+from raftq_k8s.util.renamed import deprecated_aliases
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 

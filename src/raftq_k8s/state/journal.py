@@ -1,6 +1,6 @@
 """Deprecated aliases for the change history and its error, which are now in `document`."""
 
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 deprecated_aliases(
     __name__,

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.text_input import to_utf8
 
 MAX_VALUE_DEPTH: Final = 100
 """Maximum nesting of arrays and objects in the value of a key."""

@@ -21,7 +21,6 @@ from typing import Final, TypeAlias
 import msgspec
 
 from raftq_k8s.raft.types import Index
-from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import DeleteKey, PatchDocument, PutKey, PutKeyIf, ReplaceDocument, Transaction
 from raftq_k8s.state.document import MAX_DOCUMENT_BYTES, ChangeHistory, Document, DocumentSnapshot, UnreadableCommand
@@ -36,6 +35,7 @@ from raftq_k8s.state.sessions import (
     SessionTable,
 )
 from raftq_k8s.state.upload import Upload, is_finished
+from raftq_k8s.util.renamed import deprecated_aliases
 
 # -------------------------------------------------------------------------------------------------------- cluster flags
 

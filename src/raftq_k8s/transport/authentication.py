@@ -32,10 +32,11 @@ from aiohttp import ClientWebSocketResponse, WSMsgType
 from aiohttp.web import WebSocketResponse
 
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.text_input import to_utf8
-from raftq_k8s.tls_context import create_tls_context
-from raftq_k8s.tls_files import (
+from raftq_k8s.transport.frames import CloseCode
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.tls_context import create_tls_context
+from raftq_k8s.util.tls_files import (
     SELF_SIGNED_PROBLEM,
     SELF_SIGNED_REMEDY,
     describe_tls_error,
@@ -43,7 +44,6 @@ from raftq_k8s.tls_files import (
     load_certificate,
     verified_chain,
 )
-from raftq_k8s.transport.frames import CloseCode
 
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "

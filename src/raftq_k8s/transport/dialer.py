@@ -21,7 +21,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 from aiohttp import AsyncResolver
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raftq_k8s.control_loop import backoff
+from raftq_k8s.util.control_loop import backoff
 
 RESOLVE_TIMEOUT_S = 3.0
 MAX_ADDRESSES = 4

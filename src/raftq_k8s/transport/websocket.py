@@ -47,7 +47,7 @@ from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame
 from raftq_k8s.transport.listener import HANDSHAKE_TIMEOUT_S, PeerListener
 from raftq_k8s.transport.peer_connections import PeerConnection, PeerState
 from raftq_k8s.transport.relay import RelayMessage, RelayReceiver
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 PATH = "/raft"
 DIAL_TIMEOUT_S = 1.5

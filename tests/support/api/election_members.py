@@ -10,7 +10,6 @@ from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpLimits
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.features.singletons.limits import NamespaceLimits
@@ -18,6 +17,7 @@ from raftq_k8s.features.singletons.tokens.pod_tokens import InvalidPodToken, Pod
 from raftq_k8s.raft.bootstrap import lowest_name_rule
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
+from raftq_k8s.util.boottime import boottime
 from tests.support.api.fake_raftq import fake_pods
 from tests.support.api.features import api_with_features
 from tests.support.waiting import until

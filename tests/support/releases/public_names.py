@@ -29,8 +29,8 @@ from raftq_k8s.cli.app import load_application, run
 from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from raftq_k8s.config.loader import build_parser
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.renamed import DeprecatedMember
 from raftq_k8s.storage.volume import MemoryVolume
+from raftq_k8s.util.renamed import DeprecatedMember
 from tests.support.paths import REPOSITORY
 
 CHART = REPOSITORY / "deploy" / "helm" / "raftq"

@@ -11,7 +11,7 @@ from raftq_k8s.api.auth import TOKEN_CHECK_INTERVAL_S, Access, Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.reloading_file import UnusableFile
+from raftq_k8s.util.reloading_file import UnusableFile
 from tests.support.api.fake_raftq import FakeApplicationController, FakeOperations, FakeRaftq
 from tests.support.api.features import api_with_features
 

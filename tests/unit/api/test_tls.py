@@ -11,8 +11,8 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.node.status import RaftRole
-from raftq_k8s.reloading_file import UnusableFile
-from raftq_k8s.tls_files import handshake_in_memory
+from raftq_k8s.util.reloading_file import UnusableFile
+from raftq_k8s.util.tls_files import handshake_in_memory
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 
 DAY_S = 86_400

@@ -8,8 +8,8 @@ import pytest
 
 from raftq_k8s.cli.app import run
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.tls_files import handshake_in_memory
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
+from raftq_k8s.util.tls_files import handshake_in_memory
 
 
 def files(folder):

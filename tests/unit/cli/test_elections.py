@@ -12,7 +12,7 @@ from rich.console import Console
 from raftq_k8s.cli.elections import _essentials, draw
 from raftq_k8s.client import Client
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
-from raftq_k8s.timestamp import rfc3339
+from raftq_k8s.util.timestamp import rfc3339
 
 JOBS = ElectionStatus(
     namespace="shop",

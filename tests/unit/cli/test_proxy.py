@@ -6,7 +6,6 @@ import socket
 import pytest
 import typer
 
-from raftq_k8s import nonblocking_output
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.proxy.command import parse_listen
 from raftq_k8s.cli.proxy.events import (
@@ -18,6 +17,7 @@ from raftq_k8s.cli.proxy.events import (
     log_event,
     print_event,
 )
+from raftq_k8s.util import nonblocking_output
 
 
 @pytest.mark.parametrize(

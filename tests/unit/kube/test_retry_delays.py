@@ -4,9 +4,9 @@ import logging
 
 import pytest
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeUnauthorized, KubeUnreachable
 from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.util.control_loop import ControlLoop
 
 
 @pytest.mark.parametrize(("error", "longest_s"), [(KubeUnreachable(), 0.8), (None, 0.8), (KubeForbidden(), 10.0)])

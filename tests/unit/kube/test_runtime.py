@@ -6,11 +6,11 @@ from collections import deque
 
 import pytest
 
-from raftq_k8s import control_loop
 from raftq_k8s.kube import runtime
 from raftq_k8s.kube.errors import KubeBusy, KubeConflict, KubeForbidden, KubeUnreachable
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Manager, Reconciler, Result
+from raftq_k8s.util import control_loop
 from tests.support.waiting import until
 
 DELAYS = RetryDelays(retry=1.0, retry_cap=4.0, rejected=10.0, rejected_cap=20.0)

@@ -89,7 +89,7 @@ def test_command_inherits_no_signal_settings_and_no_descriptors():
 
 CONTROLLER = f"""
 import json, os, socket, sys
-from raftq_k8s.boottime import boottime
+from raftq_k8s.util.boottime import boottime
 from raftq_k8s.run.exec_probe import attempt
 watchdog = socket.socket(fileno=int(sys.argv[-1]))
 later = boottime() + 600_000

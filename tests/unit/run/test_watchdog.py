@@ -13,10 +13,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.run import watchdog
 from raftq_k8s.run.watchdog import Watchdog
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
+from raftq_k8s.util.boottime import boottime
 from tests.support import processes
 from tests.support.agents.kubelet_container import prefix
 from tests.support.agents.run_cluster import children

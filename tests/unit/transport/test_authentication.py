@@ -13,7 +13,6 @@ import uvloop
 
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.reloading_file import UnusableFile
 from raftq_k8s.transport import crash_detection, listener
 from raftq_k8s.transport.authentication import (
     DIALER,
@@ -26,6 +25,7 @@ from raftq_k8s.transport.authentication import (
 )
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.transport.websocket import WebsocketTransport
+from raftq_k8s.util.reloading_file import UnusableFile
 from tests.support.raft.transport_nodes import KEY, UPGRADE, A, B, SimulatedNode, forward, logged_errors, reset
 from tests.support.waiting import until
 
@@ -259,7 +259,7 @@ async def test_unusable_new_certificates_are_ignored(start, certificates, caplog
         await connect_both(a, b)
         c = await start(MemberId("raftq-c"), tls=certificates.tls("raftq-c"))
         await connect_both(c, b)
-    [logged] = [record for record in caplog.records if record.name == "raftq_k8s.reloading_file"]
+    [logged] = [record for record in caplog.records if record.name == "raftq_k8s.util.reloading_file"]
     assert logged.levelno == logging.ERROR
     assert str(files.certificate) in logged.getMessage()
     files.key.unlink()

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.common.wrapper_options import Option, options_of
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 CA_ANNOTATION: Final = "raftq.io/ca"
 """Annotation of an adopted Deployment's pod template that holds the agents' CA certificate in PEM format."""

@@ -13,7 +13,7 @@ from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.common.wrapper_options import stop_signal_name
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S, LEASE_RANGE_S
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S, TRIAL_RANGE_S
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.adopt.outage import OutageChoice

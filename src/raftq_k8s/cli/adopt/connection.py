@@ -18,7 +18,7 @@ from raftq_k8s.cli.common.output import fail
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.models.elections import ElectionList
-from raftq_k8s.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
+from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 
 
 class AgentsConnection(NamedTuple):

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.run.probes import FIRST_TRIES, INTERVAL_S, TRIES, parse_probes
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 PROBES: Final = ("startupProbe", "livenessProbe", "readinessProbe")
 DEFAULTS: Final[Mapping[str, Any]] = {

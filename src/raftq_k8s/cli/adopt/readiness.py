@@ -17,7 +17,7 @@ from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S
 from raftq_k8s.cli.common.wrapper_options import options_of
 from raftq_k8s.run.probes import parse_probes
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S, PATIENCE
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 _USUAL_PORTS: Final = range(7481, 7500)
 _PORT_NAME: Final = "raftq-ready"

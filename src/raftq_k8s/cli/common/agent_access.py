@@ -12,7 +12,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from raftq_k8s.client.http import normalize_endpoint
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 _THIS_MACHINE = "127.0.0.1"
 

@@ -16,7 +16,7 @@ from raftq_k8s.cli.common.output import Exit, fail
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.client import RequestRejected, errors
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 if TYPE_CHECKING:
     from raftq_k8s.kube.remote.client import RemoteClient

@@ -4,7 +4,7 @@ import posixpath
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftq_k8s.text_input import trim
+from raftq_k8s.util.text_input import trim
 
 _STOP_SIGNALS: Final = (
     {"HUP": 1, "INT": 2, "QUIT": 3, "USR1": 10, "USR2": 12, "ALRM": 14, "TERM": 15, "STKFLT": 16, "URG": 23}

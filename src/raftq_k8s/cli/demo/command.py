@@ -15,13 +15,13 @@ import typer
 from rich.console import Console, RenderableType
 from rich.live import Live
 
-from raftq_k8s import nonblocking_output
 from raftq_k8s.cli.common.client_options import AsJson
 from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail
 from raftq_k8s.cli.demo.failover import DemoReport, DemoState, fail_over_endlessly, play
 from raftq_k8s.cli.demo.failover_view import draw
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from raftq_k8s.util import nonblocking_output
 
 _REDRAWS_PER_SECOND = 8
 _READING_PAUSE_S = 4.5

@@ -23,7 +23,7 @@ from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
-from raftq_k8s.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
+from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 
 HTTP_TIMEOUT_S = 3.0
 _MAX_CLOCK_DIFFERENCE_S = 2.0

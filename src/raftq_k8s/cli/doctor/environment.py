@@ -28,8 +28,8 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import CONFIG_MAPS, ENDPOINT_SLICES, PODS, SECRETS, STATEFUL_SETS, Resource
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.reloading_file import UnusableFile
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
+from raftq_k8s.util.reloading_file import UnusableFile
 
 _CONNECT_TIMEOUT_S = 1.5
 _TEST_WRITES = 5

@@ -23,7 +23,7 @@ from raftq_k8s.cli.proxy.leader_choice import LeaderChoice, ListedMember
 from raftq_k8s.client import ClientError, Unreachable, errors, http
 from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S, parse_problem
-from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.util.control_loop import ControlLoop
 
 POLL_INTERVAL_S = 1.0
 POLL_TIMEOUT_S = 2.0

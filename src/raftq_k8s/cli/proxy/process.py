@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from raftq_k8s import nonblocking_output
 from raftq_k8s.cli.proxy import metrics
 from raftq_k8s.cli.proxy.events import Listening, log_event, print_event
 from raftq_k8s.cli.proxy.forwarder import ConnectionCount, Destination, Forwarder, ProxyClient
 from raftq_k8s.cli.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
 from raftq_k8s.client.http import HttpTransport
 from raftq_k8s.client.tls import ServerTrust
-from raftq_k8s.open_files import open_file_limit, raise_open_file_limit
 from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.remote.cluster import RemoteCluster

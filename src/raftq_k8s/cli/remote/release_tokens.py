@@ -9,7 +9,7 @@ from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import SECRETS, SERVICE_ACCOUNT_TOKENS
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.run.agent_address import current_token
-from raftq_k8s.text_input import to_utf8
+from raftq_k8s.util.text_input import to_utf8
 
 _USERS_FOLDER, _GENERATED_FOLDER = "/etc/raftq/token", "/etc/raftq/auth"
 """Mount paths in an agent's pod: of the Secret that the user supplies, and of the chart's own Secret."""

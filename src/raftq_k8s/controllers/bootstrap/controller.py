@@ -21,8 +21,6 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s import log_markers
-from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import (
     BlankNode,
@@ -51,6 +49,8 @@ from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.bootstrap import RecordLookup, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord
 from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
+from raftq_k8s.util import log_markers
+from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
 log = logging.getLogger(__name__)
 

@@ -16,8 +16,6 @@ import logging
 from collections import Counter
 from typing import Final
 
-from raftq_k8s import log_markers
-from raftq_k8s.control_loop import ControlLoop, all_completed, backoff, loop_time
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label import protocol
@@ -41,6 +39,8 @@ from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, serving_role, watch_serving_role
 from raftq_k8s.raft.types import MemberId, Term
+from raftq_k8s.util import log_markers
+from raftq_k8s.util.control_loop import ControlLoop, all_completed, backoff, loop_time
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
-from raftq_k8s.control_loop import ControlLoop, backoff
 from raftq_k8s.controllers.label.protocol import pod_ordinal
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
@@ -22,6 +21,7 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import MemberId, Term
+from raftq_k8s.util.control_loop import ControlLoop, backoff
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,6 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.boottime import boottime
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.features.application import application_lease as rules
 from raftq_k8s.features.application import hooks
 from raftq_k8s.features.application.application_lease import ApplicationLease
@@ -32,6 +30,8 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import UNKNOWN_HOLDER
+from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.control_loop import ControlLoop
 
 log = logging.getLogger(__name__)
 

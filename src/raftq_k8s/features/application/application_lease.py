@@ -35,7 +35,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.control_loop import backoff
 from raftq_k8s.features.lease import (
     CLOCK_RATE_MARGIN,
     LONGEST_LEASE,
@@ -47,6 +46,7 @@ from raftq_k8s.features.lease import (
 )
 from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.machine import ApplicationHolder
+from raftq_k8s.util.control_loop import backoff
 
 PROGRAM_SEPARATOR: Final = "#"
 """Separator in the name of the application lease's holder, which has the form `AGENT#PROGRAM`."""

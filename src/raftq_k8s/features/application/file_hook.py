@@ -11,10 +11,10 @@ from pathlib import Path
 
 import msgspec
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application.hooks import Hook, HookFailed, RoleNotice
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
+from raftq_k8s.util.boottime import boottime
 
 
 class LeaderFile(RoleNotice, frozen=True):

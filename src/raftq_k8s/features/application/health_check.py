@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 
 class ApplicationHealthCheck:

@@ -15,10 +15,10 @@ import math
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from raftq_k8s.boottime import boottime
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.features.application.application_controller import ApplicationController
 from raftq_k8s.raft.types import Instant, Milliseconds
+from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.control_loop import ControlLoop
 
 _MAX_INTERVAL_S: Final = 1.0
 _MAX_TIMEOUT_S: Final = 5.0

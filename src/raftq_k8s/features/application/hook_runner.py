@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.features.application.hooks import Hook, HookFailed
+from raftq_k8s.util.control_loop import ControlLoop
 
 log = logging.getLogger(__name__)
 

@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application.program_claim import ProgramClaim
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
-from raftq_k8s.tls_context import system_tls_context
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.tls_context import system_tls_context
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 log = logging.getLogger(__name__)
 

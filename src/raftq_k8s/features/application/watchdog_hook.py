@@ -12,11 +12,11 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, Final
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application.hooks import Hook, HookFailed, RoleNotice, environment
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, Milliseconds, Term
 from raftq_k8s.run.watchdog import PACKET_BYTES
+from raftq_k8s.util.boottime import boottime
 
 log = logging.getLogger(__name__)
 

@@ -8,12 +8,12 @@ from typing import Final
 
 import aiohttp
 
-from raftq_k8s.control_loop import all_completed
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.kube.objects import Lease, Uid
 from raftq_k8s.state.commands import ElectionStarting
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.control_loop import all_completed
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 CHECK_S: Final = 1.0
 """Seconds between the HTTP checks that ask each pod whether it is the workload's leader.

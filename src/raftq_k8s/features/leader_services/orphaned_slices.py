@@ -9,7 +9,6 @@ import logging
 import math
 from typing import Final
 
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.features.leader_services.decision import PATIENCE_S
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
@@ -22,6 +21,7 @@ from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.util.control_loop import loop_time
 
 CHECK_S: Final = 300.0
 """Seconds between checks for endpoints that remain from former leader Services.

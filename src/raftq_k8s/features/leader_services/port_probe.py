@@ -3,10 +3,10 @@
 import asyncio
 from typing import Final
 
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.connection_attempt import attempt
 from raftq_k8s.features.leader_services.probe_state import CLOSED_PORT, TIMEOUT_S, Attempt, PortState, ProbeResults
+from raftq_k8s.util.control_loop import loop_time
 
 _SECOND_REFUSAL_S: Final = 0.02
 """Seconds to wait before repeating a refused probe. A program may close its port briefly while it reloads."""

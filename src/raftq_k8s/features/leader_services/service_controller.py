@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
-from raftq_k8s.control_loop import all_completed, loop_time
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.features.leader_services.candidates import SLICE_CONTROLLER, candidates
 from raftq_k8s.features.leader_services.decision import (
@@ -79,7 +78,8 @@ from raftq_k8s.models.services import ServiceStatus
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
-from raftq_k8s.timestamp import rfc3339, seconds_since
+from raftq_k8s.util.control_loop import all_completed, loop_time
+from raftq_k8s.util.timestamp import rfc3339, seconds_since
 
 UNCLEAR_AFTER_S: Final = 15.0
 """Seconds that the agent waits before it reports that it cannot determine a workload's own elected leader.

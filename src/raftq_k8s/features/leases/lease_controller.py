@@ -12,7 +12,6 @@ from collections import Counter
 from typing import Final, Literal
 
 from raftq_k8s.config.released_leases import ReleasedLease
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leases.expiry import HolderHistory
 from raftq_k8s.features.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
@@ -26,7 +25,8 @@ from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from raftq_k8s.models.leases import HolderEnd, LeaseStatus
 from raftq_k8s.node.serving_role import Leading, serving_role
-from raftq_k8s.timestamp import rfc3339
+from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.util.timestamp import rfc3339
 
 RELIST_S: Final = 30.0
 """Seconds between checks of the Lease if there are no watch events."""

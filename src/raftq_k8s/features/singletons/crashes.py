@@ -23,7 +23,6 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.singletons.coordinator import namespace_of
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
@@ -38,6 +37,7 @@ from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.state.commands import ElectionStarting
+from raftq_k8s.util.control_loop import loop_time
 
 _INTERVAL_S: Final = 0.2
 """Seconds between two checks for crashed singletons. The kubelet takes 0.1 to 2 seconds to record a termination."""

@@ -19,7 +19,6 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from raftq_k8s.api.rate_limit import RateLimit
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.lease import RaftView, view_raft
 from raftq_k8s.features.singletons.coordinator import (
     ElectionCoordinator,
@@ -44,6 +43,7 @@ from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
+from raftq_k8s.util.boottime import boottime
 
 _COMMIT_TIMEOUT_S: Final = 2.0
 _RETRY_S: Final = 0.1

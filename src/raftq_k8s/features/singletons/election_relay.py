@@ -22,7 +22,6 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.features.singletons.coordinator import Refused
 from raftq_k8s.features.singletons.election_calls import Call, JoinCall, RenewCall, Reply, StopCall, carry_out
 from raftq_k8s.features.singletons.election_controller import ELECTION_S, Elections, NotServing
@@ -32,6 +31,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.relay import RelayReceiver
+from raftq_k8s.util.control_loop import loop_time
 
 _ATTEMPTS: Final = 4
 """Maximum number of attempts to serve one call. A further attempt follows only if the leader has changed."""

@@ -11,7 +11,7 @@ from raftq_k8s.raft.types import Milliseconds
 from raftq_k8s.release import VERSION
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import ElectionTable
-from raftq_k8s.timestamp import rfc3339
+from raftq_k8s.util.timestamp import rfc3339
 
 
 def describe(

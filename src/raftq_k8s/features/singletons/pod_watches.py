@@ -22,7 +22,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.features.singletons.coordinator import namespace_of
@@ -40,6 +39,7 @@ from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.kube.watch_events import WatchEvent
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.state.commands import ElectionStarting
+from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
 _MAX_WATCHES: Final = 32
 """Maximum number of namespaces to watch. Each watch takes a connection, and receives all pod events there."""

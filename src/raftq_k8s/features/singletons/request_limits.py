@@ -13,8 +13,8 @@ from aiohttp import web
 from raftq_k8s.api.clients import client_address
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.rate_limit import RateLimit
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.singletons.limits import LimitReached
+from raftq_k8s.util.boottime import boottime
 
 _RETRY_AFTER_S: Final = {"namespace_election_limit": 10, "namespace_candidate_limit": 10}
 """Seconds after which a refused client should try again, if not 1.

@@ -7,9 +7,9 @@ import logging
 from collections.abc import Collection
 from typing import Final
 
-from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.resources import PODS
+from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
 _VERBS: Final = ("watch", "list", "get")
 _DENIED_S: Final = 60.0

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftq_k8s.control_loop import loop_time
 from raftq_k8s.features.singletons.coordinator import namespace_of
 from raftq_k8s.features.singletons.watch_permissions import WatchPermissions
 from raftq_k8s.kube.client import KubeClient
@@ -20,6 +19,7 @@ from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.state.commands import ElectionStarting
+from raftq_k8s.util.control_loop import loop_time
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,6 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
 from raftq_k8s.kube.errors import KubeconfigUnusable, KubeError, KubeUnreachable, error_for_status
 from raftq_k8s.kube.remote.credentials import UserCredentials
@@ -24,6 +23,7 @@ from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, User, read
 from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback, parse_proxy
 from raftq_k8s.kube.resources import PODS, Resource
 from raftq_k8s.kube.verbs import KubeApi, KubeRequest
+from raftq_k8s.util.connection_errors import describe_error
 
 _TIMEOUT_S = 10.0
 _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}

@@ -20,7 +20,7 @@ from raftq_k8s.cli.common.wrapper_options import read_options
 from raftq_k8s.cli.remote.cluster import RemoteCluster
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.kube.errors import error_for_status
-from raftq_k8s.tls_files import SELF_SIGNED_REMEDY
+from raftq_k8s.util.tls_files import SELF_SIGNED_REMEDY
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.fake_shop import FakeShop

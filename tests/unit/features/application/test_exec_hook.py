@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application.exec_hook import ExecHook, parse_command
 from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
 from raftq_k8s.features.lease import LeaseDeadlines
+from raftq_k8s.util.boottime import boottime
 from tests.support.running_process import alive
 from tests.support.waiting import until
 

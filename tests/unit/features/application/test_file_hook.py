@@ -8,10 +8,10 @@ import time
 
 import pytest
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application.file_hook import FileHook, is_mount_point
 from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
 from raftq_k8s.features.lease import LeaseDeadlines
+from raftq_k8s.util.boottime import boottime
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")
 AWAY = RoleNotice("follower", 8, "raftq-0", None, None)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application.hooks import HookFailed, HttpHook, RoleNotice, Webhook
 from raftq_k8s.features.lease import LeaseDeadlines
+from raftq_k8s.util.boottime import boottime
 from tests.support.kube.closed_port import closed_port
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")

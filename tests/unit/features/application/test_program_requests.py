@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.application import program_requests
 from raftq_k8s.features.application.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
+from raftq_k8s.util.boottime import boottime
 from tests.support.programs.application_scene import SOMEONE, Scene
 from tests.support.waiting import until
 

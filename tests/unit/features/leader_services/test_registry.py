@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leader_services import feature, orphaned_slices, port_probe
 from raftq_k8s.features.leader_services import registry as controller
@@ -15,6 +14,7 @@ from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leader_services.service_controller import ServiceController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
+from raftq_k8s.util.control_loop import ControlLoop
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.kube.operators import feature_context

@@ -9,7 +9,6 @@ from aiohttp import ClientSession
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.boottime import boottime
 from raftq_k8s.features.singletons import coordinator
 from raftq_k8s.features.singletons import election_controller as controller
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE
@@ -20,6 +19,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
+from raftq_k8s.util.boottime import boottime
 from tests.support.api.election_members import FakeTokens
 from tests.support.api.fake_raftq import fake_pods, problem
 from tests.support.api.features import api_with_features

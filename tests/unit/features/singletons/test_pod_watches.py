@@ -10,7 +10,6 @@ from hashlib import sha256
 
 import pytest
 
-from raftq_k8s.boottime import boottime
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.singletons import crashes, pod_watches
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, SingletonCandidate
@@ -25,6 +24,7 @@ from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.storage.volume import MemoryVolume
+from raftq_k8s.util.boottime import boottime
 from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.recorded_pod import described_pod, running, stopped

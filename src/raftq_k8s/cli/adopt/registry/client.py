@@ -24,10 +24,10 @@ from yarl import URL
 
 from raftq_k8s.cli.adopt.registry.logins import Login
 from raftq_k8s.cli.adopt.registry.reference import DIGEST, DOCKER_HUB, Repository
-from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback
-from raftq_k8s.tls_context import create_tls_context
+from raftq_k8s.util.connection_errors import describe_error
+from raftq_k8s.util.tls_context import create_tls_context
 
 MAX_BYTES: Final = 4 * 1024 * 1024
 """Largest response that is read. The distribution specification recommends this limit for manifests."""

@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq_k8s import log_markers
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
 from raftq_k8s.cli.doctor.release.snapshot import AGENT
 from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Terminated
+from raftq_k8s.util import log_markers
 
 _EXIT_UNUSABLE = 2
 """Exit code of an agent that cannot start because a setting, a port or its volume is unusable.

@@ -13,13 +13,13 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.control_loop import backoff, loop_time
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import TokenKeys
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.storage.schema import replace_file
+from raftq_k8s.util.control_loop import backoff, loop_time
 
 KEYS_FILE: Final = "raftq.jwks"
 """Name of the file on the volume that holds the keys, as a JSON Web Key Set (RFC 7517)."""

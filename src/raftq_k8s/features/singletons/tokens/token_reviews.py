@@ -25,9 +25,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
 AUDIENCE: Final = "raftq"
 """The audience for which a pod's token must have been issued."""

@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from raftq_k8s import log_markers
 from raftq_k8s.cli.doctor.release.containers import LogMessage, read_message
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.discovery.source import DiscoveryFailed
+from raftq_k8s.util import log_markers
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
     RUNNING,

@@ -5,10 +5,10 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s import log_markers
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, Network, find_missing_rules
+from raftq_k8s.util import log_markers
 from tests.support.cli.stuck_objects import LABELS, RUNNING, SHOP, container, pod, ready_pod, seen
 
 WAITING = [pod(number, container(RUNNING)) for number in range(3)]

@@ -3,7 +3,7 @@ import logging
 
 import pytest
 
-from raftq_k8s.control_loop import ControlLoop, backoff, run_with_restarts
+from raftq_k8s.util.control_loop import ControlLoop, backoff, run_with_restarts
 
 log = logging.getLogger("controller")
 
@@ -54,7 +54,7 @@ def test_problem_is_logged_once_until_it_changes_or_is_resolved(caplog: pytest.L
 async def test_controller_is_restarted_after_a_crash(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq_k8s.control_loop._RESTART_DELAY_S", 0.0)
+    monkeypatch.setattr("raftq_k8s.util.control_loop._RESTART_DELAY_S", 0.0)
     runs = 0
     enough = asyncio.Event()
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftq_k8s.text_input import read_text, to_utf8, trim
+from raftq_k8s.util.text_input import read_text, to_utf8, trim
 
 TEXT = 'name = "größe"\r\n'
 

@@ -3,7 +3,7 @@ from unittest.mock import Mock
 
 import aiohttp
 
-from raftq_k8s.connection_errors import describe_error
+from raftq_k8s.util.connection_errors import describe_error
 
 
 def test_error_without_a_text_is_described_by_its_type():

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftq_k8s import nonblocking_output
-from raftq_k8s.nonblocking_output import NonblockingOutput
+from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.nonblocking_output import NonblockingOutput
 
 DEADLINE_S = 60.0
 

@@ -2,7 +2,7 @@ import resource
 
 import pytest
 
-from raftq_k8s.open_files import MAX_OPEN_FILES, raise_open_file_limit
+from raftq_k8s.util.open_files import MAX_OPEN_FILES, raise_open_file_limit
 
 NONE = resource.RLIM_INFINITY
 

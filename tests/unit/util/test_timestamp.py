@@ -3,7 +3,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from raftq_k8s.timestamp import rfc3339, seconds_since
+from raftq_k8s.util.timestamp import rfc3339, seconds_since
 
 
 def test_time_is_written_in_utc() -> None:

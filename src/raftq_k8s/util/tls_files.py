@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq_k8s.reloading_file import UnusableFile
-from raftq_k8s.tls_context import create_tls_context
+from raftq_k8s.util.reloading_file import UnusableFile
+from raftq_k8s.util.tls_context import create_tls_context
 
 SELF_SIGNED_PROBLEM = "is its own CA (self-signed), so its renewal will lock out everyone who trusts the current ca.crt"
 """The warning about a self-signed certificate. The name of the certificate goes before this text."""

@@ -10,7 +10,7 @@ from raftq_k8s.client import http
 from raftq_k8s.features.application import hooks
 from raftq_k8s.kube import client
 from raftq_k8s.transport import websocket
-from raftq_k8s.uvloop_workaround import create_client_socket
+from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 ADDRESS = (socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", 1))
 

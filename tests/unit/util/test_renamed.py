@@ -7,7 +7,7 @@ from types import ModuleType
 import pytest
 
 from raftq_k8s.client import MemberInfo
-from raftq_k8s.renamed import deprecated_aliases
+from raftq_k8s.util.renamed import deprecated_aliases
 
 
 class Store:

@@ -14,9 +14,9 @@ from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.features.application.hooks import HookFailed, RoleNotice, Webhook
 from raftq_k8s.kube.api_certificate import create_context
 from raftq_k8s.run.agent_tls import AgentTls, TlsFailed
-from raftq_k8s.tls_context import create_tls_context, system_tls_context
-from raftq_k8s.tls_files import handshake_in_memory
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone
+from raftq_k8s.util.tls_context import create_tls_context, system_tls_context
+from raftq_k8s.util.tls_files import handshake_in_memory
 from tests.support.certificate_shapes import (
     ACCEPTED,
     NAME,

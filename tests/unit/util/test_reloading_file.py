@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 
 
 class Clock:
