@@ -1,0 +1,50 @@
+"""The example feature of CONTRIBUTING.md needs one folder, and one line outside it."""
+
+import contextlib
+import os
+import re
+import shutil
+import sys
+
+import aiohttp
+import pytest
+
+from raftq_k8s.cli.demo.local_cluster import free_ports
+from tests.support import processes
+from tests.support.paths import REPOSITORY
+from tests.support.waiting import eventually
+
+
+@pytest.fixture
+def agent_url(tmp_path):
+    """Add the example to a copy of the package, and run an agent from that copy."""
+    section = (REPOSITORY / "CONTRIBUTING.md").read_text().partition("## Add a feature")[2]
+    code, line = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:2]
+    package = shutil.copytree(REPOSITORY / "src" / "raftq_k8s", tmp_path / "raftq_k8s")
+    (folder := package / "features" / "ticks").mkdir()
+    (folder / "__init__.py").touch()
+    (folder / "feature.py").write_text(code)
+    listing = package / "agent" / "features.py"
+    listing.write_text(listing.read_text().replace("\nFEATURES =", f"{line}\nFEATURES ="))
+    raft, http = free_ports(2)
+    command = [sys.executable, "-m", "raftq_k8s.cli.main", "agent", "--name=a-0", f"--data={tmp_path / 'data'}"]
+    command += ["--kubernetes=off", f"--peers=a-0=127.0.0.1:{raft}", f"--raft-port={raft}", f"--http-port={http}"]
+    command += ["--raft-host=127.0.0.1", "--http-host=127.0.0.1"]
+    with processes.Popen(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}) as agent:
+        yield f"http://127.0.0.1:{http}"
+        agent.kill()
+
+
+@pytest.mark.slow
+async def test_example_has_a_controller_a_route_and_a_metric(agent_url):
+    async with aiohttp.ClientSession(agent_url, raise_for_status=True) as http:
+
+        async def ticks():
+            with contextlib.suppress(aiohttp.ClientConnectionError):
+                return (await (await http.get("/v1/ticks")).json())["ticks"] or None
+
+        await eventually(ticks, "the first tick")
+        metrics = await (await http.get("/metrics")).text()
+        document = await (await http.get("/v1/openapi.json")).json()
+    assert re.search(r"^raftq_ticks_total [1-9]", metrics, re.MULTILINE)
+    assert document["paths"]["/v1/ticks"]["get"]["summary"] == "Get the number of ticks"
