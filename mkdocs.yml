@@ -93,7 +93,6 @@ nav:
       - examples/README.md
   - Concepts:
       - architecture.md
-      - controllers.md
       - routing.md
       - guarantees.md
   - Reference:

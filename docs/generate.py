@@ -288,7 +288,7 @@ TABLES = (
     Table(HERE / "cli.md", "commands", command_table),
     Table(HERE / "wrapper.md", "options", wrapper_table),
     Table(HERE / "consensus.md", "modules", module_table),
-    Table(HERE / "controllers.md", "controllers", controller_table),
+    Table(HERE / "architecture.md", "controllers", controller_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),
