@@ -12,7 +12,7 @@ import pytest
 from raftq_k8s.cli.demo.local_cluster import free_ports
 from tests.support import processes
 from tests.support.paths import REPOSITORY
-from tests.support.waiting import eventually
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -41,10 +41,10 @@ async def test_example_has_a_controller_a_route_and_a_metric(agent_url):
 
         async def ticks():
             with contextlib.suppress(aiohttp.ClientConnectionError):
-                return (await (await http.get("/v1/ticks")).json())["ticks"] or None
+                return (await (await http.get("/v1/ticks")).json())["ticks"]
 
-        await eventually(ticks, "the first tick")
+        await until(ticks, "the first tick")
         metrics = await (await http.get("/metrics")).text()
         document = await (await http.get("/v1/openapi.json")).json()
-    assert re.search(r"^raftq_ticks_total [1-9]", metrics, re.MULTILINE)
+    assert re.search(r"^example_ticks_total [1-9]", metrics, re.MULTILINE)
     assert document["paths"]["/v1/ticks"]["get"]["summary"] == "Get the number of ticks"

@@ -8,7 +8,7 @@ from tools.image.portable_folder import LATER
 
 def test_folder_has_the_modules_that_the_wrapper_imports_late():
     package = REPOSITORY / "src" / "raftq_k8s"
-    trees = [ast.parse(file.read_text()) for file in (*package.glob("run/*.py"), package / "text_input.py")]
+    trees = [ast.parse(file.read_text()) for file in (*package.glob("run/*.py"), package / "util/text_input.py")]
     late = {
         f"{node.module}.{alias.name}" if isinstance(node, ast.ImportFrom) else alias.name
         for tree in trees
