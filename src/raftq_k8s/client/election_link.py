@@ -36,6 +36,8 @@ from raftq_k8s.run.pod_identity import find_projected_token
 codecs.lookup("idna")
 
 _IDLE_S = 1.0
+_DISCONNECT_S = 0.25
+"""Longest wait in seconds for the thread to close a connection. The thread may be blocked, for example by DNS."""
 _REMEDIES = Remedies(
     server="the argument `servers` of Client",
     set_token="pass the token to Client as the argument `token`",
@@ -132,6 +134,16 @@ class ElectionLink:
         with contextlib.suppress(BlockingIOError):  # a full buffer already wakes the thread
             self._wakeup_writer.send(b"\0")
 
+    async def disconnect(self) -> None:
+        """Abandon the open request, and wait briefly until its connection is closed.
+
+        An exiting interpreter stops the thread long before the kernel closes the sockets. Without this wait, the agents
+        could meanwhile choose a standby that will never respond.
+        """
+        if self._latest is not None and not self._latest.done():
+            self.abandon()
+            await asyncio.wait([self._latest], timeout=_DISCONNECT_S)
+
     def close(self) -> None:
         """Abandon the open request, and let the thread close the connections and exit."""
         self.abandon()
@@ -156,7 +168,7 @@ class ElectionLink:
             settle = partial(exchange.set_result, LinkResult(error, self._agents.begins_round))
         except Exception as error:
             settle = partial(exchange.set_exception, error)
-        with contextlib.suppress(RuntimeError):  # a standby does not wait for this thread, so its loop may be closed
+        with contextlib.suppress(RuntimeError):  # a standby waits only briefly, so its loop may be closed
             exchange.get_loop().call_soon_threadsafe(settle)
 
     def _ask(self, exchange: Exchange, request: ElectionRequest, urgent: bool) -> Mapping[str, Any] | None:

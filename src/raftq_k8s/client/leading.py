@@ -71,7 +71,11 @@ async def lead(
     place = describe_place(f"{pod_uid}/lead.{secrets.token_hex(16)}" if pod_uid else "")
     state = CandidateState(place, secrets.token_hex(16), round(lease_s * 1000), math.inf, time.time())
     with closing(ElectionLink(servers, election, credentials.headers, trust, state.connect_timeout_ms)) as link:
-        return await InProcessCandidate(election, work, state, link).run()
+        try:
+            return await InProcessCandidate(election, work, state, link).run()
+        except asyncio.CancelledError:
+            await link.disconnect()
+            raise
 
 
 def _check_work(work: object) -> None:

@@ -15,11 +15,11 @@ from functools import partial, wraps
 
 import pytest
 
-from raftq_k8s.client import Client, FencingToken, TokenUnreadable
+from raftq_k8s.client import Client, FencingToken, TokenUnreadable, election_link
 from raftq_k8s.client.election_link import ElectionLink
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.run import agent_tls, pod_identity
-from raftq_k8s.run.agents import AgentUnavailable
+from raftq_k8s.run.agents import AgentsClient, AgentUnavailable
 from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.state.json_text import encode_value
 from tests.support import processes
@@ -256,3 +256,29 @@ def test_client_imports_nothing_that_only_agents_need():
         & set(processes.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split())
         == set()
     )
+
+
+async def test_cancelled_standby_has_disconnected_when_lead_ends(agent, monkeypatch):
+    monkeypatch.setattr(election_link, "_DISCONNECT_S", None)
+    loop, finished, dropped, drop = asyncio.get_running_loop(), threading.Event(), [], AgentsClient.drop
+
+    def drop_late(self):
+        if agent.requests and not dropped:
+            asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01), loop).result()
+            dropped.append(standby.done())
+        drop(self)
+
+    def hold_request(action, body):
+        finished.wait()
+        return 503, {}
+
+    monkeypatch.setattr(AgentsClient, "drop", drop_late)
+    agent.answer = hold_request
+    standby = asyncio.create_task(Client(agent.address).lead("jobs", work))
+    await until(lambda: agent.requests)
+
+    standby.cancel()
+    await asyncio.wait([standby])
+
+    finished.set()
+    assert dropped == [False]
