@@ -16,8 +16,8 @@ from tests.support.waiting import until
 
 
 @pytest.fixture
-def agent_url(tmp_path):
-    """Add the example to a copy of the package, and run an agent from that copy."""
+def agent(tmp_path):
+    """Add the example to a copy of the package, and run an agent from that copy. Yield its process and URL."""
     section = (REPOSITORY / "CONTRIBUTING.md").read_text().partition("## Add a feature")[2]
     code, line = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:2]
     package = shutil.copytree(REPOSITORY / "src" / "raftq_k8s", tmp_path / "raftq_k8s")
@@ -26,20 +26,23 @@ def agent_url(tmp_path):
     (folder / "feature.py").write_text(code)
     listing = package / "agent" / "features.py"
     listing.write_text(listing.read_text().replace("\nFEATURES =", f"{line}\nFEATURES ="))
+    (data := tmp_path / "data").mkdir()
     raft, http = free_ports(2)
-    command = [sys.executable, "-m", "raftq_k8s.cli.main", "agent", "--name=a-0", f"--data={tmp_path / 'data'}"]
+    command = [sys.executable, "-m", "raftq_k8s.cli.main", "agent", "--name=a-0", f"--data={data}"]
     command += ["--kubernetes=off", f"--peers=a-0=127.0.0.1:{raft}", f"--raft-port={raft}", f"--http-port={http}"]
     command += ["--raft-host=127.0.0.1", "--http-host=127.0.0.1"]
-    with processes.Popen(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}) as agent:
-        yield f"http://127.0.0.1:{http}"
-        agent.kill()
+    with processes.Popen(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}) as process:
+        yield process, f"http://127.0.0.1:{http}"
+        process.kill()
 
 
 @pytest.mark.slow
-async def test_example_has_a_controller_a_route_and_a_metric(agent_url):
-    async with aiohttp.ClientSession(agent_url, raise_for_status=True) as http:
+async def test_example_has_a_controller_a_route_and_a_metric(agent):
+    process, url = agent
+    async with aiohttp.ClientSession(url, raise_for_status=True) as http:
 
         async def ticks():
+            assert process.poll() is None, "the agent has exited"
             with contextlib.suppress(aiohttp.ClientConnectionError):
                 return (await (await http.get("/v1/ticks")).json())["ticks"]
 
