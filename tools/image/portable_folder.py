@@ -32,7 +32,6 @@ LATER = (
     "raftq_k8s.run.agent_tls",
     "raftq_k8s.run.exec_probe",
     "raftq_k8s.tls_context",
-    "raftq_k8s.tls_context",
     "runpy",
     "site",
     "ssl",
