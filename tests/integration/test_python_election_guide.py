@@ -18,7 +18,7 @@ from tests.support.paths import REPOSITORY
 from tests.support.programs.fake_agent import FakeAgent
 from tests.support.waiting import until
 
-FIRST_EXAMPLE, BLOCKING_WORK, MAIN_WITH_SIGTERM, LIFESPAN = (
+FIRST_EXAMPLE, BLOCKING_WORK, MAIN_WITH_SIGTERM, LIFESPAN, _GUNICORN_HOOKS = (
     block.text for block in blocks() if block.page == "docs/python-election.md" and block.language == "python"
 )
 
