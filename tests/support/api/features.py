@@ -3,9 +3,9 @@
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.application import feature as application_feature
 from raftq_k8s.features.leader_services import feature as services_feature
+from raftq_k8s.features.leader_services.workloads import WorkloadApi
 from raftq_k8s.features.leases import feature as leases_feature
 from raftq_k8s.features.singletons import feature as singletons_feature
-from raftq_k8s.features.workloads import WorkloadApi
 
 
 def api_with_features(*arguments, elections=None, **options) -> HttpApi:

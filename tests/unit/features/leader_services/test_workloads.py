@@ -7,7 +7,7 @@ from aiohttp import ClientSession, web
 
 from raftq_k8s.api.http import json_response
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.features import workloads
+from raftq_k8s.features.leader_services import workloads
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.node.status import RaftRole
