@@ -39,7 +39,7 @@ from raftq_k8s.node.status import (
 )
 from raftq_k8s.node.trace import RecordingDriver
 from raftq_k8s.node.transport import ProposalRejected, ProposalUnknown, Transport
-from raftq_k8s.raft.bootstrap import BootstrapRule, RecordLookup
+from raftq_k8s.raft.bootstrap import BootstrapRule, RecordFound, RecordLookup
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.persistence import Restored
@@ -478,6 +478,8 @@ class Raftq:
         """
         running = self._running or errors.raise_not_started()
         lookup = arguments.convert("lookup", lookup, RecordLookup, "NoRecord, RecordFound or RecordUnavailable")
+        if isinstance(lookup, RecordFound) and not lookup.record.is_valid:
+            raise arguments.invalid("lookup.record", lookup.record, "a record with unique names and a valid first term")
         running.enqueue(lambda _: running.driver.observe_bootstrap(lookup))
 
     # --------------------------------------------------------------------------------------------------- start and stop

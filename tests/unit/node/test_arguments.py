@@ -234,6 +234,15 @@ async def test_node_object_with_a_wrong_field_does_not_start_a_node():
         await node.dispatch("serviceStarted", {"node": raftq.RaftNode(5050)})
 
 
+@in_fake_time
+async def test_invalid_bootstrap_record_is_rejected_before_it_is_stored():
+    node = await start_alone(bootstrap_rule=BootstrapRule(("new",), "new", external_record=True))
+
+    with pytest.raises(BadMessage, match="lookup"):
+        node.observe_bootstrap(RecordFound(BootstrapRecord("id", (NEW,), 0), "advice"))
+    await node.destroy()
+
+
 @pytest.mark.parametrize("listener", [None, lambda: None, lambda event, message: None])
 def test_listener_must_take_one_message(listener):
     with pytest.raises(BadMessage, match="listener"):
