@@ -312,7 +312,8 @@ monitoring:
     additionalLabels: {}
     # URL of the runbooks, in which the chart replaces ALERT with the name of each alert. Example:
     # `https://git.example/raftq/blob/main/docs/runbooks/ALERT.md`. By default, the annotation `runbook_url` is only the
-    # relative path of the runbook in the raftq repository, not a working link.
+    # relative path of the runbook in the raftq repository, not a working link. The Overview dashboard also uses this
+    # URL.
     runbookUrl: ""
   # Settings of the Grafana dashboards, which the chart provides as ConfigMaps for Grafana's dashboard sidecar.
   grafanaDashboard:
