@@ -7,7 +7,7 @@ so that they cannot be forgotten, and rejects metrics that the agents do not exp
 import re
 from collections.abc import Mapping, Sequence
 from string import ascii_uppercase
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from grafana_foundation_sdk.builders import common as common_builders
 from grafana_foundation_sdk.builders.dashboard import FieldColor, ThresholdsConfig
@@ -16,26 +16,43 @@ from grafana_foundation_sdk.builders.stat import Panel as Stat
 from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 from grafana_foundation_sdk.builders.table import Panel as Table
 from grafana_foundation_sdk.builders.timeseries import Panel as TimeSeries
+from grafana_foundation_sdk.cog.builder import Builder
 from grafana_foundation_sdk.models import common, dashboard
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
 from raftq_k8s.api.metric_definitions import METRICS
+from raftq_k8s.cli.proxy.metrics import render_metrics
 
 SOURCE: Final = dashboard.DataSourceRef("prometheus", "$datasource")
+RULES_INSTALLED: Final = "raftq:alerts:installed"
+"""The series that the chart's PrometheusRule records."""
 
-GOOD, NEUTRAL, WARNING, BAD = "semi-dark-blue", "#8ba0bd", "semi-dark-orange", "semi-dark-red"
+GOOD, NEUTRAL, WARNING, BAD = "semi-dark-blue", "#6e7b8f", "semi-dark-orange", "semi-dark-red"
 """The status colours are blue, grey, orange and red, so that people with red-green colour blindness can read them."""
 
 Queries = Mapping[str, str]
 """PromQL queries, keyed by their legend text. The text may refer to labels, as in `{{pod}}`."""
 
-States = Mapping[int, tuple[str, str]]
-"""The text and the colour that a panel shows for each value of a query."""
+Panels = Sequence[Builder[dashboard.Panel]]
 
+States = Mapping[Any, tuple[str, str]]
+"""The text and the colour that a panel shows for each value of a query or a label."""
+
+_POD_COLOURS: Final = ("green", "yellow", "blue", "purple", "orange")
+"""Colours by ordinal, so that a pod looks the same in all graphs."""
 _LEGEND: Final = common_builders.VizLegendOptions().show_legend(True)
-_SERIES: Final = {"ALERTS"}.union(*(metric.series for metric in METRICS.values()))
-_NAME: Final = re.compile(r"\b(raftq_\w+|process_\w+|ALERTS)\b(\{?)")
+_PROXY_SERIES: Final = frozenset(re.findall(r"# TYPE (\w+)", render_metrics(())))
+_SERIES: Final = {"ALERTS", RULES_INSTALLED}.union(_PROXY_SERIES, *(metric.series for metric in METRICS.values()))
+_NAME: Final = re.compile(r"\b(raftq[_:][\w:]+|process_\w+|ALERTS)\b(\{?)")
 _Panel = TypeVar("_Panel", Stat, StateTimeline, Table, TimeSeries)
+
+
+class Section(NamedTuple):
+    """A row of a dashboard. Without a title, it has no heading."""
+
+    title: str
+    panels: Panels
+    collapsed: bool = False
 
 
 def select(query: str, labels: str) -> str:
@@ -45,7 +62,8 @@ def select(query: str, labels: str) -> str:
         name, brace = found.groups()
         if name not in _SERIES:
             raise ValueError(f"{name} is not in raftq_k8s.api.metric_definitions.METRICS: {query}")
-        return f"{name}{{{labels}{',' if brace else '}'}"
+        matchers = labels.replace("cluster=", "proxy_cluster=") if name in _PROXY_SERIES else labels
+        return f"{name}{{{matchers}{',' if brace else '}'}"
 
     return _NAME.sub(selected, query)
 
@@ -53,13 +71,37 @@ def select(query: str, labels: str) -> str:
 def graph(title: str, description: str, queries: Queries, unit: str = "short", *, stacked: bool = False) -> TimeSeries:
     """Build a graph that takes a third of a row. `unit` is Grafana's name of a unit, such as `s` or `bytes`."""
     panel = _panel(TimeSeries(), title, description, queries).span(8).height(7).unit(unit).min(0)
-    panel.line_width(1).fill_opacity(60 if stacked else 5).show_points(common.VisibilityMode.AUTO)
+    if any(legend.endswith(("{{pod}}", "{{peer}}")) for legend in queries):
+        patterns = {f"/.*-{ordinal}$/": colour for ordinal, colour in enumerate(_POD_COLOURS)}
+        patterns |= {f"/^{legend}$/": NEUTRAL for legend in queries if "{{" not in legend}
+        for pattern, colour in patterns.items():
+            fixed = dashboard.DynamicConfigValue("color", {"mode": "fixed", "fixedColor": colour})
+            panel.override_by_regexp(pattern, [fixed])
+    # In a stack, the line of a series that is 0 would outline the series below it.
+    panel.line_width(0 if stacked else 1).fill_opacity(60 if stacked else 5).show_points(common.VisibilityMode.NEVER)
     panel.stacking(
         common_builders.StackingConfig().mode(common.StackingMode.NORMAL if stacked else common.StackingMode.NONE)
     )
     return panel.legend(_LEGEND).tooltip(
         common_builders.VizTooltipOptions().mode(common.TooltipDisplayMode.MULTI).sort(common.SortOrder.DESCENDING)
     )
+
+
+def events(title: str, description: str, queries: Queries) -> TimeSeries:
+    """Build a graph with a bar for the number of events in each step. Use `increments` for its queries."""
+    panel = graph(title, description, queries, stacked=True).draw_style(common.GraphDrawStyle.BARS)
+    panel.interval("1m").max_data_points(120).line_width(1).fill_opacity(90).decimals(0)
+    return panel.no_value("None reported in this time range")
+
+
+def increments(counter: str, by: str = "") -> str:
+    """Return a query for the whole number by which `counter` grew in each step, summed by the labels `by`.
+
+    `increase` would extrapolate to fractions, and miss the events before a process's first scrape. Here, a series
+    counts from 0 if it was reset, or if it had no sample in the hour before.
+    """
+    now, before = f"last_over_time({counter}[$__interval])", f"last_over_time({counter}[1h] offset $__interval)"
+    return f"sum by ({by}) ({now} - {before} >= 0 or {now}) > 0"
 
 
 def percentiles(title: str, description: str, histogram: str) -> TimeSeries:
@@ -70,26 +112,47 @@ def percentiles(title: str, description: str, histogram: str) -> TimeSeries:
         "p99 {{pod}}": f"histogram_quantile(0.99, sum by (le, pod) ({rate})) >= 0",
         "p50": f"histogram_quantile(0.5, sum by (le) ({rate})) >= 0",
     }
-    return graph(title, description, queries, "s")
+    return graph(title, description, queries, "s").show_points(common.VisibilityMode.ALWAYS).point_size(4)
 
 
-def number(title: str, description: str, queries: Queries, unit: str = "none", otherwise: str = "-") -> Stat:
-    """Build a panel with the current value of each query. It shows `otherwise` if no query has a value."""
-    panel = _panel(Stat(), title, description, queries, instant=True).span(4).height(4).unit(unit).no_value(otherwise)
+def number(title: str, description: str, queries: Queries, unit: str = "none", otherwise: str = "unknown") -> Stat:
+    """Build a panel with the current value of a query. It shows `otherwise` in grey if there is no value."""
+    panel = _panel(Stat(), title, description, queries, instant=True).span(4).height(3).unit(unit).no_value(otherwise)
     panel.reduce_options(common_builders.ReduceDataOptions().calcs(["lastNotNull"]))
-    text = common.BigValueTextMode.VALUE_AND_NAME if len(queries) > 1 else common.BigValueTextMode.VALUE
-    return coloured(panel.graph_mode(common.BigValueGraphMode.NONE).text_mode(text), {None: "text"})
+    panel.text(common_builders.VizTextDisplayOptions().value_size(26)).justify_mode(common.BigValueJustifyMode.CENTER)
+    return coloured(
+        panel.graph_mode(common.BigValueGraphMode.NONE).text_mode(common.BigValueTextMode.VALUE), {0: "text"}
+    )
 
 
-def coloured(panel: Stat, colours: Mapping[float | None, str]) -> Stat:
-    """Set the panel's colour thresholds. Each key of `colours` is a lower bound, and `None` gives the base colour."""
-    steps = [dashboard.Threshold(value, colour) for value, colour in colours.items()]
-    return panel.thresholds(ThresholdsConfig().mode(dashboard.ThresholdsMode.ABSOLUTE).steps(steps))
+def names(title: str, description: str, queries: Queries) -> Stat:
+    """Build a panel that lists the legend of each current series. The values only select the colours."""
+    panel = number(title, description, queries).text(common_builders.VizTextDisplayOptions().value_size(22))
+    return panel.text_mode(common.BigValueTextMode.NAME).orientation(common.VizOrientation.HORIZONTAL)
+
+
+def coloured(panel: Stat, colours: Mapping[int, str]) -> Stat:
+    """Set the panel's colours. Each key of `colours` is a lower bound. Smaller and missing values are grey."""
+    return panel.thresholds(_thresholds(NEUTRAL, colours))
+
+
+def _thresholds(base: str, colours: Mapping[int, str]) -> ThresholdsConfig:
+    steps = [dashboard.Threshold(value, colour) for value, colour in ((None, base), *colours.items())]
+    return ThresholdsConfig().mode(dashboard.ThresholdsMode.ABSOLUTE).steps(steps)
 
 
 def timeline(title: str, description: str, queries: Queries, states: States) -> StateTimeline:
-    """Build a panel with a coloured band for each series."""
-    panel = _panel(StateTimeline(), title, description, queries).span(24).height(8).mappings([_value_map(states)])
+    """Build a panel with a coloured band for each series. The value -1 is shown as "no metrics".
+
+    Grafana shows an error in a timeline without series, so a single query that is empty throughout the time range gets
+    a placeholder. Several queries must fall back to -1 themselves.
+    """
+    if len(queries) == 1:
+        [query] = queries.values()
+        placeholder = f"vector(-1) unless on () last_over_time(({query})[$__range:$__interval] @ end())"
+        queries = {**queries, "-": placeholder}
+    panel = _panel(StateTimeline(), title, description, queries).span(24).height(6)
+    panel.mappings([value_map({-1: ("no metrics", NEUTRAL), **states})])
     panel.color_scheme(FieldColor().mode(dashboard.FieldColorModeId.FIXED).fixed_color("text"))
     panel.legend(_LEGEND)
     return panel.merge_values(True).row_height(0.85).line_width(0).fill_opacity(85)
@@ -99,9 +162,14 @@ class Column(NamedTuple):
     """A column of a table. It shows either a label of the queries' results, or the value of a query."""
 
     title: str
+    width: int | None = None
+    """Width in pixels. Columns without a width share the remaining space."""
     label: str = ""
     query: str = ""
     states: States | None = None
+    colours: Mapping[int, str] | None = None
+    """Colours by the lowest value that has them."""
+    unit: str = ""
 
 
 def table(title: str, description: str, columns: Sequence[Column]) -> Table:
@@ -121,13 +189,19 @@ def table(title: str, description: str, columns: Sequence[Column]) -> Table:
         panel.with_transformation(dashboard.DataTransformerConfig(name, options=options))
     for column in columns:
         settings: dict[str, object] = {"noValue": "-"}  # otherwise empty cells repeat the text of an empty table
+        settings["custom.align"] = "left"
+        settings |= {key: value for key, value in (("custom.width", column.width), ("unit", column.unit)) if value}
         if column.states:
-            settings |= {"mappings": [_value_map(column.states)], "custom.cellOptions": {"type": "color-text"}}
+            settings["mappings"] = [value_map(column.states)]
+        if column.colours:
+            settings |= {"thresholds": _thresholds("text", column.colours).build(), "color": {"mode": "thresholds"}}
+        if column.states or column.colours:
+            settings["custom.cellOptions"] = {"type": "color-text"}
         panel.override_by_name(column.title, [dashboard.DynamicConfigValue(*each) for each in settings.items()])
     return panel.color_scheme(FieldColor().mode(dashboard.FieldColorModeId.FIXED).fixed_color("text"))
 
 
-def _value_map(states: States) -> dashboard.ValueMap:
+def value_map(states: States) -> dashboard.ValueMap:
     return dashboard.ValueMap(
         {
             str(value): dashboard.ValueMappingResult(text=name, color=colour, index=index)

@@ -157,6 +157,17 @@ async def test_exit_code_is_that_of_the_command(wrappers):
     assert len(wrappers.journal.executions()) == 1
 
 
+@pytest.mark.parametrize(("manner", "held"), [("fleeting", ["0.0"]), ("plain", [])])
+async def test_only_a_failed_program_stays_in_the_metrics(cluster, wrappers, manner, held):
+    process = wrappers.start(manner)
+    if manner == "plain":
+        await wrappers.next_run()
+        process.terminate()
+    await until(lambda: process.poll() is not None, "the wrapper to exit")
+    page = (await (await cluster.leader()).get("/metrics")).body.decode()
+    assert re.findall(rf'raftq_election_held{{election="{wrappers.name}"}} (.+)', page) == held
+
+
 async def test_program_of_a_frozen_wrapper_stops_in_time(wrappers):
     watchdog = wrappers.start("stubborn")
     run = await wrappers.next_run()

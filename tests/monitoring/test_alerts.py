@@ -497,6 +497,20 @@ CASES = [
             'raftq_election_held{pod="1",election="shop/b"}': "1x20",
         },
     ),
+    fires(
+        *("RaftqProgramNotRunning", "although a crashing program runs briefly every minute", "10m"),
+        {
+            'raftq_election_held{pod="0",election="shop/a"}': " ".join(["1 0x2"] * 11),
+            'raftq_election_failures_total{pod="0",election="shop/a"}': " ".join(f"{n}x3" for n in range(11)),
+        },
+    ),
+    quiet(
+        *("RaftqProgramNotRunning", "when a standby takes over after one crash", "10m"),
+        {
+            'raftq_election_held{pod="0",election="shop/a"}': "1x9 0 1x30",
+            'raftq_election_failures_total{pod="0",election="shop/a"}': "0x9 1x31",
+        },
+    ),
     quiet(
         *("RaftqProgramNotRunning", "while a program moves to another pod again and again", "10m"),
         {'raftq_election_held{pod="0",election="shop/a"}': " ".join(["1x3 0"] * 10)},

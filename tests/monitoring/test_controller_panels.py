@@ -25,7 +25,7 @@ def controller(pod: str, name: str, *, count: int = 0, errors: int = 0, seconds:
 SERIES = (
     controller("raftq-0", "members", count=6, errors=2, seconds=1)
     | controller("raftq-1", "members", count=2, errors=1, seconds=1)
-    | controller("raftq-0", "bootstrap")
+    | controller("raftq-0", "bootstrap", seconds=1)
 )
 
 

@@ -5,7 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.deploy.dashboard_files import DASHBOARDS, panel, panels, state_names, target, with_variables
+from tests.support.deploy.dashboard_files import (
+    DASHBOARDS,
+    PLACEHOLDER,
+    panel,
+    panels,
+    state_names,
+    target,
+    with_variables,
+)
 from tests.support.deploy.promtool import RELEASE_LABELS, check_query
 from tests.support.prerequisites import PROMETHEUS
 
@@ -52,10 +60,20 @@ def as_values(states: dict[str, str], shown_in, column=None) -> dict[str, int]:
     return {labels: by_text[text] for labels, text in states.items()}
 
 
+def alert(state: str) -> dict[str, str]:
+    return {f'ALERTS{{alertname="RaftqNoLeader",severity="critical",alertstate="{state}"}}': values(1)}
+
+
+def voters(count: int, *, connected: int) -> dict[str, str]:
+    return {'raftq_members{kind="voter"}': values(count), 'raftq_members{kind="connected"}': values(connected)}
+
+
 def by_pod(*shown):
     return {f'pod="raftq-{ordinal}"': each for ordinal, each in enumerate(shown)}
 
 
+RULES = {"raftq:alerts:installed{}": values(1)}
+ONLY_A_FOLLOWER = agent(0, "follower") | {'raftq_leader_info{pod="raftq-0",instance="0-0",leader="raftq-1"}': values(1)}
 THREE = ("leader", "follower", "follower")
 FIVE_MEMBERS = cluster(*THREE, "follower", "follower", last=9, members=5)
 ROLES = {
@@ -109,6 +127,15 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
         (UNREADY_LEADER, "no leader endpoint"),
         (agent(0, "leader") | agent(1, "follower", raftq_leader_endpoints=0), "no leader endpoint"),
         (cluster("candidate", raftq_leader_endpoints=0), "no leader"),
+        (cluster("candidate") | voters(3, connected=1), "no leader"),
+        (cluster("candidate") | voters(4, connected=1), "quorum lost"),
+        (cluster(*THREE, last=20) | RULES, "all agents down"),
+        (RULES | alert("firing"), "no metrics"),
+        (cluster(*THREE) | alert("firing"), "critical alert"),
+        (ONLY_A_FOLLOWER, "leader not scraped"),
+        (cluster(*THREE, raftq_api_last_success_timestamp_seconds=500), "no Kubernetes API"),
+        (cluster(*THREE, "follower") | voters(5, connected=3), "member down"),
+        (cluster(*THREE, raftq_application_healthy=0), "leader unhealthy"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",
 )
@@ -123,6 +150,86 @@ def test_leader_is_the_one_with_the_highest_term(shows):
 
 def test_missing_leader_is_shown(shows):
     shows(cluster("candidate"), target(panel("Leader")), {'pod="no leader"': 0})
+
+
+def test_leader_that_is_not_scraped_is_known_from_its_follower(shows):
+    shows(ONLY_A_FOLLOWER, target(panel("Leader")), {'pod="raftq-1"': 7})
+
+
+def test_label_on_another_pod_than_the_leader_is_marked(shows):
+    labels = {f'raftq_member_labelled{{pod="raftq-0",member="raftq-{n}"}}': values(int(n < 2)) for n in range(3)}
+    shows(cluster(*THREE) | labels, target(panel("Pod with role=leader")), by_pod(1, 0))
+
+
+def test_scrapes_from_before_a_failover_do_not_add_a_second_label(shows):
+    series = agent(0, "leader", term=7) | agent(1, "leader", term=8)
+    series |= {f'raftq_member_labelled{{pod="raftq-{n}",member="raftq-{n}"}}': values(1) for n in range(2)}
+    shows(series, target(panel("Pod with role=leader")), {'pod="raftq-1"': 1})
+
+
+def test_time_without_a_leader_survives_restarts(shows):
+    series = agent(0, "leader", last=20, raftq_leaderless_seconds=0)
+    series |= agent(0, "candidate", first=39, raftq_leaderless_seconds=15)
+    shows(series, target(panel("No leader for")), {"": 300})
+
+
+@pytest.mark.parametrize(("state", "rank"), [("pending", 1), ("firing", 3)])
+def test_alert_is_listed_with_its_state(shows, state, rank):
+    labels = f'alertname="RaftqNoLeader",alertstate="{state}",text="RaftqNoLeader is {state}"'
+    shows(cluster(*THREE) | RULES | alert(state), target(panel("Alerts")), {labels: rank})
+
+
+@pytest.mark.parametrize("reasons", [("shutdown", "transfer", "first"), ("silent", "first"), ("first",)], ids=str)
+def test_leader_change_has_the_best_reason_that_any_agent_reported(shows, reasons):
+    rows = [f'term="7",leader="raftq-0",reason="{reason}"' for reason in reasons]
+    series = {f"raftq_leader_change_timestamp_seconds{{{row}}}": values(100 + n, last=20) for n, row in enumerate(rows)}
+    shows(series, target(panel("Latest leader changes")), {rows[0]: 500})
+
+
+def test_fleet_has_one_row_for_a_release_with_two_versions(shows):
+    versions = {f'raftq_build_info{{pod="raftq-{n}",version="{n}"}}': values(1) for n in range(2)}
+    row = f'{RELEASE_LABELS},pod="raftq-0",version="0"'
+    shows(cluster(*THREE) | versions, target(panel("Releases", "fleet"), "Term"), {row: 7})
+
+
+@pytest.mark.parametrize(
+    ("counter", "events"),
+    [("5x39 6", 1), ("_x40 1", 1), ("5x39 2", 2), ("5x9 stale _x29 5", 0)],
+    ids=["increase", "new series", "restart", "failed scrapes"],
+)
+def test_events_are_counted_in_whole_numbers(shows, counter, events):
+    series, query = (
+        {'raftq_election_starts_total{election="a"}': counter},
+        target(panel("Singleton starts"), "{{election}}"),
+    )
+    shows(series, query, {'election="a"': events} if events else {})
+
+
+@pytest.mark.parametrize(
+    ("dashboard", "title", "query", "metric", "shown"),
+    [
+        ("overview", "New connections", 0, "proxy_connections_accepted_total", {'pod="a"': 2}),
+        ("overview", "Open connections", 0, "proxy_connections", {'pod="a"': 1200}),
+        ("overview", "Interrupted connections", 0, "proxy_failures_total", {'reason="b"': 30}),
+        ("overview", "Interrupted connections", 1, "proxy_leader_change_closes_total", {"": 30}),
+        ("overview", "Proxies over time", 0, "proxy_leader_known", {'pod="a"': 1200}),
+        ("internals", "Certificate expiry", 0, "certificate_expiry_timestamp_seconds", {"": 600}),
+        ("internals", "Certificate expiry", 1, "http_certificate_expiry_timestamp_seconds", {"": 600}),
+        ("internals", "Hook failures", 0, "application_hooks_total", {'hook="c"': 30}),
+        ("internals", "Event loop stalls", 0, "event_loop_stalls_total", {'pod="a"': 30}),
+        ("internals", "Elections", 1, "elections_total", {'outcome="failed"': 30}),
+    ],
+)
+def test_panel_shows_a_growing_metric(shows, dashboard, title, query, metric, shown):
+    series = {f'raftq_{metric}{{proxy_cluster="raftq",pod="a",reason="b",hook="c",outcome="failed"}}': "0+30x40"}
+    shows(series, panel(title, dashboard)["targets"][query], shown)
+
+
+@pytest.mark.parametrize(("role", "shown"), [("candidate", {'election="a"': "no Raft leader"}), ("leader", {})])
+def test_band_of_a_singleton_continues_only_during_an_outage(shows, role, shown):
+    timeline = panel("Singletons over time")
+    series = {f'raftq_election_{each}{{election="a"}}': values(1, last=20) for each in ("held", "waiting")}
+    shows(series | cluster(role), target(timeline), as_values(shown, timeline))
 
 
 def test_leader_changes_are_counted_across_replaced_pods_and_failed_elections(shows):
@@ -168,14 +275,14 @@ def test_table_has_one_row_for_each_workload_with_its_active_pod(shows, title, l
 )
 def test_panel_of_an_unused_feature_has_no_series_and_a_text_instead(shows, shown_in):
     no_writes = {f'raftq_commit_seconds_bucket{{pod="raftq-0",le="{le}"}}': values(0) for le in ("1", "+Inf")}
-    assert shown_in["fieldConfig"]["defaults"]["noValue"]
+    assert shown_in["fieldConfig"]["defaults"].get("noValue") or target(shown_in, PLACEHOLDER)
     for query in shown_in["targets"]:
-        shows(cluster(*THREE) | no_writes, query, {})
+        shows(cluster(*THREE) | no_writes, query, {"": -1} if query["legendFormat"] == PLACEHOLDER else {})
 
 
 def test_optional_features_are_in_collapsed_rows_whose_panels_do_not_overlap():
     assert [row["title"] for row in COLLAPSED_ROWS] == [
-        *("Singletons", "Leader Services", "Lease releases", "Replicated data")
+        *("Proxy", "Singletons", "Leader Services", "Lease releases", "Replicated data")
     ]
     for row in COLLAPSED_ROWS:
         assert row["panels"]

@@ -1,13 +1,16 @@
 """The generated Grafana dashboards, read from their JSON files."""
 
 import json
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from tests.support.deploy.prometheus_server import RELEASE
+from tests.support.deploy.prometheus_server import RELEASE, SCRAPE_INTERVAL, PrometheusServer
 from tests.support.paths import REPOSITORY
 
 DASHBOARDS = {path.stem: json.loads(path.read_text()) for path in sorted(REPOSITORY.glob("deploy/grafana/*.json"))}
+PLACEHOLDER = "-"
+"""The legend of the query that fills an empty timeline."""
 
 
 def panels(dashboard: str) -> Iterator[dict[str, Any]]:
@@ -23,7 +26,8 @@ def panel(title: str, dashboard: str = "overview") -> dict[str, Any]:
 
 def target(shown_in: Mapping[str, Any], legend: str | None = None) -> dict[str, Any]:
     """Return a panel's only query, or the query with this legend. In a table, the legend is the column's title."""
-    [found] = [each for each in shown_in["targets"] if legend in (None, each["legendFormat"])]
+    queries = {each["legendFormat"]: each for each in shown_in["targets"]}
+    [found] = [queries[legend]] if legend else [each for name, each in queries.items() if name != PLACEHOLDER]
     return dict(found)
 
 
@@ -43,3 +47,21 @@ def with_variables(query: str, *, time_range: str, interval: str, rate_interval:
         query = query.replace(f"${name}", value)
     assert "$" not in query.replace('"$1"', "")
     return query
+
+
+def filled_in(text: str, server: PrometheusServer) -> str:
+    """Replace the variables, and shorten the steps of subqueries to the scrape interval of this test."""
+    period = f"{time.time() - server.started + 1:.0f}s"
+    text = text.replace("[1d:", "[$__range:").replace("[1h:", "[$__range:").replace(":15s]", f":{SCRAPE_INTERVAL}]")
+    return with_variables(text, time_range=period, interval=SCRAPE_INTERVAL, rate_interval="5s")
+
+
+def tile_text(tile: Mapping[str, Any], result: Sequence[Mapping[str, Any]]) -> str:
+    """Return the text that a stat panel shows for the result of its query, without a unit."""
+    defaults = tile["fieldConfig"]["defaults"]
+    if tile["options"]["textMode"] == "name":
+        texts = [each["metric"][target(tile)["legendFormat"].strip("{}")] for each in result]
+    else:
+        mapped = {str(value): text for value, text in state_names(tile).items()} if "mappings" in defaults else {}
+        texts = [mapped.get(each["value"][1], each["value"][1]) for each in result]
+    return ", ".join(texts) or str(defaults["noValue"])

@@ -29,6 +29,11 @@ def alert_rules() -> list[dict[str, Any]]:
     return [{key: value for key, value in rule.items() if key != "for"} for rule in group["rules"]]
 
 
+def recording_rules() -> list[dict[str, Any]]:
+    _, group = yaml.safe_load(ALERTS.read_text())["groups"]
+    return list(group["rules"])
+
+
 class PrometheusServer:
     """Async context manager."""
 

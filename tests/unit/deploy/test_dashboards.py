@@ -8,6 +8,7 @@ from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
 from deploy.grafana.dashboards import DASHBOARDS
+from raftq_k8s.node.status import TransferCause
 from tests.support.deploy.rendered_chart import CHART
 
 LINKS = CHART.parents[1] / "grafana"
@@ -32,6 +33,24 @@ def test_panels_do_not_overlap(name: str) -> None:
     places = [panel["gridPos"] for panel in read(name)["panels"]]
     assert all(place["x"] + place["w"] <= 24 for place in places)
     assert [pair for pair in combinations(places, 2) if _overlap(*pair)] == []
+
+
+@pytest.mark.parametrize("name", DASHBOARDS)
+def test_each_variable_has_its_name_as_id(name: str) -> None:
+    """Grafana 10 stores variables under their ID."""
+    variables = read(name)["templating"]["list"]
+    assert [each["id"] for each in variables] == [each["name"] for each in variables]
+
+
+def test_links_of_fleet_keep_the_data_source_and_time_but_not_all_namespaces() -> None:
+    fleet = read("fleet")
+    assert [each["includeVars"] for each in fleet["links"]] == [False]
+    assert "${datasource:queryparam}&${__url_time_range}" in json.dumps(fleet["panels"])
+
+
+def test_overview_has_a_text_for_each_cause_of_a_handover() -> None:
+    overview = json.dumps(read("overview"))
+    assert [cause for cause in TransferCause if f'"{cause}": {{"text"' not in overview] == []
 
 
 def _overlap(a: dict[str, int], b: dict[str, int]) -> bool:

@@ -111,6 +111,12 @@ def test_alerts_get_the_given_labels_and_links(deployment: Deployment) -> None:
     assert alerts["RaftqNoLeader"]["annotations"]["runbook_url"] == "https://docs.example/RaftqNoLeader.html"
 
 
+def test_overview_links_to_the_given_runbooks(deployment: Deployment) -> None:
+    given = ALL_ON | {"prometheusRule": {"runbookUrl": "https://docs.example/ALERT.html"}}
+    [text] = deployment.template(monitoring=given).one("ConfigMap", "raftq-dashboard-overview")["data"].values()
+    assert '"https://docs.example/${__field.labels.alertname}.html"' in json.dumps(json.loads(text))
+
+
 @pytest.fixture
 def with_dashboard(tmp_path: Path) -> Path:
     """Return a copy of the chart that has an additional dashboard named `example`."""

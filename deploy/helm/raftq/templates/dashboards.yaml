@@ -6,6 +6,11 @@
 # label.
 {{- range $path, $_ := .Files.Glob "dashboards/*.json" }}
 {{- $name := base $path | trimSuffix ".json" }}
+{{- $json := $.Files.Get $path }}
+{{- with $.Values.monitoring.prometheusRule.runbookUrl }}
+{{- $alert := "${__field.labels.alertname}" }}
+{{- $json = replace (printf "/alerting/list?search=%s" $alert | quote) (replace "ALERT" $alert . | toJson) $json }}
+{{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -21,7 +26,7 @@ metadata:
 data:
   # The sidecar uses this key as a file name in a folder that all dashboards share, so the key has a prefix.
   raftq-{{ $name }}.json: |-
-    {{- $.Files.Get $path | trim | nindent 4 }}
+    {{- $json | trim | nindent 4 }}
 {{- end }}
 {{- end }}
 {{- end }}

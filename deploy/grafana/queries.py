@@ -1,0 +1,79 @@
+"""The PromQL queries about leadership and health that several panels share.
+
+Each agent reports only what it has observed, and any agent may be down. Most queries therefore list their sources from
+the best to the worst. None of them derives a healthy value from a missing series.
+"""
+
+from deploy.grafana.panels import BAD, GOOD, NEUTRAL, RULES_INSTALLED, WARNING, States
+
+BY_RELEASE = "by (namespace, cluster)"
+ON_LEADER = "and on (namespace, pod) raftq_is_leader == 1"
+
+
+def first_of(*queries: str, on: str = "") -> str:
+    """Return a query for the first of `queries` that has a result, separately for each value of the labels `on`."""
+    return f" or on ({on}) ".join(f"({query})" for query in queries)
+
+
+def with_label(query: str, label: str, text: str) -> str:
+    return f'label_replace({query}, "{label}", "{text}", "", "")'
+
+
+def as_pod(query: str, label: str) -> str:
+    """Replace the label `pod`, which names the reporting agent, with the pod that `label` names."""
+    return f'label_replace({query}, "pod", "$1", "{label}", "(.+)")'
+
+
+def leader_changes(period: str) -> str:
+    """Return a query that counts the changes of the leader's term.
+
+    `raftq_leader_changes_total` would lose changes in each rollout, because a replaced pod starts a new series.
+    """
+    return f"changes(max {BY_RELEASE} (raftq_term {ON_LEADER})[{period}:15s])"
+
+
+_LEADER_OF_FOLLOWERS = as_pod("raftq_leader_info * on (namespace, pod, instance) group_left () raftq_term", "leader")
+LEADER_TERM = (
+    f"topk {BY_RELEASE} (1, max by (namespace, cluster, pod) (raftq_term {ON_LEADER} or {_LEADER_OF_FOLLOWERS}))"
+)
+"""The leader's term, with the leader in the label `pod`. Followers know it even if the leader is not scraped."""
+
+LEADER_ENDPOINTS = f"min {BY_RELEASE} (raftq_leader_endpoints {ON_LEADER}) or min {BY_RELEASE} (raftq_leader_endpoints)"
+VOTERS = f'max {BY_RELEASE} (raftq_members{{kind="voter"}})'
+
+_LAST_LISTED = "max_over_time(max by (member) (timestamp(raftq_member_info))[$__range:$__interval])"
+_MEMBERS = first_of(
+    f"max by (member) (raftq_member_info {ON_LEADER})",
+    "max by (member) (raftq_member_info)",
+    f"{_LAST_LISTED} == scalar(max({_LAST_LISTED}))",
+)
+POD_ROLES = (
+    'max by (pod) (raftq_role{role="leader"} * 3 or raftq_role{role="candidate"} * 2 or raftq_role{role="follower"})'
+    f" or max by (pod) ({as_pod(_MEMBERS, 'member')}) * 0"
+)
+ROLES: States = {3: ("leader", GOOD), 2: ("candidate", WARNING), 1: ("follower", NEUTRAL), 0: ("down", BAD)}
+
+_SEEN = "last_over_time(raftq_term[$__range])"
+RELEASES = f"group {BY_RELEASE} ({_SEEN} or {RULES_INSTALLED})"
+"""1 for each Helm release that has alert rules, or that was scraped in the time range."""
+
+_UNLESS = "unless on (namespace, cluster)"
+_HAS_LEADER = "(raftq_is_leader == 1 or raftq_leader_info)"
+_CONNECTED = f'(max {BY_RELEASE} (raftq_members{{kind="connected"}}) + 1)'
+_CONDITIONS = (
+    ("all agents down", BAD, f"{_SEEN} {_UNLESS} raftq_term"),
+    ("quorum lost", BAD, f"2 * {_CONNECTED} <= {VOTERS} {_UNLESS} {_HAS_LEADER}"),
+    ("no leader", BAD, f"raftq_term {_UNLESS} {_HAS_LEADER}"),
+    ("no leader endpoint", BAD, f"({LEADER_ENDPOINTS}) == 0"),
+    ("no metrics", WARNING, f"{RULES_INSTALLED} {_UNLESS} raftq_term"),
+    ("critical alert", BAD, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),
+    ("leader not scraped", WARNING, f"raftq_term {_UNLESS} raftq_is_leader == 1"),
+    ("no Kubernetes API", WARNING, "timestamp(raftq_term) - raftq_api_last_success_timestamp_seconds > 60"),
+    ("no failure tolerance", WARNING, "raftq_tolerable_failures == 0"),
+    ("member down", WARNING, f"count {BY_RELEASE} (raftq_term) < {VOTERS} or {_CONNECTED} < {VOTERS}"),
+    ("leader unhealthy", WARNING, f"raftq_application_healthy == 0 {ON_LEADER}"),
+    ("healthy", GOOD, "raftq_is_leader == 1"),
+)
+STATE = " or ".join(f"group {BY_RELEASE} ({query}) * {rank}" for rank, (_, _, query) in enumerate(_CONDITIONS))
+"""The first condition that holds for each Helm release. Lower values are worse."""
+STATES: States = {rank: (name, colour) for rank, (name, colour, _) in enumerate(_CONDITIONS)}

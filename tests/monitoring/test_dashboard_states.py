@@ -1,0 +1,90 @@
+"""Tests of what the Overview says while real agents, scraped by a real Prometheus, go through outages."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.agents.labelled_cluster import labelled_cluster
+from tests.support.deploy.dashboard_files import filled_in, panel, state_names, target, tile_text
+from tests.support.deploy.prometheus_server import PrometheusServer, alert_rules, recording_rules
+from tests.support.prerequisites import PROMETHEUS
+from tests.support.waiting import until
+
+pytestmark = [PROMETHEUS.mark, pytest.mark.slow]
+
+LABEL = "Pod with role=leader"
+
+
+class Overview(NamedTuple):
+    server: PrometheusServer
+
+    async def series(self, title, column=None):
+        return await self.server.now(filled_in(target(panel(title), column)["expr"], self.server))
+
+    async def read(self, title):
+        """Return the text of a tile, the sorted cells of a column of `Pods`, or the latest leader change."""
+        if title == "Latest leader changes":
+            rows = sorted(await self.series(title), key=lambda row: float(row["value"][1]))
+            return rows and (rows[0]["metric"]["leader"], rows[0]["metric"]["reason"])
+        if title in ("Role", "Readiness"):
+            texts = state_names(panel("Pods"), title)
+            return sorted(texts[int(row["value"][1])] for row in await self.series("Pods", title))
+        return tile_text(panel(title), await self.series(title))
+
+    async def until_shown(self, expected: Mapping[str, object]):
+        shown = {}
+
+        async def matches():
+            shown.update({title: await self.read(title) for title in expected})
+            return shown == expected
+
+        try:
+            await until(matches, f"the Overview to show {expected}", every_s=0.25)
+        except AssertionError as error:
+            error.add_note(f"It shows {shown}")
+            raise
+
+
+def routed_to(leader):
+    return {"Leader": leader.name, LABEL: leader.name, "Leader endpoints": "1", "No leader for": "0 s"}
+
+
+async def test_overview_names_each_state_of_a_cluster(tmp_path):
+    # Other alerts, such as the one about a slow disk, depend on the load of this machine.
+    rules = [*recording_rules(), *(each for each in alert_rules() if each["alert"] == "RaftqQuorumLost")]
+    (tmp_path / "bare").mkdir()
+    async with labelled_cluster(tmp_path, "--profile", "steady", "--follow-pod-readiness", "off") as (cluster, kube):
+
+        def set_ready(ready):
+            for agent in cluster.agents:
+                kube.set_ready(agent.name, ready)
+
+        ports = {agent.name: agent.http_port for agent in cluster.agents}
+        async with PrometheusServer("prometheus", tmp_path, ports, rules) as server:
+            overview = Overview(server)
+            set_ready(True)
+            async with PrometheusServer("prometheus", tmp_path / "bare", ports, []) as without_rules:
+                await Overview(without_rules).until_shown({"State": "healthy", "Alerts": "Alerts are not installed"})
+            first = await cluster.leader()
+            await overview.until_shown({"State": "healthy", "Alerts": "No alerts are firing", **routed_to(first)})
+
+            set_ready(False)
+            unready = {"State": "no leader endpoint", "Leader endpoints": "0", "Readiness": ["not ready"] * 3}
+            await overview.until_shown(routed_to(first) | unready)
+            set_ready(True)
+
+            await first.kill()
+            second = await cluster.leader()
+            failover = {"State": "no failure tolerance", "Latest leader changes": (second.name, "connection-lost")}
+            await overview.until_shown(routed_to(second) | failover | {"Role": ["down", "follower", "leader"]})
+
+            [third] = [agent for agent in cluster.agents if agent not in (first, second)]
+            await third.kill()
+            lost = {"State": "quorum lost", "Leader": "no leader", LABEL: "no pod", "Leader endpoints": "0"}
+            await overview.until_shown(failover | lost | {"Alerts": "RaftqQuorumLost is firing"})
+
+            await second.kill()
+            down = {"State": "all agents down", "Leader": "no metrics", LABEL: "unknown", "Leader endpoints": "unknown"}
+            await overview.until_shown(failover | down | {"Role": ["down"] * 3, "Alerts": "The alerts have no metrics"})
+            assert float(await overview.read("No leader for")) > 0
