@@ -127,6 +127,8 @@ def _docstrings_below(struct_or_enum: type) -> Iterator[tuple[str, str]]:
             ):
                 text = " ".join(docstring.split()).removesuffix(".")
                 yield name, _escape_pipes(text.replace("`None`", "`null`"))
+            case _:
+                pass
 
 
 def metric_table(_: str) -> str:
