@@ -8,7 +8,7 @@
 - consensus.md: modules of the core, from their docstrings;
 - http.md: requests, and the fields of responses, from the docstrings of their structs;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
-- the chart's folder dashboards: the Grafana dashboards, from deploy/grafana;
+- the chart's folder dashboards: the Grafana dashboards, from tools/grafana;
 - metrics.md: metrics, and the alerts of the chart.
 
 With `--check`, nothing is written, and the exit code is 1 if a page is outdated.
@@ -31,7 +31,6 @@ import msgspec
 import yaml
 from typer.main import get_command
 
-from deploy.grafana.dashboards import DASHBOARDS, dashboard_json
 from raftq_k8s.agent.features import CONTROLLERS, METRICS, OPERATIONS
 from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
@@ -47,6 +46,7 @@ from raftq_k8s.node.status import MemberStatus, NodeStatus
 from raftq_k8s.run import command as wrapper
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant
+from tools.grafana.dashboards import DASHBOARDS, dashboard_json
 
 HERE = Path(__file__).parent
 TESTS = HERE.parent / "tests"

@@ -7,9 +7,9 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
-from deploy.grafana.dashboards import DASHBOARDS
 from raftq_k8s.node.status import TransferCause
 from tests.support.deploy.rendered_chart import CHART
+from tools.grafana.dashboards import DASHBOARDS
 
 LINKS = CHART.parents[1] / "grafana"
 

@@ -1,6 +1,6 @@
 import pytest
 
-from deploy.grafana.panels import select
+from tools.grafana.panels import select
 
 
 def test_labels_are_added_to_every_metric_of_a_query() -> None:

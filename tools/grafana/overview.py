@@ -6,8 +6,9 @@ from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 from grafana_foundation_sdk.builders.table import Panel as Table
 from grafana_foundation_sdk.models import common, dashboard
 
-from deploy.grafana.features import feature_rows
-from deploy.grafana.panels import (
+from raftq_k8s.node.status import TransferCause
+from tools.grafana.features import feature_rows
+from tools.grafana.panels import (
     BAD,
     GOOD,
     RULES_INSTALLED,
@@ -24,7 +25,7 @@ from deploy.grafana.panels import (
     timeline,
     value_map,
 )
-from deploy.grafana.queries import (
+from tools.grafana.queries import (
     LEADER_ENDPOINTS,
     LEADER_TERM,
     ON_LEADER,
@@ -38,7 +39,6 @@ from deploy.grafana.queries import (
     leader_changes,
     with_label,
 )
-from raftq_k8s.node.status import TransferCause
 
 _RUNBOOK = "/alerting/list?search=${__field.labels.alertname}"
 """Grafana's page of an alert rule, which names the runbook. The chart replaces this with `runbookUrl`, if set."""

@@ -13,11 +13,11 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import dashboard
 from grafana_foundation_sdk.models.prometheus import Dataquery
 
-from deploy.grafana.fleet import fleet
-from deploy.grafana.internals import internals
-from deploy.grafana.overview import overview
-from deploy.grafana.panels import RULES_INSTALLED, SOURCE, WARNING, EventTimes, select
-from deploy.grafana.queries import ON_LEADER
+from tools.grafana.fleet import fleet
+from tools.grafana.internals import internals
+from tools.grafana.overview import overview
+from tools.grafana.panels import RULES_INSTALLED, SOURCE, WARNING, EventTimes, select
+from tools.grafana.queries import ON_LEADER
 
 _RELEASE = 'namespace="$namespace",cluster="$cluster"'
 _FLEET = 'namespace=~"$namespace"'

@@ -2,8 +2,8 @@
 
 from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 
-from deploy.grafana.internals import commit_latency
-from deploy.grafana.panels import (
+from tools.grafana.internals import commit_latency
+from tools.grafana.panels import (
     BAD,
     GOOD,
     WARNING,

@@ -2,8 +2,8 @@
 
 from grafana_foundation_sdk.builders.timeseries import Panel as TimeSeries
 
-from deploy.grafana.panels import GOOD, WARNING, Panels, Section, events, graph, increments, percentiles, timeline
-from deploy.grafana.queries import ON_LEADER
+from tools.grafana.panels import GOOD, WARNING, Panels, Section, events, graph, increments, percentiles, timeline
+from tools.grafana.queries import ON_LEADER
 
 _NEW_TERMS = (
     "count(group by (term) (last_over_time(raftq_leader_change_timestamp_seconds[$__interval]))"

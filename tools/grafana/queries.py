@@ -4,7 +4,7 @@ Each agent reports only what it has observed, and any agent may be down. Most qu
 the best to the worst. None of them derives a healthy value from a missing series.
 """
 
-from deploy.grafana.panels import BAD, GOOD, NEUTRAL, RULES_INSTALLED, WARNING, States
+from tools.grafana.panels import BAD, GOOD, NEUTRAL, RULES_INSTALLED, WARNING, States
 
 BY_RELEASE = "by (namespace, cluster)"
 ON_LEADER = "and on (namespace, pod) raftq_is_leader == 1"

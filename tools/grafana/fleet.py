@@ -2,8 +2,8 @@
 
 from grafana_foundation_sdk.models import dashboard
 
-from deploy.grafana.panels import BAD, NEUTRAL, RULES_INSTALLED, WARNING, Column, Section, table, timeline
-from deploy.grafana.queries import (
+from tools.grafana.panels import BAD, NEUTRAL, RULES_INSTALLED, WARNING, Column, Section, table, timeline
+from tools.grafana.queries import (
     BY_RELEASE,
     LEADER_ENDPOINTS,
     LEADER_TERM,
