@@ -203,7 +203,7 @@ class WriteSession(WriteMethods):
 
     async def __aexit__(self, *_: object) -> None:
         """Close the session. Errors are ignored, because an unused session expires automatically."""
-        if self._id is not None:
+        if self._id is not None and self._loop == current_loop():  # a forked process leaves it to its parent
             with contextlib.suppress(ClientError):
                 await self._call(HttpRequest("DELETE", f"/v1/sessions/{self._id}"))
 

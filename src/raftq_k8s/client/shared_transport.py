@@ -8,7 +8,7 @@ that a fork could copy while it is held. A forked process neither uses nor close
 import asyncio
 import os
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, nullcontext
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TypeAlias
 
@@ -68,11 +68,10 @@ class SharedTransport:
     async def stream(
         self, server: str, request: HttpRequest, idle_timeout_s: float
     ) -> AsyncGenerator[bytes | HttpResponse, None]:
-        # A stream does not count as a user of the pool. Otherwise, a watch that its caller has left with `break` would
+        # A stream has its own connection. As a user of the pool, a watch that its caller has left with `break` would
         # keep all connections open beyond the `async with` block.
-        pool = self._pools.get(current_loop())
         async with (
-            self._create_transport() if pool is None else nullcontext(pool.transport) as transport,
+            self._create_transport() as transport,
             aclosing(transport.stream(server, request, idle_timeout_s)) as parts,
         ):
             async for part in parts:

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import threading
-from contextlib import closing
+from contextlib import aclosing, closing
 
 import pytest
 
@@ -71,6 +71,22 @@ async def test_calls_outside_of_a_block_close_their_connections(pools):
         assert (await client.put("a", 1)).revision == 7
         assert (await take(client.watch(), 1))[0].revision == 8
     assert list(pools) == [False, False]
+
+
+async def test_watch_keeps_its_connection_when_another_tasks_block_ends(pools):
+    async with ScriptedServer(Events(change_event(8, "a", 1))) as server:
+        client = Client(server.url)
+        async with aclosing(client.watch()) as changes:
+            async with client:
+                await anext(changes)
+            assert any(pools)
+    assert not any(pools)
+
+
+async def test_session_is_not_closed_by_another_event_loop():
+    async with ScriptedServer(WRITTEN) as server, Client(server.url).session() as session:
+        await asyncio.to_thread(asyncio.run, session.__aexit__())
+        assert server.requests == ["POST /v1/sessions"]
 
 
 async def test_session_refuses_another_event_loop():
