@@ -17,6 +17,7 @@ from raftq_k8s.node.errors import BadMessage
 
 _LONGEST_TIMEOUT_S = 1e9
 """The timeout that stands for "no limit" (32 years). An infinite deadline would make measured durations NaN."""
+_LARGEST_LIMIT = 1 << 53
 
 _BINARY = (bytes, bytearray, memoryview)
 """Types that msgspec would otherwise convert to and from base64 text."""
@@ -69,6 +70,11 @@ def timeout(timeout_s: Any) -> float:
     if math.isnan(seconds):
         raise invalid("timeout_s", timeout_s, "a number of seconds, or None for no limit")
     return 0.0 if seconds < 0 else _LONGEST_TIMEOUT_S
+
+
+def limit(name: str, value: object) -> int:
+    """Return an upper limit as an integer. Infinity means no limit."""
+    return _LARGEST_LIMIT if value == math.inf else int(convert(name, value, int, "an integer"))
 
 
 def flag(value: object) -> bool:

@@ -28,8 +28,6 @@ _NUMERIC_OPTIONS = {
     "minimum_election_time": (_DURATION, "a number of milliseconds"),
     "maximum_election_time": (_DURATION, "a number of milliseconds"),
     "replace_dead_after": (Annotated[float, msgspec.Meta(ge=0)] | None, "a number of milliseconds, or None"),
-    "max_voters": (int, "an integer"),
-    "max_message_bytes": (int, "an integer"),
 }
 
 _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entries=256)
@@ -97,6 +95,8 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         for name, (kind, expected) in _NUMERIC_OPTIONS.items():
             msgspec.structs.force_setattr(self, name, arguments.convert(name, getattr(self, name), kind, expected))
+        for name in ("max_voters", "max_message_bytes"):
+            msgspec.structs.force_setattr(self, name, arguments.limit(name, getattr(self, name)))
         for name in ("bootstrap", "lease_reads"):
             msgspec.structs.force_setattr(self, name, arguments.flag(getattr(self, name)))
         arguments.require_methods("persist_agent", self.persist_agent, "persist", "restore")

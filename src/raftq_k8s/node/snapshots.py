@@ -27,6 +27,7 @@ from zlib import crc32
 
 import msgspec
 
+from raftq_k8s.node import arguments
 from raftq_k8s.node.actions import Actions, LoadStateChunk, SnapshotReceipt, VolumeData
 from raftq_k8s.raft.consensus import Consensus
 from raftq_k8s.raft.log import encoded_size
@@ -65,6 +66,8 @@ class SnapshotBounds(msgspec.Struct, frozen=True):
     chunk_bytes: int = 1 << 16
 
     def __post_init__(self) -> None:
+        for name in self.__struct_fields__:
+            msgspec.structs.force_setattr(self, name, arguments.limit(name, getattr(self, name)))
         if min(self.after_bytes, self.after_entries, self.chunk_bytes) < 1:
             raise ValueError("after_bytes, after_entries and chunk_bytes of SnapshotBounds must each be at least 1")
 

@@ -17,6 +17,7 @@ from raftq_k8s import BadMessage, Member, MemoryVolume, PutKey, Raftq, RaftqOpti
 from raftq_k8s.client import FencingToken
 from raftq_k8s.node import arguments
 from raftq_k8s.node.members import Members
+from raftq_k8s.node.snapshots import SnapshotBounds
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.bootstrap import BootstrapRule, NoRecord, RecordFound, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord
@@ -263,3 +264,9 @@ def test_volume_directory_may_be_a_string(tmp_path):
 
     assert volume.open().member == "a"
     volume.close()
+
+
+def test_infinity_means_no_limit():
+    options, bounds = RaftqOptions(max_voters=math.inf), SnapshotBounds(after_entries=math.inf)
+    Raftq(options, volume=MemoryVolume("a"), snapshots=bounds)
+    assert min(options.max_voters, bounds.after_entries) > 1e15
