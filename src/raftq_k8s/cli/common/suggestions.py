@@ -83,12 +83,10 @@ class KubeContext(msgspec.Struct, frozen=True):
         return self.kubectl(f"exec POD --container agent -- raftq {command}")
 
     def fill_in(self, text: str) -> str:
-        """Complete the commands in `text` that have the placeholder AGENTS_NAMESPACE, if the namespace is known."""
-        if not self.namespace:
-            return text
-        text = text.replace(ANY_CLUSTER.kubectl(""), self.kubectl(""))
-        text = text.replace(ANY_CLUSTER.raftq(""), msgspec.structs.replace(self, connection=()).raftq(""))
-        return text.replace(_PLACEHOLDER, self.namespace)
+        """Complete the commands in `text` that have the placeholder AGENTS_NAMESPACE."""
+        place = msgspec.structs.replace(self, namespace=self.namespace or _PLACEHOLDER, connection=())
+        text = text.replace(ANY_CLUSTER.kubectl(""), place.kubectl("")).replace(ANY_CLUSTER.raftq(""), place.raftq(""))
+        return text.replace(_PLACEHOLDER, place.namespace)
 
     def _options(self) -> _Options:
         chosen = ("--kubeconfig", self.kubeconfig), ("--context", self.context)

@@ -162,7 +162,7 @@ def describe_permission(place: KubeContext, account: str | None) -> str:
     )
     return with_commands(
         f"add {place.namespace} to the Helm value rbac.singletonNamespaces, which lets the agents read every pod in "
-        "that namespace. Alternatively, create or update the Role raftq-programs and its RoleBinding yourself:",
+        "that namespace. If the Role raftq-programs already exists there, or to do without Helm, run:",
         # The Role may exist with fewer verbs, and `kubectl create` alone would then fail.
         (f"{kubectl(f'create {each} --dry-run=client --output=yaml')} | {kubectl('apply -f -')}" for each in objects),
     )

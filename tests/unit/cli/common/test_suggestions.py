@@ -110,3 +110,8 @@ def test_suggested_command_repeats_the_server_and_works(raftq, node):
     assert raftq("resume", *options)[0] == 0
     assert shown.rpartition("raftq ")[2].split() == ["resume", *options]
     assert selected() == NO_KUBECONFIG
+
+
+def test_completed_command_names_the_context_even_if_the_namespace_is_unknown():
+    completed = KubeContext(context="prod").fill_in(ANY_CLUSTER.kubectl("get pods"))
+    assert completed == "kubectl --context prod --namespace AGENTS_NAMESPACE get pods"
