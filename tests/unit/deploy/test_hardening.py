@@ -241,8 +241,9 @@ def test_unused_issuer_of_the_members_needs_no_cert_manager(deployment: Deployme
 
 
 def test_members_certificate_may_not_overwrite_that_of_the_http_api(deployment: Deployment) -> None:
-    with pytest.raises(Refused, match=r"peers\.issuerRef"):
-        deployment.template(apis=CERT_MANAGER, peers=MEMBERS, tls={"enabled": True, "secretName": "raftq-tls"})
+    tls = {"enabled": True, "secretName": "raftq-tls"}
+    with_issuer = deployment.template(apis=CERT_MANAGER, peers=MEMBERS, tls=tls)
+    assert with_issuer == deployment.template(apis=CERT_MANAGER, tls=tls)
 
 
 @pytest.mark.parametrize("shape", SHAPES)

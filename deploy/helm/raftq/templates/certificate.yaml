@@ -5,11 +5,9 @@ The Certificate is created even before the members use it, so that it can be iss
 peers.secretName names the Secret of the shared secret, which cert-manager must not write to.
 */ -}}
 {{- $isUsed := eq .Values.peers.authentication "tls" -}}
-{{- if and .Values.peers.issuerRef (or $isUsed (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
 {{- $secret := $isUsed | ternary (include "raftq.certificateSecret" .) (printf "%s-tls" (include "raftq.name" .)) -}}
-{{- if and (not $isUsed) (has $secret (list .Values.tls.secretName .Values.peers.secretName)) -}}
-{{- fail (printf "peers.issuerRef would write the members' certificate to the Secret %s, which tls.secretName or peers.secretName already uses for something else: use another Secret there, or set peers.issuerRef=null" $secret) -}}
-{{- end -}}
+{{- $isFree := not (has $secret (list .Values.tls.secretName .Values.peers.secretName)) -}}
+{{- if and .Values.peers.issuerRef (or $isUsed (and $isFree (.Capabilities.APIVersions.Has "cert-manager.io/v1"))) -}}
 {{- $pods := printf "*.%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace -}}
 # All members share one certificate. The agents load a renewed certificate without a restart.
 apiVersion: cert-manager.io/v1
