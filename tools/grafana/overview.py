@@ -267,8 +267,8 @@ def _traffic() -> Panels:
             {1: ("one", GOOD), 0: ("none", BAD), 2: ("several", WARNING)},
         ).span(12),
         graph(
-            "HTTP requests",
-            "Requests per second to the agents' HTTP API, by status code.",
+            "Requests to the agents",
+            "Requests per second to the agents' HTTP API, by status code. Your application's traffic is not included.",
             {"{{code}}": "sum by (code) (rate(raftq_http_requests_total[$__rate_interval]))"},
             "reqps",
             stacked=True,
