@@ -15,7 +15,7 @@ from raftq_k8s.features.application.feature import APPLICATION
 from raftq_k8s.features.leader_services.feature import LEADER_SERVICES
 from raftq_k8s.features.leases.feature import LEASES
 from raftq_k8s.features.singletons.feature import SINGLETONS
-from raftq_k8s.features.leader_services.workloads import WORKLOADS  # lists leader Services and singletons
+from raftq_k8s.features.leader_services.workloads import WORKLOADS  # must follow the two features that it lists
 
 FEATURES = tuple(each for each in globals().values() if isinstance(each, Feature))
 CONTROLLERS = sum((each.controllers for each in FEATURES), tuple(CORE_CONTROLLERS))

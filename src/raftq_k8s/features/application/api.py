@@ -23,7 +23,7 @@ _LOOK = spec.parameter(
 
 
 class ApplicationApi:
-    """Serves `/v1/application` (see `docs/hooks.md`). The application in this pod reads there whether it may run as the
+    """Serves `/v1/application`. The application in this pod reads there whether it may run as the
     leader. It also reports there that it has started or stopped.
     """
 
