@@ -30,6 +30,8 @@ API_RECOVERY_S = 60.0
 RENEW_DEADLINE_S = 10.0
 """By default, kube-controller-manager exits when it has been unable to renew its Lease for this long."""
 ALL_BROKEN_S = 600.0
+MARKING_S = 8.0
+"""Long enough for the readiness probes to fail, but shorter than the first back-off between handovers."""
 
 
 @pytest.fixture(scope="module")
@@ -110,10 +112,15 @@ def test_controller_manager_that_survives_an_api_outage_moves_only_leaders_that_
 def test_all_applications_broken_cause_no_chain_of_elections(
     release: Release, example: WebExample, figures: list[str]
 ) -> None:
-    elections = example.break_all(ALL_BROKEN_S)
-    figures.append(f"elections in {ALL_BROKEN_S:g} s with all applications broken: {elections}")
+    elections = example.break_all(MARKING_S)
     assert not any(pod.ready for pod in release.pods.values())
-    assert elections <= 1  # the leader breaks first, and may hand over before Kubernetes has marked the followers
+    # Kubernetes marks the pods one by one. Until the last mark, a leader must assume that a Ready pod still works.
+    assert elections < len(release.members)
+    leader = eventually(release.leading, "a leader")
+    time.sleep(ALL_BROKEN_S - MARKING_S)
+    assert eventually(release.leading, "a leader") == leader
+    assert not any(pod.ready for pod in release.pods.values())
+    figures.append(f"elections in {ALL_BROKEN_S:g} s with all applications broken: {elections}, all at the beginning")
     for pod in release.members:
         example.set_ready(pod, True)
     example.wait_routed()
