@@ -112,8 +112,9 @@ async def test_error_is_raised_after_the_handover(link, error):
     async def work(token):
         raise error
 
-    with pytest.raises(error):
-        await lead(link, work)
+    leading = lead(link, work)
+    await asyncio.wait([leading])  # awaiting the task itself would throw its GeneratorExit into this test's callers too
+    assert type(leading.exception()) is error
     assert (len(link.sent("join")), len(link.sent("stopped"))) == (1, 1)
 
 
