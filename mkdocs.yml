@@ -108,7 +108,6 @@ nav:
       - storage.md
       - benchmarks.md
       - glossary.md
-      - deprecated.md
   - Contribute:
       - CONTRIBUTING.md
       - style.md
