@@ -80,7 +80,6 @@ nav:
           - runbooks/RaftqVolumeFull.md
   - Other uses:
       - proxy.md
-      - direct-route.md
       - application.md
       - singletons.md
       - wrapper.md
@@ -122,6 +121,7 @@ not_in_nav: |
   /failures.md
   /hardening.md
   /hooks.md
+  /direct-route.md
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
