@@ -37,8 +37,6 @@ nav:
       - choose-an-approach.md
   - Install:
       - install.md
-      - subchart.md
-      - gitops.md
       - network-policies.md
   - Operate:
       - operations.md
@@ -122,6 +120,7 @@ not_in_nav: |
   /hardening.md
   /hooks.md
   /direct-route.md
+  /subchart.md
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}

@@ -13,7 +13,7 @@ from tests.support.prerequisites import HELM_3, KUBECTL
 @HELM_3.mark
 @KUBECTL.mark
 def test_documented_kustomization_keeps_the_roles_in_their_namespaces(tmp_path: Path) -> None:
-    [example] = [block.text for block in blocks() if block.matches(("docs/gitops.md", "helmGlobals"))]
+    [example] = [block.text for block in blocks() if block.matches(("docs/install.md", "helmGlobals"))]
     (tmp_path / "kustomization.yaml").write_text(example)
     shutil.copytree(CHART, tmp_path / CHART.relative_to(REPOSITORY))
     command = ["kubectl", "kustomize", "--enable-helm", "--helm-command", "helm3"]

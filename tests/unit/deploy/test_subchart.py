@@ -70,8 +70,8 @@ def test_string_may_render_several_objects_or_none(deployment: Deployment) -> No
 
 
 def documented_values(name: str) -> Any:
-    """Return the example in subchart.md that begins with this value."""
-    page = (REPOSITORY / "docs/subchart.md").read_text()
+    """Return the example in install.md that begins with this value."""
+    page = (REPOSITORY / "docs/install.md").read_text()
     [example] = re.findall(rf"```yaml\n(raftq:\n  {name}:.*?)```", page, re.DOTALL)
     return yaml.safe_load(example)
 

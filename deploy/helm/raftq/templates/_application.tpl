@@ -136,7 +136,7 @@ listens there, connections fail although the pods are Ready. Check its targetPor
 
 WARNING: The container {{ $container.name }} mounts the agent's volume `data` at {{ .mountPath }}. That volume holds the Raft log and the
 credentials, and the agent fails if the application fills or damages it. Give the application a volume with another name
-(docs/subchart.md#give-the-application-a-volume).
+(docs/install.md#give-the-application-a-volume).
 {{- end }}
 {{- end }}
 {{- end }}
