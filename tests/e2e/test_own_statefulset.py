@@ -297,4 +297,4 @@ def test_statefulset_gets_the_label_and_is_restored_with_its_data(user: GuideRea
 
     user.follow("rm -r")
     assert user.describe_workload() == original
-    assert [user.watch.pods.state[name].role for name in PODS] == [None] * len(PODS)
+    assert [user.get("pod", name)["metadata"]["labels"].get("role") for name in PODS] == [None] * len(PODS)
