@@ -82,6 +82,7 @@ NEED_A_CLUSTER = (
 
 TESTED_ELSEWHERE = {
     ("README.md", ""): "e2e/test_first_steps.py",
+    ("CONTRIBUTING.md", "mkdir -p build/a-0"): "integration/test_contributing_feature.py",
     ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/test_own_statefulset.py",
