@@ -228,12 +228,13 @@ def find_secrets(token_file: Path | None) -> set[str]:
     tokens, shared secret and TLS keys are included too. PEM header lines are left out, because `without_secrets` needs
     them to recognize other private keys.
     """
-    files = [token_file]
-    with contextlib.suppress(ConfigError):
+    settings = ("token_file", "admin_token_file", "metrics_token_file", "peer_secret_file", "tls_key", "http_tls_key")
+    try:
         config = load_config([], os.environ)
-        tokens = (config.token_file, config.admin_token_file, config.metrics_token_file)
-        keys = (config.peer_secret_file, config.tls_key, config.http_tls_key)
-        files += [Path(name) for name in (*tokens, *keys) if name]
+        names = [getattr(config, setting) for setting in settings]
+    except ConfigError:  # a mistake in another setting must not turn off the redaction
+        names = [os.environ.get(f"RAFTQ_{setting.upper()}", "").strip() for setting in settings]
+    files = [token_file, *(Path(name) for name in names if name)]
     words = set(os.environ.get("RAFTQ_TOKEN", "").split())
     for file in filter(None, files):
         with contextlib.suppress(OSError):

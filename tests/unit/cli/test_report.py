@@ -71,6 +71,8 @@ def test_secrets_of_a_hardened_agent_are_removed(tmp_path: Path, monkeypatch: py
     (tmp_path / "file").write_text("open-sesame\n")
     monkeypatch.setenv(f"RAFTQ_{setting}", str(tmp_path / "file"))
     assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
+    monkeypatch.setenv("RAFTQ_MISSPELLED", "1")
+    assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
 
 
 def test_service_account_token_is_removed() -> None:
