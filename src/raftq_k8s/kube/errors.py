@@ -30,6 +30,10 @@ class KubeTimeout(KubeUnreachable):
     """A request timed out while waiting for the response. The API server may be busy, frozen or down."""
 
 
+class KubeUnknownPath(KubeUnreachable):
+    """A 404 came without a Kubernetes status. Either the API group is not installed, or a proxy has responded."""
+
+
 class KubeNotFound(KubeError):
     """The Kubernetes API responded that the object does not exist (status 404)."""
 

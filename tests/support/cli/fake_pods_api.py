@@ -124,6 +124,8 @@ class FakePodsApi:
         kind = request.match_info["kind"]
         if kind not in self.lists:
             return web.json_response({"message": f'{kind} is forbidden: User "me" cannot list resource'}, status=403)
+        if self.lists[kind] is None:  # the cluster lacks the whole API group
+            return web.Response(text="404 page not found\n", status=404)
         if kind == "log":
             return web.Response(text=self.lists[kind])
         return web.json_response({"items": self.lists[kind]})

@@ -17,7 +17,7 @@ import msgspec
 from yarl import URL
 
 from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
-from raftq_k8s.kube.errors import KubeconfigUnusable, KubeError, KubeUnreachable, error_for_status
+from raftq_k8s.kube.errors import KubeconfigUnusable, KubeError, KubeUnknownPath, KubeUnreachable, error_for_status
 from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, User, read_kubeconfig
 from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback, parse_proxy
@@ -97,7 +97,8 @@ class RemoteClient(KubeApi):
                 return decode(content)
             message = msgspec.json.decode(content, type=dict[str, Any]).get("message")
         except ValueError as error:  # the response may come from a proxy, so its status says nothing about the request
-            raise KubeUnreachable(f"{self._server} did not return a Kubernetes API response") from error
+            kind = KubeUnknownPath if status == HTTPStatus.NOT_FOUND else KubeUnreachable
+            raise kind(f"{self._server} did not return a Kubernetes API response") from error
         raise error_for_status(status, message or f"the Kubernetes API returned status {status} for {request.path}")
 
     async def is_allowed(self, verb: str, resource: Resource[Any], name: str = "", *, subresource: str = "") -> bool:

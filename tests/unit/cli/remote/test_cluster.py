@@ -418,6 +418,13 @@ def test_doctor_checks_the_selectors_of_prometheus_if_it_may(api, capsys, readab
     assert [each["state"] for each in findings if each["check"] == "monitoring"] == states
 
 
+def test_doctor_says_nothing_about_prometheus_without_its_operator(api, capsys):
+    api.pods.pop()
+    api.lists.update(podmonitors=None, prometheusrules=None)
+    run(["-n", "shop", "doctor", "--json"])
+    assert "monitoring" not in [each["check"] for each in json.loads(capsys.readouterr().out)["findings"]]
+
+
 def test_snapshot_through_the_pod_proxy_is_known_to_be_current(api, capsys, tmp_path):
     api.allowed = {("get", "proxy")}
     assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "backup"), "--json"]) == 0
