@@ -23,7 +23,7 @@ from tests.support.cluster.cluster_access import Access, CommandFailed, Image, k
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import Release
 from tests.support.cluster.route_history import leaders
-from tests.support.deploy.dashboard_files import panel, with_variables
+from tests.support.deploy.dashboard_files import PLACEHOLDER, panel, with_variables
 from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch
 from tests.support.deploy.prometheus_server import PrometheusServer
 from tests.support.deploy.prometheus_targets import scraped
@@ -242,6 +242,8 @@ async def assert_monitoring_works(user: GuideReader, faults: Faults) -> None:
             await until(is_quiet, "a healthy cluster without alerts", every_s=0.5)
             for title in PANELS:
                 for each in panel(title)["targets"]:
+                    if each["legendFormat"] == PLACEHOLDER:  # it has data only if the other queries have none
+                        continue
                     query = each["expr"].replace("$namespace", user.namespace).replace("$cluster", "store")
                     query = with_variables(query, time_range="5m", interval="1s", rate_interval="10s")
                     await until(partial(server.now, query), f"data for {query}", every_s=0.5)
