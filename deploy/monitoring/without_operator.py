@@ -133,6 +133,7 @@ def main() -> int:
     files = render(options.release, options.namespace, options.values)
     if options.check:
         return int(any(yaml.safe_load((options.output / name).read_text()) != files[name] for name in files))
+    options.output.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         text = yaml.dump(content, Dumper=_Readable, sort_keys=False, width=110)
         (options.output / name).write_text(HEAD.format(options.release, options.namespace) + text)
