@@ -31,7 +31,8 @@ def agent(tmp_path):
     command = [sys.executable, "-m", "raftq_k8s.cli.main", "agent", "--name=a-0", f"--data={data}"]
     command += ["--kubernetes=off", f"--peers=a-0=127.0.0.1:{raft}", f"--raft-port={raft}", f"--http-port={http}"]
     command += ["--raft-host=127.0.0.1", "--http-host=127.0.0.1"]
-    with processes.Popen(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}) as process:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
+    with processes.Popen(command, env=environment | {"PYTHONPATH": str(tmp_path)}) as process:
         yield process, f"http://127.0.0.1:{http}"
         process.kill()
 
