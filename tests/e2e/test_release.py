@@ -133,6 +133,7 @@ def test_api_accepts_all_fields_of_the_chart(release: Release, values: Path) -> 
         options += ["--set", f"monitoring.{missing_here}"]  # the operator's kinds, and another namespace
     options += ["--set", f"leaderServices.namespaces={{{release.namespace}}}"]  # in place of others
     options += ["--set", f"releaseLeases={{{release.namespace}/jobs}}"]
+    options += ["--set", f"rbac.singletonNamespaces={{{release.namespace}}}"]
     rendered = helm("template", "other", CHART, *options)
     words = ("apply", "--dry-run=server", "--validate=strict", "--filename", "-")
     assert "configured" not in release.kubectl(*words, feed=rendered)
