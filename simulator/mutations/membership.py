@@ -147,15 +147,19 @@ def _without_tombstone(members: Membership, gone: Member) -> Membership:
     return msgspec.structs.replace(_removed(members, gone), tombstones=members.tombstones)
 
 
-@mutation(
-    "version-of-the-leader",
-    Invariant.MEMBERSHIP_SAFETY,
-    "the cluster version is raised as soon as the leader supports it",
-    joining._common_version,
-    faults=("crash", "transfer"),
-)
 def _version_of_leader(state: RaftState) -> int:
     return state.config.supported_versions.newest
+
+
+register(
+    Mutation(
+        "version-of-the-leader",
+        Invariant.MEMBERSHIP_SAFETY,
+        "the cluster version is raised as soon as the leader supports it",
+        ((joining._common_version, _version_of_leader), (reconfiguration._newest_known_version, _version_of_leader)),
+        faults=("crash", "transfer"),
+    )
+)
 
 
 @mutation(

@@ -44,8 +44,7 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
             )
     if isinstance(change, membership.RaiseClusterVersion):
         # A committed version cannot be lowered again, and a member that does not support it is shut out.
-        known = [versions for name, versions in state.protocol_versions.items() if name in after.incarnations]
-        newest = min(each.newest for each in (state.config.supported_versions, *known))
+        newest = _newest_known_version(state)
         if change.version > newest:
             raise ChangeRejected(
                 f"cannot raise the cluster version to {change.version}: a member supports only versions up to "
@@ -73,6 +72,13 @@ def blocked_reason(state: RaftState, leader: Leader) -> str | None:
     if leader.transfer is not None:
         return f"cannot change the membership while leadership is being transferred to {leader.transfer.target}"
     return None
+
+
+def _newest_known_version(state: RaftState) -> int:
+    """Return the highest protocol version that no member is known to lack."""
+    assert state.configuration is not None
+    known = [versions for name, versions in state.protocol_versions.items() if name in state.configuration.incarnations]
+    return min(each.newest for each in (state.config.supported_versions, *known))
 
 
 def _supports_cluster_version(state: RaftState, member: Member) -> bool:
