@@ -51,6 +51,8 @@ The limit bounds memory use, because each download keeps overwritten values in m
 
 ROUND_S = 1.0
 """Maximum seconds that `/v1/cluster` waits for the other members to respond."""
+_CHANGE_RESPONSES = spec.response(spec.fields(name=spec.TEXT, incarnation=spec.TEXT)) | spec.REDIRECTED
+_CHANGE_PROBLEMS = {404: "the member does not exist, or `incarnation` does not match", **spec.REFUSED}
 
 
 class LeaderStatus(msgspec.Struct, frozen=True):
@@ -184,13 +186,7 @@ class ClusterApi:
         )
         return json_response(MemberList(leadership.term, leadership.leader, members))
 
-    @route(
-        "DELETE /v1/members/{name}",
-        Access.ADMINISTER,
-        spec.response(spec.fields(name=spec.TEXT, incarnation=spec.TEXT)) | spec.REDIRECTED,
-        {404: "the member does not exist, or `incarnation` does not match", **spec.REFUSED},
-        (_MEMBER, _INCARNATION),
-    )
+    @route("DELETE /v1/members/{name}", Access.ADMINISTER, _CHANGE_RESPONSES, _CHANGE_PROBLEMS, (_MEMBER, _INCARNATION))
     async def remove_member(self, request: web.BaseRequest) -> web.StreamResponse:
         """Remove a member from the cluster permanently.
 
@@ -202,8 +198,8 @@ class ClusterApi:
     @route(
         "POST /v1/members/{name}/promote",
         Access.ADMINISTER,
-        spec.response(spec.fields(name=spec.TEXT, incarnation=spec.TEXT)) | spec.REDIRECTED,
-        {404: "the member does not exist, or `incarnation` does not match", **spec.REFUSED},
+        _CHANGE_RESPONSES,
+        _CHANGE_PROBLEMS,
         (_MEMBER, _INCARNATION),
     )
     async def promote_learner(self, request: web.BaseRequest) -> web.StreamResponse:
