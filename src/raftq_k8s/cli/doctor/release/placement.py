@@ -215,7 +215,7 @@ def check_node(pod: Pod) -> Issue | None:
         "node",
         f"the pod's node {pod.spec.node_name} is not ready or cannot be reached",
         f"check the node ({ANY_CLUSTER.kubectl(f'describe node {pod.spec.node_name}')}); the pod recovers when the "
-        "node does. If the node is lost for good, see docs/guarantees.md#pod-and-node-failures",
+        "node does. If the node is lost permanently, see docs/guarantees.md#pod-and-node-failures",
     )
 
 
