@@ -193,3 +193,14 @@ async def test_close_stops_listening(raftq: FakeRaftq) -> None:
     writer.close()
     with pytest.raises(OSError, match=r"refused|Connect call failed"):
         await asyncio.open_connection("127.0.0.1", port)
+
+
+async def test_inherited_routes_are_served(raftq: FakeRaftq) -> None:
+    class ExtendedApi(HttpApi):
+        pass
+
+    plain, extended = (
+        {(each.method, each.path) for each in kind(raftq, "127.0.0.1", 0).routes} for kind in (HttpApi, ExtendedApi)
+    )
+    assert ("GET", "/v1/openapi.json") in extended
+    assert extended == plain
