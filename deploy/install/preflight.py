@@ -21,7 +21,7 @@ _WITHOUT_DIRECT_ROUTE = "directRoute.enabled=false"
 """The direct route is the only feature that is on by default and needs more than the ClusterRole `admin`."""
 _DIRECT_ROUTE_IS_OFF = f"""\
 The direct route is off ({_WITHOUT_DIRECT_ROUTE}), because you may not grant the permissions that it needs.
-The leader label and its Service work without it, but follow a crash more slowly (docs/direct-route.md).
+The leader label and its Service work without it, but follow a crash more slowly (docs/routing.md).
 A cluster administrator can turn it on by adding ARGS="--set directRoute.enabled=true" to this command."""
 _WITHOUT_POLICY = Path(__file__).with_name("without-policy.yaml")
 """Unlike `--set`, a first values file overrides none of the user's values."""

@@ -87,7 +87,7 @@ clusterDomain: ""
 
 # The direct route is the Service NAME-leader-direct, whose EndpointSlices the leader writes itself. After the leader
 # crashes, this Service reaches the new leader in a fraction of a second, whereas NAME-leader takes one to two seconds
-# (docs/direct-route.md).
+# (docs/routing.md).
 directRoute:
   # Create the Service NAME-leader-direct. The agents then need the RBAC permission to write EndpointSlices, which by
   # default only a cluster administrator can grant. Set this to false to install without that permission. The Service
@@ -509,5 +509,5 @@ extraVolumeMounts: []
 extraVolumeClaimTemplates: []
 
 # Additional Kubernetes objects to include in the Helm release, each as an object or as a YAML string. They are rendered
-# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME (docs/subchart.md).
+# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME (docs/install.md).
 extraObjects: []
