@@ -14,7 +14,10 @@ from tests.support.agents.patient_cluster import PatientCluster
 
 pytestmark = pytest.mark.slow
 
-SETTLE = ("--profile", "steady", "--endpoint-settle-ms", "400", "--quorum-wait-ms", "30000", *JSON_LOG)
+STEADY = ("--profile", "steady", "--quorum-wait-ms", "30000", *JSON_LOG)
+SETTLE = (*STEADY, "--endpoint-settle-ms", "400")
+DEFAULT_SETTLE = (*STEADY, "--endpoint-settle-ms", str(round(shutdown.ENDPOINT_SETTLE_S * 1000)))
+"""The default on Kubernetes. A client that stalls for longer sends its next request on a closed connection."""
 PAUSE_S = 0.01
 """After each put of a client. Without it, the clients would use all CPU that there is."""
 
@@ -86,7 +89,7 @@ async def was_transferred(cluster, former, term):
 
 
 async def test_no_request_fails_when_the_leader_is_stopped(tmp_path):
-    async with PatientCluster(tmp_path, arguments=SETTLE) as cluster:
+    async with PatientCluster(tmp_path, arguments=DEFAULT_SETTLE) as cluster:
         await cluster.all_ready()
         clients = Clients(cluster.agents, 6)
         for _ in range(3):  # each member in turn, or one twice
