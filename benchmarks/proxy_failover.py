@@ -18,7 +18,7 @@ from benchmarks.connection_clients import ServiceClients
 from benchmarks.connection_outcomes import Death, LeaderChange, Outcome, evaluate
 from benchmarks.disruptions import Disruption, Fault
 from benchmarks.progress import say
-from raftq_k8s.api.peer_health import HANDOVERS_HEADER
+from raftq_k8s.handover.peer_health import HANDOVERS_HEADER
 from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, Image, Place

@@ -14,8 +14,8 @@ from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers.label.controller import LabelTimings
 from raftq_k8s.controllers.pods import PodController
+from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
-from raftq_k8s.node.transfer_target import PodHealth
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 

@@ -25,8 +25,8 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from raftq_k8s.controllers.operator import Operator
+from raftq_k8s.handover.transfer import Application
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.node.application import Application
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus, TransferCause

@@ -29,11 +29,11 @@ from raftq_k8s.api.http import (
     stream_response,
 )
 from raftq_k8s.api.member_client import Credentials, MemberTls
-from raftq_k8s.api.parts import Handovers
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
 from raftq_k8s.controllers.hold import LabelHold
-from raftq_k8s.node.application import Application, suspend_and_transfer
+from raftq_k8s.handover.controller import HandoverController
+from raftq_k8s.handover.transfer import Application, suspend_and_transfer
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.node.raftq import Raftq
@@ -131,7 +131,7 @@ class ClusterApi:
         own_answer: Callable[[], Answer],
         *,
         needs_token: bool,
-        handover: Handovers | None = None,
+        handover: HandoverController | None = None,
         hold: LabelHold | None = None,
         tls: MemberTls | None = None,
         pod_ip: Callable[[MemberId], str | None],

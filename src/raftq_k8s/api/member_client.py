@@ -9,6 +9,7 @@ of the following are true:
 - The request does not carry a token that a client entrusted to this agent over TLS.
 """
 
+import asyncio
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -19,6 +20,7 @@ import aiohttp
 import msgspec
 from aiohttp import hdrs, web
 
+from raftq_k8s.handover.peer_health import CHECK_API_PARAMETER, PeerHealth
 from raftq_k8s.util.tls_files import describe_tls_error
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
@@ -136,3 +138,24 @@ def describe_failure(error: Exception) -> str:
             return "the connection to the member was lost, or its response is not valid HTTP"
         case _:
             return str(error)
+
+
+async def ask_peer(
+    address: str, timeout_s: float, tls: MemberTls | None = None, *, check_api: bool = False
+) -> PeerHealth | None:
+    """Query `/is-application-healthy` of the agent at `address` (`host:port`).
+
+    Return `None` if the request fails, the response is invalid, or the agent's version does not have this route.
+    """
+    query = f"?{CHECK_API_PARAMETER}" if check_api else ""
+    try:
+        async with (
+            asyncio.timeout(timeout_s),
+            MemberClient(tls) as members,
+            members.get(address, f"/is-application-healthy{query}") as response,
+        ):
+            if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
+                return None
+            return PeerHealth.from_response(response.status, response.headers)
+    except REQUEST_ERRORS:
+        return None

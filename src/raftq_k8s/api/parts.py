@@ -4,16 +4,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.discovery.poller import DiscoveryPoller
-from raftq_k8s.node.application import Application
-from raftq_k8s.node.handover import StayReason
+from raftq_k8s.handover.controller import HandoverController
+from raftq_k8s.handover.decision import StayReason
+from raftq_k8s.handover.transfer import Application
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
-from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.websocket import WebsocketTransport
 
 
@@ -34,17 +33,6 @@ class HealthWatch(Protocol):
     def is_healthy(self) -> bool: ...
 
 
-class Handovers(Protocol):
-    """The controller that moves leadership away from an unhealthy pod. The `agent` package implements it."""
-
-    blocked: StayReason | None
-    follows_readiness: bool
-
-    def peer_health(self) -> PeerHealth: ...
-
-    async def successor_on_request(self) -> MemberId: ...
-
-
 class AgentParts(NamedTuple):
     """The agent components that the HTTP API reads. A field is `None` if the agent does not have that component."""
 
@@ -54,7 +42,7 @@ class AgentParts(NamedTuple):
     pods: Operator | None = None
     application: Application | None = None
     health_watch: HealthWatch | None = None
-    handover: Handovers | None = None
+    handover: HandoverController | None = None
     loop: LoopStatistics | None = None
     http_tls: HttpTls | None = None
     failovers: Callable[[], tuple[Failover, ...]] | None = None

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.node.handover import StayReason
+from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.raft.types import MemberId
 
 POD_NOT_READY: Final = "leader-pod-not-ready"

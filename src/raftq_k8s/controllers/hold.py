@@ -31,11 +31,11 @@ from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER
 from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.controllers.pods import PodController
+from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
-from raftq_k8s.node.transfer_target import READY
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util.control_loop import loop_time
 

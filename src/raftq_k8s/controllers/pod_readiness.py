@@ -19,14 +19,14 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
+from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
+from raftq_k8s.handover.transfer_target import READY, PodHealth
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import ContainerPort, Pod
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.node.health_history import API_PROOF_S, ApiContact
-from raftq_k8s.node.transfer_target import READY, PodHealth
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0

@@ -1,6 +1,7 @@
 """The status of a member, and the leader changes that it has seen."""
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
+from typing import Final
 
 import msgspec
 
@@ -98,6 +99,33 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """Duration of the last slow disk write, in milliseconds. 0 unless the disk is slow enough to delay Raft elections.
     The value returns to 0 after a minute without a slow write.
     """
+
+
+class TransferCause(StrEnum):
+    """Why a leader transferred its leadership. The values are stored, and appear in the HTTP API."""
+
+    REQUESTED = "requested"
+    SHUTDOWN = "shutdown"
+    POD_NOT_READY = "pod-not-ready"
+    APPLICATION_UNHEALTHY = "application-unhealthy"
+    PREFERENCE = "preference"
+    DISK_FULL = "disk-full"
+    API_UNREACHABLE = "api-unreachable"
+
+    @property
+    def description(self) -> str:
+        return _CAUSES[self]
+
+
+_CAUSES: Final = {
+    TransferCause.REQUESTED: "a client requested it",
+    TransferCause.SHUTDOWN: "the leader shut down",
+    TransferCause.POD_NOT_READY: "the leader's pod was not ready",
+    TransferCause.APPLICATION_UNHEALTHY: "the leader's application was unhealthy",
+    TransferCause.PREFERENCE: "another member is preferred",
+    TransferCause.DISK_FULL: "the leader's disk was full",
+    TransferCause.API_UNREACHABLE: "the leader could not reach the Kubernetes API",
+}
 
 
 class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):

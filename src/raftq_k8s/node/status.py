@@ -1,7 +1,6 @@
 """Defines a node's status structures. Also builds its log messages about leadership, members and disks."""
 
 from collections.abc import Mapping, Sequence
-from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -9,6 +8,7 @@ import msgspec
 from raftq_k8s.models.node import Failover as Failover
 from raftq_k8s.models.node import NodeStatus as NodeStatus
 from raftq_k8s.models.node import RaftRole as RaftRole
+from raftq_k8s.models.node import TransferCause as TransferCause
 from raftq_k8s.raft.membership import Member, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
@@ -68,33 +68,6 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 MAX_FAILOVERS: Final = 50
 """Maximum number of leader changes that a process keeps in its history."""
-
-
-class TransferCause(StrEnum):
-    """Why a leader transferred its leadership. The values are stored, and appear in the HTTP API."""
-
-    REQUESTED = "requested"
-    SHUTDOWN = "shutdown"
-    POD_NOT_READY = "pod-not-ready"
-    APPLICATION_UNHEALTHY = "application-unhealthy"
-    PREFERENCE = "preference"
-    DISK_FULL = "disk-full"
-    API_UNREACHABLE = "api-unreachable"
-
-    @property
-    def description(self) -> str:
-        return _CAUSES[self]
-
-
-_CAUSES: Final = {
-    TransferCause.REQUESTED: "a client requested it",
-    TransferCause.SHUTDOWN: "the leader shut down",
-    TransferCause.POD_NOT_READY: "the leader's pod was not ready",
-    TransferCause.APPLICATION_UNHEALTHY: "the leader's application was unhealthy",
-    TransferCause.PREFERENCE: "another member is preferred",
-    TransferCause.DISK_FULL: "the leader's disk was full",
-    TransferCause.API_UNREACHABLE: "the leader could not reach the Kubernetes API",
-}
 
 
 def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from hypothesis import strategies as st
 
-from raftq_k8s.node.handover import HandOver, LeaderHealth, decide_handover, find_causes
-from raftq_k8s.node.health_history import ApiContact, ReadinessHistory
+from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
+from raftq_k8s.handover.health_history import ApiContact, ReadinessHistory
+from raftq_k8s.handover.transfer_target import Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import Peer, PodHealth, choose_successor
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
 

@@ -13,6 +13,7 @@ from raftq_k8s.api.agent import Diagnostics, OperationRefused
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService
+from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
@@ -20,7 +21,6 @@ from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
-from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.raft.membership import ConfigurationChange
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term

@@ -4,7 +4,7 @@ import pytest
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.node.handover import StayReason
+from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.node.status import MemberStatus, RaftRole
 
 LEADER, FOLLOWER = "raftq-0", "raftq-1"

@@ -40,8 +40,8 @@ from raftq_k8s.controllers.own_route import (
 )
 from raftq_k8s.controllers.own_slices import Slices
 from raftq_k8s.controllers.pod_readiness import WatchedPod
+from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube.objects import ContainerPort, EndpointPort, EndpointSlice, PodReference, Service, ServicePort
-from raftq_k8s.node.transfer_target import READY
 
 MAX_SERVICES: Final = 16
 """Number of slices in the pool for each IP family. The chart's Role lists their names."""

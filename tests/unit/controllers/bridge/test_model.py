@@ -15,9 +15,9 @@ from raftq_k8s.controllers.bridge import plan
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.own_route import HigherTerm, own_route
 from raftq_k8s.controllers.pod_readiness import WatchedPod
+from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice, ObjectMeta, PodReference, Service, ServiceSpec
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
-from raftq_k8s.node.transfer_target import PodHealth
 from tests.support.kube.model_search import plant_bug, search, search_for_deliberate_bug
 
 pytestmark = pytest.mark.slow

@@ -7,13 +7,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftq_k8s.agent.handover_controller import HandoverController
-from raftq_k8s.agent.successors import Successors
-from raftq_k8s.api.peer_health import PeerHealth
+from raftq_k8s.handover.controller import HandoverController
+from raftq_k8s.handover.peer_health import PeerHealth
+from raftq_k8s.handover.successors import Successors
+from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus, TransferCause
-from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.output import LeadershipState
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
-from raftq_k8s.node import handover, health_history, transfer_target
+from raftq_k8s.handover import decision, health_history, transfer_target
 from tests.support.agents.handover_model import Cluster, SimulatedPod, clusters, healthy
 
 HOUR_S = 3600
@@ -118,7 +118,7 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
     ],
 )
 def test_model_finds_a_missing_rule(monkeypatch, rule, replacement, check):
-    for module in (handover, health_history, transfer_target):
+    for module in (decision, health_history, transfer_target):
         if hasattr(module, rule):
             monkeypatch.setattr(module, rule, replacement)
 

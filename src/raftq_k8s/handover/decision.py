@@ -22,7 +22,7 @@ Rules:
  6. *Back to the holder.* If the previous leader still holds the label and is fit, an unready leader hands over to it at
     once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/hold.py`).
 
-`tests/unit/node/test_handover_model.py` tests these rules against simulated applications.
+`tests/unit/handover/test_model.py` tests these rules against simulated applications.
 """
 
 import math
@@ -32,9 +32,9 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.node.health_history import ROLE_CHANGE_S
+from raftq_k8s.handover.health_history import ROLE_CHANGE_S
+from raftq_k8s.handover.transfer_target import Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import Peer, PodHealth, choose_successor
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import backoff
 

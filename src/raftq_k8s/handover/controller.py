@@ -1,6 +1,6 @@
 """Transfers leadership when the leader cannot serve traffic, for example because its pod is not Ready.
 
-`node/handover.py` decides whether to transfer and to which member. This controller collects the inputs for that
+`handover/decision.py` decides whether to transfer and to which member. This controller collects the inputs for that
 decision and starts the transfer. While the leader is healthy, the controller sleeps until a pod, the health check or
 the leadership changes. While the leader is unhealthy, the controller queries the other agents' health about once a
 second, except during the back-off after a failed attempt.
@@ -14,18 +14,17 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from raftq_k8s.agent.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
-from raftq_k8s.api.parts import HealthWatch
-from raftq_k8s.api.peer_health import PeerHealth
+from raftq_k8s.handover.decision import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
+from raftq_k8s.handover.health_history import ReadinessHistory
+from raftq_k8s.handover.peer_health import PeerHealth
+from raftq_k8s.handover.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
+from raftq_k8s.handover.transfer import Application, suspend_and_transfer
+from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
-from raftq_k8s.node.handover import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
-from raftq_k8s.node.health_history import ReadinessHistory
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import PodHealth
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import ControlLoop
@@ -43,11 +42,14 @@ The back-off reaches its maximum with fewer handovers than this.
 log = logging.getLogger(__name__)
 
 
-class HealthCheck(HealthWatch, Protocol):
+class HealthCheck(Protocol):
     """The health check of an application that runs in every pod. `PermanentApplicationWatch` implements it."""
 
     has_failed: bool
     on_failure: Callable[[], object]
+
+    @property
+    def is_healthy(self) -> bool: ...
 
     @property
     def unhealthy_for_s(self) -> float: ...

@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq_k8s.node import handover, health_history, transfer_target
-from raftq_k8s.node.handover import KeepLeadership
+from raftq_k8s.handover import decision, health_history, transfer_target
+from raftq_k8s.handover.decision import KeepLeadership
 from raftq_k8s.node.status import TransferCause
 from tests.support.agents.handover_model import UNHEALTHY_AFTER_S, Cluster, SimulatedPod, clusters, healthy
 
@@ -210,7 +210,7 @@ def ignoring(**facts):
     )
 
 
-def without(cause, find_causes=handover.find_causes):
+def without(cause, find_causes=decision.find_causes):
     return lambda leader: [each for each in find_causes(leader) if each is not cause]
 
 
@@ -235,7 +235,7 @@ def search():
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", MISSING_RULES)
 def test_model_finds_a_missing_rule(monkeypatch, rule):
-    monkeypatch.setattr(handover, *MISSING_RULES[rule])
+    monkeypatch.setattr(decision, *MISSING_RULES[rule])
     with pytest.raises(AssertionError, match=r"handed|no endpoint"):
         search()
 

@@ -1,4 +1,4 @@
-"""What a member remembers about its own health, as input to `handover.py`.
+"""What a member remembers about its own health, as input to `decision.py`.
 
 The classes read no clock. All times are seconds on the caller's clock.
 """

@@ -2,8 +2,8 @@
 
 import pytest
 
+from raftq_k8s.handover.transfer_target import MAX_SUCCESSOR_LAG, Peer, PodHealth, choose_successor, connected_voters
 from raftq_k8s.node.status import MemberStatus, TransferCause
-from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG, Peer, PodHealth, choose_successor, connected_voters
 
 WORST_LAST = [
     Peer(name="raftq-22", preference=(5, True)),

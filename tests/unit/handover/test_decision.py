@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from raftq_k8s.node.handover import (
+from raftq_k8s.handover.decision import (
     CALM_S,
     MAX_BACK_OFF_S,
     HandOver,
@@ -15,7 +15,7 @@ from raftq_k8s.node.handover import (
     back_off_left_s,
     decide_handover,
 )
-from raftq_k8s.node.health_history import ReadinessHistory
+from raftq_k8s.handover.health_history import ReadinessHistory
 
 READY, UNREADY = PodHealth(True), PodHealth(False)
 TERMINATING = PodHealth(True, terminating=True)

@@ -6,15 +6,15 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftq_k8s.agent.leader_preference import Preference, PreferenceController, stable_time
-from raftq_k8s.agent.successors import Successors
-from raftq_k8s.api.peer_health import PeerHealth
+from raftq_k8s.handover.peer_health import PeerHealth
+from raftq_k8s.handover.preference import Preference, PreferenceController, stable_time
+from raftq_k8s.handover.successors import Successors
+from raftq_k8s.handover.transfer_target import MAX_SUCCESSOR_LAG, PodHealth
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.kube.resources import ENDPOINT_SLICES
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
-from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG, PodHealth
 from raftq_k8s.raft.output import LeadershipState
 
 HOUR = 3600.0

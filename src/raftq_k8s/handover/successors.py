@@ -1,6 +1,6 @@
-"""Collects what the leader knows about the other voters, so that `node/transfer_target.py` can choose a successor.
+"""Collects what the leader knows about the other voters, so that `handover/transfer_target.py` can choose a successor.
 
-The facts come from Raft, from the pod watch, and from the members themselves (`api/peer_health.py`).
+The facts come from Raft, from the pod watch, and from the members themselves (`handover/peer_health.py`).
 """
 
 import asyncio
@@ -12,13 +12,12 @@ from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
-from raftq_k8s.api.peer_health import PeerHealth
-from raftq_k8s.controllers.pod_readiness import PodReadiness
+from raftq_k8s.handover.peer_health import PeerHealth
+from raftq_k8s.handover.transfer_target import READY, Peer, PodHealth, choose_successor, connected_voters
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import READY, Peer, PodHealth, choose_successor, connected_voters
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 
@@ -37,13 +36,35 @@ class AskPeer(Protocol):
     def __call__(self, address: str, timeout_s: float, *, check_api: bool) -> Awaitable[PeerHealth | None]: ...
 
 
+class PodWatch(Protocol):
+    """What an agent knows of the pods. `controllers/pod_readiness.py` implements and describes it."""
+
+    @property
+    def has_lost_api(self) -> bool: ...
+
+    @property
+    def reaches_api(self) -> bool | None: ...
+
+    def subscribe(self, listener: Callable[[], object]) -> None: ...
+
+    def health(self, name: MemberId) -> PodHealth | None: ...
+
+    def revision(self, name: MemberId) -> str | None: ...
+
+    def age_s(self, name: MemberId) -> float: ...
+
+    async def refresh(self) -> None: ...
+
+    async def test_contact(self) -> None: ...
+
+
 class Successors:
     def __init__(
         self,
         node: Raftq,
         member: MemberId,
         *,
-        pods: PodReadiness | None,
+        pods: PodWatch | None,
         follows_readiness: bool,
         has_health_check: bool,
         ask: AskPeer,

@@ -6,13 +6,10 @@ agents of earlier versions still understand the response. The route needs no API
 seconds, so clocks need not be synchronized.
 """
 
-import asyncio
 import math
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
-
-from raftq_k8s.api.member_client import REQUEST_ERRORS, MemberClient, MemberTls
 
 MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
 HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
@@ -62,24 +59,3 @@ class PeerHealth(NamedTuple):
             reaches_api=_FLAGS.get(headers.get(REACHES_API_HEADER, "")),
             ready_as_follower=headers.get(READY_AS_FOLLOWER_HEADER) == "true",
         )
-
-
-async def ask_peer(
-    address: str, timeout_s: float, tls: MemberTls | None = None, *, check_api: bool = False
-) -> PeerHealth | None:
-    """Query `/is-application-healthy` of the agent at `address` (`host:port`).
-
-    Return `None` if the request fails, the response is invalid, or the agent's version does not have this route.
-    """
-    query = f"?{CHECK_API_PARAMETER}" if check_api else ""
-    try:
-        async with (
-            asyncio.timeout(timeout_s),
-            MemberClient(tls) as members,
-            members.get(address, f"/is-application-healthy{query}") as response,
-        ):
-            if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
-                return None
-            return PeerHealth.from_response(response.status, response.headers)
-    except REQUEST_ERRORS:
-        return None

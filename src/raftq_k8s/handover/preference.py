@@ -2,7 +2,7 @@
 
 Members are ranked by their priority, and then by whether they run in the preferred zone. Both settings are the same on
 all members. Only the leader acts, and it uses an ordinary leadership transfer to a member that is fit to lead (see
-`node/transfer_target.py`). Ranks do not influence elections, so if no preferred member is fit, any other member leads.
+`transfer_target.py`). Ranks do not influence elections, so if no preferred member is fit, any other member leads.
 
 To prevent flapping, the target must be the best choice for one minute before leadership moves. Each failed transfer
 doubles that time. So does each loss of leadership by the target within the last hour, except the first. The maximum is
@@ -16,17 +16,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from raftq_k8s.agent.successors import LONG_WAIT_S, Successors
+from raftq_k8s.handover.successors import LONG_WAIT_S, Successors
+from raftq_k8s.handover.transfer import Application, suspend_and_transfer
+from raftq_k8s.handover.transfer_target import choose_successor
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
-from raftq_k8s.node.application import Application, suspend_and_transfer
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.node.status import Failover, TransferCause
-from raftq_k8s.node.transfer_target import choose_successor
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import ControlLoop

@@ -1,0 +1,1 @@
+"""Moves the leadership from one member to another."""
