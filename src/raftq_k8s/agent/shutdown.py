@@ -71,7 +71,7 @@ class Shutdown:
         choose_successor: Callable[[TransferCause], Awaitable[MemberId]],
         keep_handing_over: Callable[[bool], None],
         application: Application | None,
-        pods: Operator | None,
+        operator: Operator | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._node = node
@@ -80,7 +80,7 @@ class Shutdown:
         self._choose_successor = choose_successor
         self._keep_handing_over = keep_handing_over
         self._application = application
-        self._operator = pods
+        self._operator = operator
         self._sleep = sleep
         self._task: asyncio.Task[None] | None = None
 
@@ -182,10 +182,10 @@ class Shutdown:
             )
         return None
 
-    async def _wait_for_routes(self, pods: Operator, successor: MemberId) -> None:
+    async def _wait_for_routes(self, operator: Operator, successor: MemberId) -> None:
         try:
             async with asyncio.timeout(self._timeouts.route):
-                while not await pods.routes.route_only_to(successor):
+                while not await operator.routes.route_only_to(successor):
                     await self._sleep(_POLL_S)
         except TimeoutError:
             log.warning(

@@ -174,9 +174,9 @@ class Metrics(Collector):
         yield "raftq_http_problems_total", self._http_problems()
         if self._requests.limit_refusals:
             yield "raftq_limit_refusals_total", self._requests.limit_refusals
-        if self._parts.pods is not None:
-            yield from _reconcile_metrics(self._parts.pods.manager.metrics)
-            yield from _label_metrics(self._parts.pods.label, sees_pods=health.leader_endpoints is not None)
+        if self._parts.operator is not None:
+            yield from _reconcile_metrics(self._parts.operator.manager.metrics)
+            yield from _label_metrics(self._parts.operator.label, sees_pods=health.leader_endpoints is not None)
         yield from _health_metrics(health)
         yield from _part_metrics(self._parts)
 
@@ -283,11 +283,11 @@ def _part_metrics(parts: AgentParts) -> Readings:
         yield "raftq_http_certificate_expiry_timestamp_seconds", parts.http_tls.expires_at
     if parts.discovery is not None:
         yield "raftq_discovery_peers", parts.discovery.peer_counts
-    if parts.pods is not None:
-        yield "raftq_api_requests_total", parts.pods.client.requests
-        yield "raftq_api_last_success_timestamp_seconds", parts.pods.client.last_success
-        yield "raftq_label_held", int(parts.pods.hold.is_holding)
-        if (route := parts.pods.direct_route) is not None:
+    if parts.operator is not None:
+        yield "raftq_api_requests_total", parts.operator.client.requests
+        yield "raftq_api_last_success_timestamp_seconds", parts.operator.client.last_success
+        yield "raftq_label_held", int(parts.operator.hold.is_holding)
+        if (route := parts.operator.direct_route) is not None:
             yield "raftq_direct_route_pending", int(route.pending)
             if route.addresses is not None:
                 yield "raftq_direct_route_endpoints", route.addresses

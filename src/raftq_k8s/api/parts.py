@@ -39,7 +39,7 @@ class AgentParts(NamedTuple):
     volume: Path | None = None
     transport: WebsocketTransport | None = None
     discovery: DiscoveryPoller | None = None
-    pods: Operator | None = None
+    operator: Operator | None = None
     application: Application | None = None
     health_watch: HealthWatch | None = None
     handover: HandoverController | None = None
@@ -54,7 +54,7 @@ class AgentParts(NamedTuple):
         """Build the `health` section of `/v1/status`. It shows, for example, whether this pod is Ready and its
         application is healthy.
         """
-        readiness = None if self.pods is None else self.pods.readiness
+        readiness = None if self.operator is None else self.operator.readiness
         pod = None if readiness is None else readiness.health(status.member)
         blocked = None if self.handover is None else self.handover.blocked
         is_unready_leader = status.role is RaftRole.LEADER and pod is not None and not pod.ready

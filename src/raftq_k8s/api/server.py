@@ -131,7 +131,7 @@ class HttpApi:
         reads_need_token = self.auth.needs_token(Access.READ)
 
         def pod_ip(member: MemberId) -> str | None:
-            if parts.pods is None or parts.transport is None:
+            if parts.operator is None or parts.transport is None:
                 return None
             return identity.address if member == raftq.status().member else parts.transport.remote_host(member)
 
@@ -142,7 +142,7 @@ class HttpApi:
             status.answer,
             needs_token=reads_need_token,
             handover=parts.handover,
-            hold=parts.pods.hold if parts.pods else None,
+            hold=parts.operator.hold if parts.operator else None,
             tls=tls,
             pod_ip=pod_ip,
         )

@@ -93,7 +93,7 @@ class LabelHold(Reconciler):
         self,
         node: Raftq,
         member: MemberId,
-        pods: PodController,
+        pod_controller: PodController,
         readiness: PodReadiness,
         limit_s: float,
         *,
@@ -102,7 +102,7 @@ class LabelHold(Reconciler):
         super().__init__(log)
         self._node = node
         self._member = member
-        self._pods = pods
+        self._pod_controller = pod_controller
         self._readiness = readiness
         self._hold = Hold(limit_s)
         self._may_defer = may_defer and limit_s > 0
@@ -178,7 +178,7 @@ class LabelHold(Reconciler):
     async def _read_labelled_term(self) -> Term | None:
         try:
             async with asyncio.timeout(CONFIRMATION_S):
-                pod = await self._pods.read(self._member)
+                pod = await self._pod_controller.read(self._member)
         except (KubeError, TimeoutError):
             return None
         is_own_label = pod is not None and pod.role == LEADER and pod.annotations.term <= self._term

@@ -75,7 +75,7 @@ class HandoverController:
         self._node = node
         self._member = member
         self._successors = successors
-        self._pods = pods = successors.pods
+        self._readiness = readiness = successors.readiness
         self.follows_readiness = successors.follows_readiness
         self._health_check = health_check
         self._application = application
@@ -89,8 +89,8 @@ class HandoverController:
         self._handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
-        if pods is not None:
-            pods.subscribe(self._on_change)
+        if readiness is not None:
+            readiness.subscribe(self._on_change)
         if health_check is not None:
             health_check.on_failure = self._loop.enqueue
 
@@ -103,7 +103,7 @@ class HandoverController:
             may_lead=self._may_lead(),
             handover_ages_s=tuple(now - at for at in self._handovers),
             pod_ready=None if pod is None else pod.ready,
-            reaches_api=None if self._pods is None else self._pods.reaches_api,
+            reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
         )
 
@@ -162,12 +162,12 @@ class HandoverController:
 
     async def _confirm(self, cause: TransferCause) -> None:
         """List the pods again if `cause` rests on the Kubernetes API. Raises `KubeError`."""
-        if self._pods is None:
+        if self._readiness is None:
             return
         if cause is TransferCause.POD_NOT_READY:  # the watch may be behind, and without the API no label could move
-            await self._pods.refresh()
+            await self._readiness.refresh()
         elif cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
-            await self._pods.test_contact()
+            await self._readiness.test_contact()
 
     def _leads(self) -> bool:
         status = self._node.status()
@@ -179,18 +179,18 @@ class HandoverController:
 
     def _record_history(self) -> None:
         pod, leads = self._own_pod(), self._node.leadership().role == "leader"
-        age_s = math.inf if self._pods is None else self._pods.age_s(self._member)
+        age_s = math.inf if self._readiness is None else self._readiness.age_s(self._member)
         self._history.observe(self._clock(), ready=pod is not None and pod.ready, leads=leads, pod_age_s=age_s)
 
     def _own_pod(self) -> PodHealth | None:
-        return None if self._pods is None else self._pods.health(self._member)
+        return None if self._readiness is None else self._readiness.health(self._member)
 
     def _leader_health(self) -> LeaderHealth:
         ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
         return LeaderHealth(
             pod=self._own_pod() if self.follows_readiness else None,
             application_failed=self._health_check is not None and self._health_check.has_failed,
-            has_lost_api=self.follows_readiness and self._pods is not None and self._pods.has_lost_api,
+            has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
             drained=self._is_drained,
             paused=self._node.state.paused is not None,
             ready_as_follower=self._history.ready_as_follower,

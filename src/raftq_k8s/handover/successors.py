@@ -64,16 +64,16 @@ class Successors:
         node: Raftq,
         member: MemberId,
         *,
-        pods: PodWatch | None,
+        readiness: PodWatch | None,
         follows_readiness: bool,
         has_health_check: bool,
         ask: AskPeer,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`pods` is `None` outside of Kubernetes. With a health check, a member that does not answer is unhealthy."""
+        """`readiness` is `None` without Kubernetes. With a health check, a silent member counts as unhealthy."""
         self._node = node
         self._member = member
-        self.pods = pods
+        self.readiness = readiness
         self.follows_readiness = follows_readiness
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._ask = ask
@@ -114,7 +114,7 @@ class Successors:
 
     def peers(self, answers: Answers) -> list[Peer]:
         """Combine the members' answers with the current state of Raft and of the pods."""
-        failovers, now = self._node.failovers(), self._clock()
+        failovers, now, readiness = self._node.failovers(), self._clock(), self.readiness
         led_until = {each.from_: each.at for each in failovers}
         others_term = max((each.term for each in failovers if each.to != self._member), default=NO_TERM)
         tried_at = {name: at for name, (term, at) in self._attempts.items() if term > others_term}
@@ -129,7 +129,7 @@ class Successors:
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
                 answered=peer.name in answers,
-                outdated=self.pods is not None and self.pods.revision(peer.name) == self.pods.revision(self._member),
+                outdated=readiness is not None and readiness.revision(peer.name) == readiness.revision(self._member),
                 preference=self.preference(peer.name),
                 since_leading_s=time.time() - led_until.get(peer.name, -math.inf),
                 since_attempt_s=now - tried_at.get(peer.name, -math.inf),
@@ -138,10 +138,10 @@ class Successors:
         return [complete(peer) for peer in connected_voters(self._member, self._node.members.statuses())]
 
     def _pod(self, name: MemberId, answer: PeerHealth) -> PodHealth | None:
-        pod = None if self.pods is None else self.pods.health(name)
+        pod = None if self.readiness is None else self.readiness.health(name)
         if not self.follows_readiness:
             return PodHealth(ready=True, terminating=pod is not None and pod.terminating)
-        if self.pods is not None and self.pods.has_lost_api and answer.pod_ready is not None:
+        if self.readiness is not None and self.readiness.has_lost_api and answer.pod_ready is not None:
             return PodHealth(answer.pod_ready)
         return pod
 
@@ -150,10 +150,10 @@ class Successors:
 
         A rollout deletes the leader's pod as soon as the previous pod is Ready, and the watch may not show that yet.
         """
-        if self.pods is None or self._clock() - self._reread_at < _REREAD_INTERVAL_S:
+        if self.readiness is None or self._clock() - self._reread_at < _REREAD_INTERVAL_S:
             return
         if any(peer.pod != READY for peer in self.peers({})):
             self._reread_at = self._clock()
             with contextlib.suppress(KubeError, TimeoutError):
                 async with asyncio.timeout(SHORT_WAIT_S):
-                    await self.pods.refresh()
+                    await self.readiness.refresh()

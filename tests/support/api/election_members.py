@@ -18,7 +18,7 @@ from raftq_k8s.raft.bootstrap import lowest_name_rule
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
 from raftq_k8s.util.boottime import boottime
-from tests.support.api.fake_raftq import fake_pods
+from tests.support.api.fake_raftq import fake_operator
 from tests.support.api.features import api_with_features
 from tests.support.waiting import until
 
@@ -50,8 +50,8 @@ class ElectionMember:
             http_address=http_address,
         )
         self.elections = Elections(self.node, self.node.options.minimum_election_time, clock=clock, limits=limits)
-        pods = SimpleNamespace(**{**vars(fake_pods()), "tokens": FakeTokens()})
-        parts = AgentParts(pods=pods, transport=self.transport)
+        pods = SimpleNamespace(**{**vars(fake_operator()), "tokens": FakeTokens()})
+        parts = AgentParts(operator=pods, transport=self.transport)
         self.api = api_with_features(
             self.node, "127.0.0.1", 0, parts=parts, auth=auth, limits=http_limits, elections=self.elections
         )

@@ -402,7 +402,7 @@ class FakeElections:
         )
 
 
-def fake_pods(leader_services: FakeLeaderServices | None = None) -> SimpleNamespace:
+def fake_operator(leader_services: FakeLeaderServices | None = None) -> SimpleNamespace:
     """What an agent has on Kubernetes."""
     manager = Manager()
     manager.metrics["members"] = ReconcileMetrics(count=5, errors=2, seconds=0.75)

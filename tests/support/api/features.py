@@ -9,17 +9,17 @@ from raftq_k8s.features.singletons import feature as singletons_feature
 
 
 def api_with_features(*arguments, elections=None, **options) -> HttpApi:
-    """Create an `HttpApi` that serves `elections`, the application in its parts, and the features of `fake_pods`."""
+    """Create an `HttpApi` that serves `elections`, its parts' application, and the features of `fake_operator`."""
     api = HttpApi(*arguments, **options)
-    pods = api.parts.pods
-    services = pods and pods.leader_services
+    operator = api.parts.operator
+    services = operator and operator.leader_services
     if api.parts.application is not None:
         application_feature.serve(api, api.parts.application)
     if services is not None:
         services_feature.serve(api, services)
-    if pods is not None:
-        leases_feature.serve(api, pods.leases)
+    if operator is not None:
+        leases_feature.serve(api, operator.leases)
     if elections is not None:
-        singletons_feature.serve(api, elections, pods and pods.tokens)
+        singletons_feature.serve(api, elections, operator and operator.tokens)
     api.add(WorkloadApi(api, elections, services))
     return api

@@ -18,7 +18,7 @@ from tests.support.api.fake_raftq import (
     FakeLeaderServices,
     FakeOperations,
     FakeRaftq,
-    fake_pods,
+    fake_operator,
 )
 from tests.support.api.features import api_with_features
 
@@ -72,7 +72,7 @@ async def api(
         0,
         identity=AgentIdentity("9.9.9", commit="530d61d", node="worker-1", address="10.0.0.1"),
         limits=HttpLimits(body_bytes=1 << 16),
-        parts=AgentParts(application=application, pods=fake_pods(leader_services)),
+        parts=AgentParts(application=application, operator=fake_operator(leader_services)),
         operations=operations,
         elections=Elections(raftq, vote_refusal_period=200.0),
     )

@@ -89,7 +89,7 @@ class FakeNode:
             choose_successor=self.choose_successor,
             keep_handing_over=self.keep_handing_over,
             application=SimpleNamespace(shut_down=stop_application),
-            pods=SimpleNamespace(release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)),
+            operator=SimpleNamespace(release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)),
             sleep=sleep,
         )
 
@@ -118,7 +118,7 @@ async def test_without_kubernetes_and_application_only_leadership_is_transferred
         choose_successor=node.choose_successor,
         keep_handing_over=node.keep_handing_over,
         application=None,
-        pods=None,
+        operator=None,
     )
     assert not shutdown.has_begun()
     await shutdown.run("asked")

@@ -17,7 +17,14 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PutKey
-from tests.support.api.fake_raftq import ME, OTHER, FakeApplicationController, FakeLeaderServices, FakeRaftq, fake_pods
+from tests.support.api.fake_raftq import (
+    ME,
+    OTHER,
+    FakeApplicationController,
+    FakeLeaderServices,
+    FakeRaftq,
+    fake_operator,
+)
 
 READS = ["/livez", "/startupz", "/readyz", "/metrics", "/leader", "/v1/leader", "/v1/status", "/v1/data", "/v1/data/a"]
 
@@ -46,7 +53,7 @@ async def test_members_are_listed_with_their_state(http: ClientSession) -> None:
 @pytest.mark.parametrize("on_kubernetes", [True, False])
 async def test_pod_addresses_of_connected_members_are_listed(raftq: FakeRaftq, on_kubernetes: bool) -> None:
     transport = SimpleNamespace(remote_host=lambda member: "10.0.0.2")
-    parts = AgentParts(transport=transport, pods=fake_pods(FakeLeaderServices()) if on_kubernetes else None)
+    parts = AgentParts(transport=transport, operator=fake_operator(FakeLeaderServices()) if on_kubernetes else None)
     api = HttpApi(raftq, "127.0.0.1", 0, identity=AgentIdentity(address="10.0.0.1"), parts=parts)
     await api.start()
     try:
@@ -61,10 +68,10 @@ async def test_pod_addresses_of_connected_members_are_listed(raftq: FakeRaftq, o
 async def test_label_holder_is_named_only_with_a_confirmation_and_without_a_leader(
     raftq: FakeRaftq, leader: str | None, term: int | None, is_named: bool
 ) -> None:
-    pods = fake_pods()
+    pods = fake_operator()
     pods.hold.confirmed_term = term
     raftq.set_status(role=RaftRole.FOLLOWER, leader=leader)
-    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(pods=pods))
+    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(operator=pods))
     await api.start()
     try:
         async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/v1/members") as response:

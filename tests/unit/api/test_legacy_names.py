@@ -8,7 +8,7 @@ from aiohttp import ClientSession
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
-from tests.support.api.fake_raftq import FakeRaftq, FakeTransport, fake_pods
+from tests.support.api.fake_raftq import FakeRaftq, FakeTransport, fake_operator
 
 
 async def read(http: ClientSession, path: str) -> dict[str, Any]:
@@ -33,10 +33,10 @@ async def test_error_has_its_earlier_type_beside_todays(http: ClientSession) -> 
 
 async def test_metrics_have_both_names_and_count_nothing_twice(raftq: FakeRaftq, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("open-sesame")
-    transport, pods = FakeTransport(), fake_pods()
+    transport, pods = FakeTransport(), fake_operator()
     transport.invalid_frames = {"tls-dialed": 6, "secret": 2}
     pods.label.writes = {"written": 2, "rejected": 3}
-    parts = AgentParts(transport=transport, pods=pods)
+    parts = AgentParts(transport=transport, operator=pods)
     auth = Authorizer("127.0.0.1", tmp_path / "token")
     api = HttpApi(raftq, "127.0.0.1", 0, parts=parts, auth=auth)
     await api.start()

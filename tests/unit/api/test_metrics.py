@@ -35,7 +35,7 @@ from tests.support.api.fake_raftq import (
     FakeOperations,
     FakeRaftq,
     FakeTransport,
-    fake_pods,
+    fake_operator,
 )
 from tests.support.api.features import api_with_features
 from tests.support.prerequisites import PROMETHEUS
@@ -140,7 +140,7 @@ async def parts(tmp_path: Path, leader_services: FakeLeaderServices, http_tls: o
         volume=tmp_path,
         transport=FakeTransport(),
         discovery=FakeDiscovery(),
-        pods=fake_pods(leader_services),
+        operator=fake_operator(leader_services),
         health_watch=SimpleNamespace(is_healthy=False),
         application=FakeApplicationController(),
         loop=FakeLoopMonitor(),
@@ -236,7 +236,7 @@ async def test_page_of_five_members_has_at_most_26_kilobytes_plus_6_for_sixteen_
     http: ClientSession, api: HttpApi, raftq: FakeRaftq, parts: AgentParts
 ) -> None:
     busy = ReconcileMetrics(count=100_000, errors=100, seconds=1000 / 3)
-    parts.pods.manager.metrics = {f"controller-{number}": busy for number in range(16)}
+    parts.operator.manager.metrics = {f"controller-{number}": busy for number in range(16)}
     peer = raftq.members.statuses()[1]
     names = [f"a-release-with-a-long-name-{ordinal}" for ordinal in range(5)]
     raftq.members.statuses = lambda: tuple(replace(peer, name=name) for name in names)  # type: ignore[method-assign]
@@ -257,7 +257,7 @@ async def test_new_controller_is_exported_before_its_first_reconciliation(
         async def reconcile(self) -> Result:
             return Result()
 
-    parts.pods.manager.add("idle", Idle(logging.getLogger(__name__)))
+    parts.operator.manager.add("idle", Idle(logging.getLogger(__name__)))
     assert {name: value for name, value in (await scrape(http)).items() if "controller=idle" in name} == {
         "raftq_reconciles_total{controller=idle}": 0,
         "raftq_reconcile_errors_total{controller=idle}": 0,
@@ -414,7 +414,7 @@ async def test_failed_singleton_without_candidates_is_not_held(http: ClientSessi
 
 
 async def test_labels_are_absent_while_the_pods_are_unknown(http: ClientSession, parts: AgentParts) -> None:
-    parts.pods.readiness.endpoints = None
+    parts.operator.readiness.endpoints = None
     assert not [name for name in await scrape(http) if name.startswith("raftq_member_labelled")]
 
 
@@ -449,7 +449,7 @@ async def test_disk_that_hangs_is_asked_once(http: ClientSession, monkeypatch: p
 
 async def test_unknown_values_are_absent(http: ClientSession, raftq: FakeRaftq, parts: AgentParts) -> None:
     raftq.set_status(leader=None, snapshot_age_ms=None)
-    parts.pods.label.labelled_leaders = None
+    parts.operator.label.labelled_leaders = None
     async with http.get("/metrics") as response:
         page = await response.text()
     for name in "raftq_leader_info", "raftq_labelled_leaders", "raftq_snapshot_age":

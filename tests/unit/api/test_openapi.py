@@ -30,7 +30,7 @@ from tests.support.api.fake_raftq import (
     FakeLeaderServices,
     FakeOperations,
     FakeRaftq,
-    fake_pods,
+    fake_operator,
 )
 from tests.support.api.features import api_with_features
 
@@ -72,7 +72,7 @@ class ServerThread:
         operations, application = FakeOperations(), FakeApplicationController()
         application.promoted = leadership.term
         elections = Elections(self._raftq, 200.0)
-        parts = AgentParts(application=application, pods=fake_pods(FakeLeaderServices()))
+        parts = AgentParts(application=application, operator=fake_operator(FakeLeaderServices()))
         api = api_with_features(self._raftq, "127.0.0.1", 0, operations=operations, parts=parts, elections=elections)
         await api.start()
         return api

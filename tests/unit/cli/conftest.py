@@ -13,7 +13,7 @@ from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
+from tests.support.api.fake_raftq import FakeLeaderServices, fake_operator
 from tests.support.api.features import api_with_features
 from tests.support.cli.fixtures import closed_address, no_system_certificates  # noqa: F401
 
@@ -35,7 +35,7 @@ class NodeInThread:
         await self._node.dispatch("serviceStarted", {"node": {"id": "a-0", "time": 1}})
         open_api = HttpApi(self._node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"))
         auth = Authorizer("127.0.0.1", self.token_file)
-        parts = AgentParts(pods=fake_pods(FakeLeaderServices()))
+        parts = AgentParts(operator=fake_operator(FakeLeaderServices()))
         guarded_api = api_with_features(
             self._node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), auth=auth, parts=parts
         )

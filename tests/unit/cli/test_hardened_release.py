@@ -28,7 +28,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support import fake_time
 from tests.support.agents.http_tls import HttpCertificate
-from tests.support.api.fake_raftq import fake_pods
+from tests.support.api.fake_raftq import fake_operator
 from tests.support.api.features import api_with_features
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
 
@@ -53,10 +53,10 @@ async def start_agent(folder, certificate):
     for name in ("token", "admin-token"):
         (folder / name).write_text(f"the-{name}")
     auth = Authorizer("127.0.0.1", folder / "token", admin_token_file=folder / "admin-token", protect_reads=True)
-    pods = fake_pods()
+    pods = fake_operator()
     pods.tokens = SimpleNamespace(verify_namespace=verify_namespace)
     tls = certificate.load(server_name=NAME, only=True)
-    parts = AgentParts(pods=pods, http_tls=tls)
+    parts = AgentParts(operator=pods, http_tls=tls)
     http = api_with_features(node, "127.0.0.1", 0, auth=auth, parts=parts, elections=TwoElections(node, 1000.0))
     await http.start()
     while node.get_leader() is None:

@@ -28,7 +28,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
+from tests.support.api.fake_raftq import FakeLeaderServices, fake_operator
 from tests.support.api.features import api_with_features
 from tests.support.api.scripted_server import (
     CloseConnection,
@@ -52,7 +52,7 @@ async def node():
 
 @pytest.fixture
 async def http_api(node):
-    parts = AgentParts(pods=fake_pods(FakeLeaderServices()))
+    parts = AgentParts(operator=fake_operator(FakeLeaderServices()))
     http_api = api_with_features(node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"), parts=parts)
     await http_api.start()
     yield http_api

@@ -71,7 +71,7 @@ class Leader:
         self.successors = Successors(
             self,
             "raftq-0",
-            pods=self.pods,
+            readiness=self.pods,
             follows_readiness=True,
             has_health_check=health_check is not None,
             ask=self.ask,

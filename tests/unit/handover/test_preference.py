@@ -143,7 +143,7 @@ class Leader:
             kube=self.kube,
             service="raftq-headless",
             successors=Successors(
-                self.node, "raftq-0", pods=pods, follows_readiness=True, has_health_check=True, ask=self.ask
+                self.node, "raftq-0", readiness=pods, follows_readiness=True, has_health_check=True, ask=self.ask
             ),
             application=application,
             is_shutting_down=lambda: self.is_shutting_down,

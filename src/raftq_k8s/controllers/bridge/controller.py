@@ -73,9 +73,9 @@ class BridgeController(Reconciler):
         self._node = context.node
         self._own = own
         self._statefulset = settings.pods.statefulset
-        self._pods = context.manager.get(PodReadiness)
+        self._readiness = context.manager.get(PodReadiness)
         self._hold = context.manager.get(LabelHold)
-        self._services = LabelServices(context.client, self._pods, settings.pods, settings.member)
+        self._services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
         pool = {name for each in own.endpoints for name in plan.slice_names(self._statefulset, each.address_type)}
         self._slices = OwnSlices(context.client, context.node, own.pod, pool, managed_by(MANAGER), self._loop)
         self._period = _Period()
@@ -84,7 +84,7 @@ class BridgeController(Reconciler):
         self._retry_at = -math.inf
         self.has_failed = False
         """Whether the leader's last attempt has failed, for example because a permission is missing."""
-        self._pods.subscribe(self.look_for_changes)
+        self._readiness.subscribe(self.look_for_changes)
         self._hold.subscribe(self.look_for_changes)
 
     def look_for_changes(self) -> None:
@@ -95,7 +95,7 @@ class BridgeController(Reconciler):
             self._period.tried.set()
             self._period = _Period(leader, own_term)
             self.enqueue()
-        pod = self._pods.pod(self._own.pod.name)
+        pod = self._readiness.pod(self._own.pod.name)
         if (state := pod and (pod.metadata.uid, pod.health, pod.labels)) != self._pod_state:
             self._pod_state = state
             self.enqueue()
@@ -182,7 +182,7 @@ class BridgeController(Reconciler):
         await self._slices.read()
 
     def _publishable_pod(self, period: _Period) -> WatchedPod | None:
-        pod = self._pods.pod(self._own.pod.name)
+        pod = self._readiness.pod(self._own.pod.name)
         return pod if pod is not None and plan.may_publish(pod, self._own.pod, period.age_s) else None
 
     async def _decide(self, period: _Period, slices: Slices) -> list[RouteDecision]:
@@ -209,4 +209,4 @@ class BridgeController(Reconciler):
         return Result(requeue_after=None if period.is_finished else plan.CLEAN_UP_S - period.age_s % plan.CLEAN_UP_S)
 
     def _is_stale(self, period: _Period, published: PodReference) -> bool:
-        return plan.is_stale(published, self._pods.pod(published.name), self._own.pod, period.age_s)
+        return plan.is_stale(published, self._readiness.pod(published.name), self._own.pod, period.age_s)

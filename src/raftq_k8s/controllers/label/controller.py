@@ -107,7 +107,7 @@ class LabelController:
         self,
         client: KubeClient,
         node: Raftq,
-        pods: PodController,
+        pod_controller: PodController,
         member: MemberId,
         uid: Uid | None = None,
         *,
@@ -124,8 +124,8 @@ class LabelController:
         """
         self._client = client
         self._node = node
-        self._pods = pods
-        self._pod_set = pods.pod_set
+        self._pod_controller = pod_controller
+        self._pod_set = pod_controller.pod_set
         self._member = member
         self.state = protocol.LabelState(member, uid)
         self._hold = hold
@@ -159,7 +159,7 @@ class LabelController:
             is_needed=self._needs_endpoint_check,
             write_label_again=self._write_label_again,
         )
-        pods.subscribe(self.pod_changed)
+        pod_controller.subscribe(self.pod_changed)
         hold.subscribe(self._hold_changed)
 
         self.metrics = ReconcileMetrics()
@@ -392,7 +392,7 @@ class LabelController:
     async def _list_pods(self, role: Leading | NotLeading) -> None:
         self._listed_at = asyncio.get_running_loop().time()
         leadership = self._node.leadership()
-        listed = await self._pods.list()
+        listed = await self._pod_controller.list()
         self.state.listed(listed, role, leadership.term if leadership.leader is not None else None)
         self._check_own_pod()
         # A pod whose labels were changed may be missing from the list.
@@ -401,7 +401,7 @@ class LabelController:
         self._count_leaders()
 
     async def _read_pod(self, name: MemberId) -> None:
-        self.state.read(name, await self._pods.read(name))
+        self.state.read(name, await self._pod_controller.read(name))
         self._check_own_pod()
 
     async def _send(self, writes: tuple[protocol.LabelWrite, ...], role: Leading | NotLeading) -> None:
@@ -414,7 +414,7 @@ class LabelController:
             return
         self._may_be_labelled |= write.name == self._member and write.role == LEADER
         try:
-            written = await self._pods.patch(write.name, label_patch(write, self._pod_set.label_key))
+            written = await self._pod_controller.patch(write.name, label_patch(write, self._pod_set.label_key))
         except KubeNotFound:
             self.writes["gone"] += 1
             self.state.not_found(write)

@@ -25,15 +25,15 @@ def selecting_services(services: Iterable[Service], pod_labels: Mapping[str, str
 
 
 class LabelServices:
-    def __init__(self, client: KubeClient, pods: PodReadiness, pod_set: PodSet, member: MemberId) -> None:
+    def __init__(self, client: KubeClient, readiness: PodReadiness, pod_set: PodSet, member: MemberId) -> None:
         self._client = client
-        self._pods = pods
+        self._readiness = readiness
         self._label_key = pod_set.label_key
         self._member = member
 
     async def list(self) -> Sequence[Service]:
         """Return the Services that select this pod while it leads, oldest first. Raises `KubeError`."""
-        services, pod = await self._client.list(SERVICES), self._pods.pod(self._member)
+        services, pod = await self._client.list(SERVICES), self._readiness.pod(self._member)
         return () if pod is None else selecting_services(services, pod.labels, self._label_key)
 
     async def list_slices(self, services: Collection[str]) -> Sequence[EndpointSlice]:

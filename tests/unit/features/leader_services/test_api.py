@@ -10,7 +10,7 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpLimits
 from raftq_k8s.features.leader_services.feature import LEADER_SERVICES
 from raftq_k8s.node.status import RaftRole
-from tests.support.api.fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_pods, problem
+from tests.support.api.fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_operator, problem
 from tests.support.api.features import api_with_features
 from tests.support.api.fixtures import api  # noqa: F401
 from tests.support.kube.operators import feature_context, resolved_settings
@@ -90,7 +90,7 @@ async def test_move_that_takes_too_long_may_still_be_done(
     raftq: FakeRaftq, leader_services: FakeLeaderServices
 ) -> None:
     leader_services.controllers[0].hangs = True
-    parts = AgentParts(pods=fake_pods(leader_services))
+    parts = AgentParts(operator=fake_operator(leader_services))
     server = api_with_features(raftq, "127.0.0.1", 0, limits=HttpLimits(operation_timeout_s=0.01), parts=parts)
     await server.start()
     async with (

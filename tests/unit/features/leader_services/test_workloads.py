@@ -11,7 +11,7 @@ from raftq_k8s.features.leader_services import workloads
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.node.status import RaftRole
-from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_pods
+from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_operator
 from tests.support.api.features import api_with_features
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-1-a", True, 7, None, (), 10_000, None)
@@ -41,7 +41,7 @@ async def read(leader_http, *, leads=False):
     raftq.set_status(role=RaftRole.LEADER if leads else RaftRole.FOLLOWER, leader_http=leader_http)
     services = FakeLeaderServices()
     services.problems = {"stock": "the agents may not list services"}
-    parts = AgentParts(pods=fake_pods(services))
+    parts = AgentParts(operator=fake_operator(services))
     api = api_with_features(raftq, "127.0.0.1", 0, parts=parts, elections=Elections(raftq, 200.0))
     await api.start()
     async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/ui/workloads") as response:

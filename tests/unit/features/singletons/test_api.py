@@ -21,7 +21,7 @@ from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.util.boottime import boottime
 from tests.support.api.election_members import FakeTokens
-from tests.support.api.fake_raftq import fake_pods, problem
+from tests.support.api.fake_raftq import fake_operator, problem
 from tests.support.api.features import api_with_features
 from tests.support.waiting import until
 
@@ -83,9 +83,9 @@ async def scene():
         leadership = await node.next_leadership(leadership)
     clock = Clock()
     elections = Elections(node, node.options.minimum_election_time, clock=clock)
-    pods = SimpleNamespace(**{**vars(fake_pods()), "tokens": FakeTokens()})
+    pods = SimpleNamespace(**{**vars(fake_operator()), "tokens": FakeTokens()})
     api = api_with_features(
-        node, "127.0.0.1", 0, parts=AgentParts(pods=pods), auth=Authorizer("127.0.0.1"), elections=elections
+        node, "127.0.0.1", 0, parts=AgentParts(operator=pods), auth=Authorizer("127.0.0.1"), elections=elections
     )
     await api.start()
     running = asyncio.create_task(elections.run())
