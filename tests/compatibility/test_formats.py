@@ -38,6 +38,10 @@ def test_failovers_of_format_2_are_read_with_their_causes():
     assert [each.cause for each in remembered.failovers] == [None, None, *causes]
 
 
+def test_failovers_of_format_3_are_read_with_the_cause_that_it_added():
+    assert failover_log.decode((FOLDER / "failovers-3.txt").read_bytes()).failovers[-1].cause == "api-unreachable"
+
+
 def test_direct_route_of_format_1_is_migrated_by_a_write_that_only_adds_a_label():
     old, new = (
         {name: json.loads(fields) for name, fields in (line.split(": ", 1) for line in text.splitlines())}

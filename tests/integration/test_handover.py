@@ -16,6 +16,8 @@ from raftq_k8s.controllers.label.controller import LabelTimings
 from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.node.driver import Driver
+from raftq_k8s.storage.volume import DiskSpace
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 
@@ -128,6 +130,47 @@ async def test_label_moves_to_the_only_ready_pod_and_stays_when_none_is_left(clu
     await cluster.wait_blocked(ready, "no-successor")
     problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
     assert [problem["code"] for problem in problems] == ["leader-pod-not-ready", "no-leader-endpoint"]
+
+
+async def test_relabelled_leader_hands_over_and_says_why_if_it_cannot(cluster):
+    first = await cluster.wait_routed()
+    await cluster.request(first, "/v1/pause", "POST", json={})
+    cluster.api.relabel(first)
+    await cluster.wait_blocked(first, "paused")
+    problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
+    assert [problem["code"] for problem in problems] == ["leader-pod-not-selected", "no-leader-endpoint"]
+    await cluster.request(first, "/v1/pause", "DELETE")
+    await until(lambda: cluster.api.labelled() - {first}, "the label on another pod")
+    assert (await cluster.causes(first))[-1] == "pod-not-selected"
+
+
+@pytest.fixture
+def full_volumes(monkeypatch):
+    """The names of the members whose volume has no space left."""
+    full, report = set(), Driver.next_actions
+
+    def next_actions(driver, now):
+        driver.disk_space_changed(DiskSpace(True, 0) if driver.identity.member in full else DiskSpace(), now)
+        return report(driver, now)
+
+    monkeypatch.setattr(Driver, "next_actions", next_actions)
+    return full
+
+
+@pytest.mark.slow
+async def test_leader_with_a_full_volume_stays_until_a_pod_with_room_is_ready(full_volumes, cluster):
+    first = await cluster.wait_routed()
+    unready, full = (pod for pod in PODS if pod != first)
+    cluster.api.set_ready(unready, False)
+    await cluster.wait_routed({unready})
+    full_volumes.add(full)
+    await until(lambda: cluster.agents[full]._raftq.status().volume_full, "the follower's full volume")
+    full_volumes.add(first)
+    await cluster.wait_blocked(first, "no-successor")
+    assert cluster.api.labelled() == {first}
+    cluster.api.set_ready(unready, True)
+    await until(lambda: cluster.api.labelled() == {unready}, "the label on the pod with room")
+    assert (await cluster.causes(first))[-1] == "disk-full"
 
 
 async def test_requested_transfer_and_shutdown_choose_a_ready_pod(cluster):

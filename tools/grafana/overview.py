@@ -54,6 +54,7 @@ _REASONS: States = {
     TransferCause.SHUTDOWN: ("handover: pod shut down", "text"),
     TransferCause.PREFERENCE: ("handover: preferred leader", "text"),
     TransferCause.POD_NOT_READY: ("handover: pod not ready", WARNING),
+    TransferCause.POD_NOT_SELECTED: ("handover: pod labels changed", WARNING),
     TransferCause.APPLICATION_UNHEALTHY: ("handover: health check failed", WARNING),
     TransferCause.DISK_FULL: ("handover: disk full", WARNING),
     TransferCause.API_UNREACHABLE: ("handover: no Kubernetes API", WARNING),

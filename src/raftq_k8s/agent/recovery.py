@@ -46,6 +46,7 @@ class LocalAgentOperations:
         maximum_election_timeout: Milliseconds,
         *,
         request_restart: Callable[[RestartWork], bool],
+        begin_shutdown: Callable[[str], object],
         settings: Mapping[str, Any],
         recent_log: RecentLog,
     ) -> None:
@@ -59,11 +60,10 @@ class LocalAgentOperations:
         self._member = member
         self._leaderless_ms = LEADERLESS_ELECTION_TIMEOUTS * maximum_election_timeout
         self._request_restart = request_restart
+        self._begin_shutdown = begin_shutdown
         self._settings = settings
         self._recent_log = recent_log
         self._objection: OperationRefused | None = None
-        self.on_drain: Callable[[], object] = lambda: None
-        """Called when a client requests a drain of this agent (`POST /v1/drain`)."""
 
     def diagnose(self) -> Diagnostics:
         system = os.uname()
@@ -75,7 +75,7 @@ class LocalAgentOperations:
         )
 
     async def drain(self) -> None:
-        self.on_drain()
+        self._begin_shutdown("drain requested")
 
     async def recover(self, old: ClusterId) -> ClusterId:
         """Schedule a restart that creates a new cluster with this member as its only member.

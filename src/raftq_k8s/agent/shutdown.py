@@ -2,19 +2,19 @@
 
 Each step has a time limit:
 
-1. The member reports itself as unready, and closes each HTTP connection after its next response.
+1. The member reports itself as unready, and closes each HTTP connection after its next response. From now on, the
+   handover controller transfers the leadership whenever this member leads.
 2. If the cluster would lose its quorum without this member, it waits for a missing voter to return.
 3. It stops the application in its pod and records that in the Raft log. The next leader then need not wait before
    starting its own application.
-4. The member makes itself ineligible for election and, if it leads, transfers leadership. It then removes its own
+4. It makes itself ineligible for election and, if it still leads, waits for the transfer. It then removes its own
    label, unless the successor has done so. It also removes its address from the direct route, unless another member
    leads.
 5. It waits until the Services `NAME-leader` and `NAME-leader-direct` route to the successor.
 6. It keeps forwarding requests for `endpoint_settle_ms`, so that all Kubernetes nodes can learn the new endpoints.
 
 The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts these steps, and they run only once.
-They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT. If the member leads during
-step 2 or after step 4, the handover controller keeps looking for a successor.
+They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT.
 """
 
 import asyncio
@@ -25,12 +25,12 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from raftq_k8s.controllers.operator import Operator
+from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.transfer import Application
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
+from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import NodeStatus, TransferCause
-from raftq_k8s.raft.consensus import InvalidTransferTarget
+from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.quorum import majority
 from raftq_k8s.raft.types import MemberId
 
@@ -47,7 +47,7 @@ requests.
 If the agent does not use the Kubernetes API, all three default to 0.
 """
 
-_POLL_S = 0.1
+_POLL_S, _TRANSFER_POLL_S = 0.1, 0.02
 
 
 class ShutdownTimeouts(msgspec.Struct, frozen=True):
@@ -68,8 +68,7 @@ class Shutdown:
         timeouts: ShutdownTimeouts,
         *,
         redirect_clients: Callable[[], None],
-        choose_successor: Callable[[TransferCause], Awaitable[MemberId]],
-        keep_handing_over: Callable[[bool], None],
+        handover: HandoverController,
         application: Application | None,
         operator: Operator | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -77,8 +76,7 @@ class Shutdown:
         self._node = node
         self._timeouts = timeouts
         self._redirect_clients = redirect_clients
-        self._choose_successor = choose_successor
-        self._keep_handing_over = keep_handing_over
+        self._handover = handover
         self._application = application
         self._operator = operator
         self._sleep = sleep
@@ -107,18 +105,14 @@ class Shutdown:
     async def _run_steps(self) -> None:
         self._redirect_clients()
         first = self._node.status()
-        self._keep_handing_over(True)
+        self._handover.drain()
         await self._wait_for_quorum_of_others()
-        self._keep_handing_over(False)
         if self._application is not None:
             try:
                 await self._application.shut_down()
             except Exception:  # leadership must be transferred even if a hook fails
                 log.exception("unexpected error while stopping the application; continuing to shut down")
-        successor = await self._transfer_leadership()
-        if successor is None and first.leader == first.member != self._node.status().leader:
-            successor = self._node.status().leader  # the handover controller has transferred the leadership
-        self._keep_handing_over(True)
+        successor = await self._wait_for_successor(has_led=first.leader == first.member)
         if self._operator is not None:
             try:
                 await self._operator.release_routes()
@@ -147,40 +141,25 @@ class Shutdown:
                 while is_needed_for_quorum(self._node.status()):
                     await self._sleep(_POLL_S)
 
-    async def _transfer_leadership(self) -> MemberId | None:
-        """Transfer leadership, and return the new leader.
+    async def _wait_for_successor(self, *, has_led: bool) -> MemberId | None:
+        """Wait while the handover controller can still transfer the leadership, and return the new leader.
 
-        Return `None` if this member is not the leader, or if no other voter took over in time.
+        Return `None` if this member has not led during the shutdown, or if no other voter took over in time.
         """
-        try:
+        with contextlib.suppress(NotStarted):
             self._node.set_eligible(False)
+        try:
             async with asyncio.timeout(self._timeouts.transfer):
-                while True:
-                    try:
-                        target = await self._choose_successor(TransferCause.SHUTDOWN)
-                        successor = await self._node.transfer_leadership(
-                            target, self._timeouts.transfer, cause=TransferCause.SHUTDOWN
-                        )
-                    except (InvalidTransferTarget, TransferFailed) as error:
-                        log.info(
-                            "an attempt to transfer leadership before shutting down failed: %s; retrying if another "
-                            "member is connected",
-                            error,
-                        )
-                        if not _connected_others(self._node.status()):
-                            return None
-                        await self._sleep(_POLL_S)
-                    else:
-                        log.info("transferred leadership to %s", successor)
-                        return successor
-        except (NotLeader, NotStarted):
-            pass
+                while self._handover.is_transferring or _can_hand_over(self._node.status()):
+                    has_led = True
+                    await self._sleep(_TRANSFER_POLL_S)
         except TimeoutError:
             log.warning(
                 "the leadership transfer timed out; continuing to shut down, after which the other members may have to "
                 "elect a leader"
             )
-        return None
+        status = self._node.status()
+        return status.leader if has_led and status.leader != status.member else None
 
     async def _wait_for_routes(self, operator: Operator, successor: MemberId) -> None:
         try:
@@ -208,6 +187,10 @@ def is_needed_for_quorum(status: NodeStatus) -> bool:
     """
     others, voters = len(_connected_others(status)), len(status.voters)
     return status.member in status.voters and others + 1 == majority(voters) and others < voters - 1
+
+
+def _can_hand_over(status: NodeStatus) -> bool:
+    return status.leader == status.member and bool(_connected_others(status))
 
 
 def _connected_others(status: NodeStatus) -> set[MemberId]:

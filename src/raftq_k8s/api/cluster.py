@@ -33,11 +33,10 @@ from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_u
 from raftq_k8s.api.transactions import header_value
 from raftq_k8s.controllers.hold import LabelHold
 from raftq_k8s.handover.controller import HandoverController
-from raftq_k8s.handover.transfer import Application, suspend_and_transfer
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, TransferCause
+from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
@@ -126,7 +125,6 @@ class ClusterApi:
     def __init__(
         self,
         raftq: Raftq,
-        application: Application | None,
         timeout_s: float,
         own_answer: Callable[[], Answer],
         *,
@@ -142,7 +140,6 @@ class ClusterApi:
         `/v1/cluster`. `needs_token` is true if reads require the API token.
         """
         self._raftq = raftq
-        self._application = application
         self._timeout_s = timeout_s
         self._own_answer = own_answer
         self._needs_token = needs_token
@@ -262,24 +259,14 @@ class ClusterApi:
         if target is not None and target == leadership.leader:  # a client may repeat its request
             return json_response({"leader": target, "term": leadership.term})
         try:
-            if target is None and self._handover is not None:
-                target = await self._handover.successor_on_request()
-            application = self._application if self._can_take_over(target) else None
-            leader = await suspend_and_transfer(
-                self._raftq, application, target, self._timeout_s, TransferCause.REQUESTED
-            )
+            transfer = self._handover.transfer_on_request if self._handover else self._raftq.transfer_leadership
+            leader = await transfer(target, self._timeout_s)
         except InvalidTransferTarget as error:
             detail = f"{error}; no transfer was started"  # the application may already have been stopped
             raise Problem(409, "transfer-refused", "Transfer refused", detail) from None
         except TransferFailed as error:
             raise Problem(503, "transfer-failed", "Transfer failed", str(error), headers=RETRY_AFTER) from None
         return json_response({"leader": leader, "term": self._raftq.leadership().term})
-
-    def _can_take_over(self, target: MemberId | None) -> bool:
-        """Return whether `target` is a connected voter. If `target` is `None`, any other connected voter is enough."""
-        status = self._raftq.status()
-        candidates = set(status.voters) & set(status.connected) - {status.member}
-        return bool(candidates) if target is None else target in candidates
 
     # ----------------------------------------------------------------------------------------------------------- pause
 

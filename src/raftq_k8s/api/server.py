@@ -137,7 +137,6 @@ class HttpApi:
 
         cluster = ClusterApi(
             raftq,
-            parts.application,
             timeout_s,
             status.answer,
             needs_token=reads_need_token,

@@ -92,7 +92,7 @@ def setup(context: Context) -> None:
     if (mount := settings.auth_secret) is not None:
         secret = AuthSecret(context.client, settings.pods, mount, settings.data, token_files=settings.token_files)
         context.manager.add("auth-secret", secret)
-        context.manager.get(BootstrapController).on_record_missing = secret.request_check
+        context.manager.get(BootstrapController).subscribe_to_missing_record(secret.request_check)
 
 
 class AuthSecret(Reconciler):

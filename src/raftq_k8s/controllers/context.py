@@ -9,6 +9,7 @@ from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.controllers.own_route import OwnRoute
 from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.objects import Uid
 from raftq_k8s.kube.runtime import Manager
@@ -55,6 +56,7 @@ class Context:
     """The client for the agents' own namespace. `in_namespace` returns a client for another one."""
     manager: Manager
     node: Raftq
+    transfers: Transfers
     discovery: DiscoveryPoller
     application: PromotedApplication | None
     """The application that this agent starts and stops, if there is one."""

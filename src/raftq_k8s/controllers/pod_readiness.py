@@ -6,6 +6,9 @@ periodic list shows a change that the watch has missed, and every 2 seconds whil
 
 The lists also show whether the agent has lost the API. TCP keep-alive ends the watch within 12 seconds of a network
 partition, so the agent knows well before Kubernetes marks its node. All readiness is then reported as unknown.
+
+A pod whose labels were changed leaves the watch and the lists. In a user's own StatefulSet, the agents select the pods
+by a label of their own, so a changed label of the application shows only in that the StatefulSet releases the pod.
 """
 
 import asyncio
@@ -20,7 +23,7 @@ from typing import Final, NamedTuple
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
 from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
-from raftq_k8s.handover.transfer_target import READY, PodHealth
+from raftq_k8s.handover.transfer_target import READY, UNSELECTED, PodHealth
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import ContainerPort, Pod
@@ -31,6 +34,11 @@ from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0
 """Seconds to wait for a watch event before assuming that it was lost. This delay also limits the rate of lists."""
+_RELEASED_AFTER_S: Final = 2.0
+"""Seconds for which a pod must lack an owner while other pods have one, before it counts as released.
+
+The delay lets Kubernetes orphan or adopt all pods, as it does if the StatefulSet is recreated.
+"""
 _RETRY_DELAYS: Final = RetryDelays(retry=0.1, retry_cap=0.1, rejected=1.0, rejected_cap=32.0)
 
 log = logging.getLogger(__name__)
@@ -42,12 +50,14 @@ class WatchedPod(NamedTuple):
     created: str | None
     labels: Mapping[str, str]
     ports: tuple[ContainerPort, ...]
+    has_owner: bool = True
 
     @classmethod
     def of(cls, pod: Pod, pod_set: PodSet) -> "WatchedPod":
         metadata = pod_set.pod(pod.metadata)
         health = PodHealth(pod.is_ready, metadata.terminating)
-        return cls(metadata, health, pod.metadata.creation_timestamp, pod.metadata.labels, pod.ports)
+        has_owner = any(owner.controller for owner in pod.metadata.owner_references)
+        return cls(metadata, health, pod.metadata.creation_timestamp, pod.metadata.labels, pod.ports, has_owner)
 
     @property
     def is_serving(self) -> bool:
@@ -69,6 +79,9 @@ class PodReadiness(Reconciler):
         self._read: dict[MemberId, ObservedPod] = {}
         """The pods in the latest responses to `PodController`, against which the watch is checked."""
         self._pods: dict[MemberId, WatchedPod] = {}
+        self._selected: set[MemberId] = set()
+        """Names of the pods in the latest list, except those that have left the watch since."""
+        self._partly_owned_since = math.inf
         self._changed: set[MemberId] = set()
         """Names of the pods that have had a watch event since the last request to list the pods."""
         self._is_watch_silent = False
@@ -83,6 +96,8 @@ class PodReadiness(Reconciler):
         self._listeners.append(listener)
 
     def _notify(self) -> None:
+        is_partly_owned = len({pod.has_owner for pod in self._pods.values() if pod.metadata.ours}) > 1
+        self._partly_owned_since = min(self._partly_owned_since, self._clock()) if is_partly_owned else math.inf
         for listener in self._listeners:
             listener()
 
@@ -98,10 +113,15 @@ class PodReadiness(Reconciler):
     def health(self, name: MemberId) -> PodHealth | None:
         """Return whether a pod is Ready and whether it is terminating, as last observed.
 
-        Return `None` if the pod is unknown or does not belong to the agents' StatefulSet, or if the API is lost.
+        Return `UNSELECTED` if other pods match the selector but this one does not, or if it no longer belongs to the
+        agents' StatefulSet. Return `None` if the pod is unknown, or if the API is lost.
         """
-        pod = self._pods.get(name)
-        return pod.health if pod is not None and pod.metadata.ours and not self.has_lost_api else None
+        if self.has_lost_api:
+            return None
+        if (pod := self._pods.get(name)) is None:
+            return UNSELECTED if self._selected and name not in self._selected else None
+        is_released = not pod.has_owner and self._clock() - self._partly_owned_since >= _RELEASED_AFTER_S
+        return pod.health if pod.metadata.ours and not is_released else UNSELECTED
 
     def pod(self, name: str) -> WatchedPod | None:
         """Return a pod as it was last observed, or `None` if it is unknown."""
@@ -131,6 +151,7 @@ class PodReadiness(Reconciler):
         self._is_watch_silent = False
         if deleted:
             self._pods.pop(name, None)
+            self._selected.discard(name)
         else:
             self._pods[name] = pod
         self._notify()
@@ -182,6 +203,7 @@ class PodReadiness(Reconciler):
                 found = await self._client.list(PODS, labels=self._pod_set.selector)
             self._is_list_requested = False
             listed = {MemberId(pod.metadata.name): WatchedPod.of(pod, self._pod_set) for pod in found}
+            self._selected = set(listed)
             # An event that arrived meanwhile may be newer than the list. If it is older, another event will follow.
             self._pods = {name: pod for name, pod in listed.items() if name not in self._changed} | {
                 name: pod for name, pod in self._pods.items() if name in self._changed
@@ -191,6 +213,7 @@ class PodReadiness(Reconciler):
     def pods_listed(self, pods: Iterable[ObservedPod]) -> None:
         """Record a fresh list of the pods, and schedule a check for missed watch events."""
         self._read = {pod.name: pod for pod in pods}
+        self._selected = set(self._read)
         self._is_watch_silent = True
         self.enqueue()
 

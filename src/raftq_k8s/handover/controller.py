@@ -1,9 +1,9 @@
-"""Transfers leadership when the leader cannot serve traffic, for example because its pod is not Ready.
+"""Starts and repeats every transfer of the leadership that no client has asked for.
 
-`handover/decision.py` decides whether to transfer and to which member. This controller collects the inputs for that
-decision and starts the transfer. While the leader is healthy, the controller sleeps until a pod, the health check or
-the leadership changes. While the leader is unhealthy, the controller queries the other agents' health about once a
-second, except during the back-off after a failed attempt.
+`decision.py` decides whether to transfer and to which member. This controller collects the inputs for that decision
+and carries it out. It runs when a pod, the health check or the leadership changes, and once a second on the leader.
+Only a leader with a cause to hand over sends requests: it then queries the other agents' health each time, except while
+it waits to repeat a failed attempt.
 """
 
 import asyncio
@@ -17,8 +17,9 @@ from typing import Final, Protocol
 from raftq_k8s.handover.decision import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
 from raftq_k8s.handover.health_history import ReadinessHistory
 from raftq_k8s.handover.peer_health import PeerHealth
+from raftq_k8s.handover.preference import PreferenceWatch
 from raftq_k8s.handover.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
-from raftq_k8s.handover.transfer import Application, suspend_and_transfer
+from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
@@ -31,7 +32,7 @@ from raftq_k8s.util.control_loop import ControlLoop
 
 _POLL_S: Final = 1.0
 _TRANSFER_TIMEOUT_S: Final = 5.0
-_FIRST_RETRY_S: Final = 1.0
+_FIRST_RETRY_S: Final = 0.25
 _MAX_RETRY_S: Final = 4.0
 _REMEMBERED_HANDOVERS: Final = 16
 """Number of recent leadership transfers that the controller remembers. Their times determine the back-off.
@@ -46,7 +47,8 @@ class HealthCheck(Protocol):
     """The health check of an application that runs in every pod. `PermanentApplicationWatch` implements it."""
 
     has_failed: bool
-    on_failure: Callable[[], object]
+
+    def subscribe(self, listener: Callable[[], object]) -> None: ...
 
     @property
     def is_healthy(self) -> bool: ...
@@ -61,24 +63,23 @@ class HandoverController:
         node: Raftq,
         member: MemberId,
         *,
+        transfers: Transfers,
         successors: Successors,
-        health_check: HealthCheck | None,
-        application: Application | None = None,
-        may_lead: Callable[[], bool] = lambda: True,
+        health_check: HealthCheck | None = None,
+        preference: PreferenceWatch | None = None,
+        may_lead: bool = True,
         label_holder: Callable[[], MemberId | None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create a controller that transfers leadership if the pod or the application of `member` is unhealthy.
-
-        If `application` is given, it is stopped before each transfer. `clock` returns seconds.
-        """
+        """Create the controller of `member`. `may_lead` is false with the setting `nofailover`."""
         self._node = node
         self._member = member
+        self._transfers = transfers
         self._successors = successors
         self._readiness = readiness = successors.readiness
         self.follows_readiness = successors.follows_readiness
         self._health_check = health_check
-        self._application = application
+        self._preference = preference
         self._may_lead = may_lead
         self._label_holder = label_holder
         self._clock = clock
@@ -89,10 +90,13 @@ class HandoverController:
         self._handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
+        transfers.subscribe(successors.record_attempt)
+        if preference is not None:
+            transfers.subscribe(preference.postpone)
         if readiness is not None:
             readiness.subscribe(self._on_change)
         if health_check is not None:
-            health_check.on_failure = self._loop.enqueue
+            health_check.subscribe(self._loop.enqueue)
 
     def peer_health(self) -> PeerHealth:
         """Return this member's health. The leader queries this from each member to choose its successor."""
@@ -100,53 +104,52 @@ class HandoverController:
         self._record_history()
         return PeerHealth(
             application_healthy=self._health_check is None or self._health_check.is_healthy,
-            may_lead=self._may_lead(),
+            may_lead=self._may_lead and not self._is_drained,
             handover_ages_s=tuple(now - at for at in self._handovers),
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
         )
 
-    async def successor_on_request(self) -> MemberId:
-        """Return the successor for a client that has named none. Raises `NotLeader` or `InvalidTransferTarget`."""
-        return await self._successors.choose(TransferCause.REQUESTED)
+    async def transfer_on_request(self, target: MemberId | None, timeout_s: float) -> MemberId:
+        """Make one attempt to transfer the leadership for a client, and return the new leader.
 
-    def set_drained(self, is_drained: bool) -> None:
-        """Set whether this member is shutting down, and has left the transfer of its leadership to this controller."""
-        self._is_drained = is_drained
+        Raises the errors of `Raftq.transfer_leadership`.
+        """
+        target = target or await self._successors.choose(TransferCause.REQUESTED)
+        return await self._transfers.attempt(target, TransferCause.REQUESTED, timeout_s)
+
+    def drain(self) -> None:
+        """Hand the leadership over now and whenever this member leads again, because the member is shutting down."""
+        self._is_drained, self._retry_at = True, -math.inf
+        self._loop.succeeded()
         self._loop.enqueue()
 
+    @property
+    def is_transferring(self) -> bool:
+        return self._transfers.in_progress > 0
+
     async def run(self) -> None:
-        """Call `reconcile` whenever pod readiness or leadership changes, or the application fails its health check.
-
-        This runs until it is cancelled.
-
-        While this member is an unhealthy leader, `reconcile` is also called every second.
-        """
+        """Call `reconcile` whenever one of its inputs may have changed, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, None, self._on_change))
             while True:
                 self._loop.dequeue()
                 await self.reconcile()
-                is_unhealthy_leader = self._node.leadership().role == "leader" and find_causes(self._leader_health())
-                await self._loop.wait(_POLL_S if is_unhealthy_leader else None)
+                retry_s = self._retry_at - self._clock()
+                wait_s = retry_s if retry_s > 0 else _POLL_S  # no event announces a full volume
+                await self._loop.wait(wait_s if self._node.leadership().role == "leader" else None)
 
     async def reconcile(self) -> None:
-        """If this member is the leader and is unhealthy, try to transfer leadership to another member.
-
-        `decide_handover` decides whether to transfer, and to which member.
-        """
-        leader = self._leader_health()
-        if not self._leads() or not find_causes(leader):
+        """If this member leads and has a cause to hand over, do what `decide_handover` says."""
+        if not self._leads() or not find_causes(leader := self._leader_health()):
             self._stay(None)
             self._loop.succeeded()
             self._retry_at = -math.inf
             return
         if self._clock() < self._retry_at:
             return
-        needs_answers = self._health_check is not None or leader.has_lost_api
-        timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
-        answers = await self._successors.ask(timeout_s, check_api=leader.has_lost_api)
+        answers = await self._ask(leader)
         decision = self._decide(answers)
         if isinstance(decision, HandOver):
             try:
@@ -160,18 +163,25 @@ class HandoverController:
         else:
             self._stay(None if decision is None else decision.reason)
 
+    async def _ask(self, leader: LeaderHealth) -> Answers:
+        if leader.drained:
+            return await self._successors.ask_quickly()
+        needs_answers = self._health_check is not None or leader.has_lost_api
+        timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
+        return await self._successors.ask(timeout_s, check_api=leader.has_lost_api)
+
     async def _confirm(self, cause: TransferCause) -> None:
-        """List the pods again if `cause` rests on the Kubernetes API. Raises `KubeError`."""
-        if self._readiness is None:
+        """List the pods again if the handover rests on the Kubernetes API. Raises `KubeError`."""
+        if self._readiness is None or cause in (TransferCause.SHUTDOWN, TransferCause.APPLICATION_UNHEALTHY):
             return
-        if cause is TransferCause.POD_NOT_READY:  # the watch may be behind, and without the API no label could move
-            await self._readiness.refresh()
-        elif cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
+        if cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
             await self._readiness.test_contact()
+        elif self.follows_readiness or cause is TransferCause.POD_NOT_SELECTED:
+            await self._readiness.refresh()  # the watch may be behind, and without the API no label could move
 
     def _leads(self) -> bool:
         status = self._node.status()
-        return leads_for_sure(status) and not status.transferring and (self._may_lead() or self._is_drained)
+        return leads_for_sure(status) and not status.transferring
 
     def _on_change(self) -> None:
         self._record_history()
@@ -188,9 +198,11 @@ class HandoverController:
     def _leader_health(self) -> LeaderHealth:
         ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
         return LeaderHealth(
-            pod=self._own_pod() if self.follows_readiness else None,
+            pod=self._successors.pod(self._member),
             application_failed=self._health_check is not None and self._health_check.has_failed,
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
+            volume_full=self._node.status().volume_full,
+            preferred=None if self._preference is None else self._preference.due,
             drained=self._is_drained,
             paused=self._node.state.paused is not None,
             ready_as_follower=self._history.ready_as_follower,
@@ -208,20 +220,19 @@ class HandoverController:
         return decide_handover(self._leader_health(), self._successors.peers(answers), ages_s)
 
     async def _hand_over(self, handover: HandOver) -> None:
-        self._successors.record_attempt(handover.successor)
         if handover.adds_back_off:
             self._handovers.append(self._clock())  # the successor may ask for it before the transfer returns
         try:
-            leader = await suspend_and_transfer(
-                self._node, self._application, handover.successor, _TRANSFER_TIMEOUT_S, handover.cause
-            )
+            leader = await self._transfers.attempt(handover.successor, handover.cause, _TRANSFER_TIMEOUT_S)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             if handover.adds_back_off:
                 self._handovers.pop()
             self._retry_later(StayReason.TRANSFER_FAILED, error)  # writes wait during each attempt
         else:
             self._stay(None)
-            log.warning("transferred leadership to %s: %s", leader, handover.cause.description)
+            is_planned = handover.cause in (TransferCause.SHUTDOWN, TransferCause.PREFERENCE)
+            level = logging.INFO if is_planned else logging.WARNING
+            log.log(level, "transferred leadership to %s: %s", leader, handover.cause.description)
 
     def _retry_later(self, reason: StayReason, error: Exception, at_least_s: float = 0.0) -> None:
         self._stay(reason, error)
@@ -231,8 +242,10 @@ class HandoverController:
         self.blocked = reason
         if reason is None:
             self._loop.resolved()
-        elif reason is not StayReason.STARTING and not self._is_drained:  # the shutdown logs its own failure
+        elif reason is not StayReason.STARTING and (error or not self._is_drained):  # the shutdown logs its timeout
+            causes = ", ".join(find_causes(self._leader_health()))
             self._loop.report(
-                f"this member should hand over its leadership, but keeps it for now, because {reason.description}",
+                f"this member should hand over its leadership ({causes or TransferCause.PREFERENCE}), but keeps it for "
+                f"now, because {reason.description}",
                 error,
             )

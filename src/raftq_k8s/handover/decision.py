@@ -1,28 +1,31 @@
-"""Decides whether a leader that cannot serve traffic should hand its leadership over to another pod.
+"""Decides whether the leader hands over: can its pod be the Service's endpoint, and can another pod do better?
 
-A Kubernetes Service routes only to pods that are Ready. If the leader's pod is not Ready, the Services that select the
-leader label have no endpoint, even though Raft still works. `decide_handover` chooses the response. It keeps no state
-and reads no clock; all times are durations in seconds.
+A Kubernetes Service routes only to Ready pods that match its selector. If the leader's pod is not one of them, the
+Service has no endpoint, even though Raft still works. `decide_handover` chooses the response. It keeps no state and
+reads no clock; all times are durations in seconds.
 
 Rules:
 
- 1. *Cause.* The leader hands over if its pod is not Ready, or if its application has failed the health check for too
-    long. It also hands over if it has lost the Kubernetes API: it then cannot set the label, and Kubernetes will soon
-    mark the pods of a node without the API as not Ready. A pause blocks all three. A drained leader always hands over.
- 2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays.
+ 1. *Cause.* The leader is *broken* if its pod is not Ready or does not match the selector, or if its application has
+    failed the health check for too long. It also hands over if it has lost the Kubernetes API: it then cannot set the
+    label, and Kubernetes will soon mark the pods of a node without the API as not Ready. Lesser causes are a full
+    volume and a preferred member. A pause blocks all of these. A drained leader always hands over.
+ 2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays. A
+    leader that is neither broken nor drained hands over only to a member that can serve.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
     Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, a leader that
     has not been Ready since its election therefore does not hand over to a pod that led in the last `ROLE_CHANGE_S`.
- 4. *Back-off.* Leadership itself may break an application, for example if the traffic overloads it. So only the first
-    handover of a broken leader is immediate. The wait doubles with each further one in the cluster, up to
-    `MAX_BACK_OFF_S`. It is reset if `CALM_S` passes after the wait without a handover.
- 5. *No back-off if leading cannot be the reason.* That is so if the leader is drained or has lost the API, or if it was
-    already broken at its election and the successor is fit. Such handovers do not lengthen the back-off either. An
-    application cannot cause a cycle of them, because the successor works at its own election.
+ 4. *Back-off.* Leadership itself may break an application, for example if the traffic overloads it. If leaders keep
+    breaking within `SETTLED_S` of their election, only the first of them hands over immediately. The wait doubles with
+    each further one, up to `MAX_BACK_OFF_S`. It is reset if `SETTLED_S` passes after the wait without such a handover.
+ 5. *No back-off if leading cannot be the reason.* That is so if the leader is drained, has lost the API, does not match
+    the selector, or has worked for `SETTLED_S`. It is also so if the leader was already broken at its election and the
+    successor is fit. An application cannot cause a cycle of those, because the successor works at its own election. A
+    leader with only a lesser cause can afford to wait for the back-off, but does not lengthen it.
  6. *Back to the holder.* If the previous leader still holds the label and is fit, an unready leader hands over to it at
     once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/hold.py`).
 
-`tests/unit/handover/test_model.py` tests these rules against simulated applications.
+The tests `test_model.py` and `test_promise.py` in `tests/unit/handover/` run these rules against simulated pods.
 """
 
 import math
@@ -33,20 +36,18 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.handover.health_history import ROLE_CHANGE_S
-from raftq_k8s.handover.transfer_target import Peer, PodHealth, choose_successor
+from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import backoff
 
 FIRST_BACK_OFF_S: Final = 10.0
-MAX_BACK_OFF_S: Final = 600.0
-CALM_S: Final = 600.0
-"""Length of the quiet period, in seconds, that resets the back-off between leadership handovers.
+MAX_BACK_OFF_S: Final = 60.0
+SETTLED_S: Final = 60.0
+"""Seconds for which a leader must have worked, so that a later failure is not blamed on its leading.
 
-The period starts at the end of the last back-off delay, and must pass without a handover.
-
-This value and `MAX_BACK_OFF_S` are twice the kubelet's longest restart back-off (five minutes). If an application needs
-even longer to recover from a role change, leadership may move repeatedly.
+Failed probes take up to 30 seconds to show by default. The value must be at least `MAX_BACK_OFF_S`, or the handovers of
+settled leaders could follow each other faster than the back-off allows.
 """
 STARTUP_S: Final = 10.0
 """Grace period, in seconds, for a newly started leader's pod to become Ready.
@@ -61,10 +62,13 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """The health and recent history of the leader, as input to `decide_handover`."""
 
     pod: PodHealth | None
-    """State of the leader's pod. `None` if it is unknown, or if handovers based on pod readiness are disabled."""
+    """State of the leader's pod. See `Peer.pod`."""
     application_failed: bool = False
     """Whether the application's health check has been failing for longer than the configured tolerance."""
     has_lost_api: bool = False
+    volume_full: bool = False
+    preferred: MemberId | None = None
+    """The member that has been preferred to this leader for long enough."""
     drained: bool = False
     paused: bool = False
     ready_as_follower: bool = False
@@ -75,7 +79,7 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds since the leader's pod was last Ready. Infinite if this process has never seen the pod Ready."""
     label_holder: MemberId | None = None
     """The previous leader, while this leader postpones the fence because that member holds the label."""
-    leader_for_s: float = math.inf
+    leader_for_s: float = 0.0
     member_for_s: float = math.inf
     """Approximate number of seconds for which this process has been part of the cluster.
 
@@ -87,8 +91,13 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
         return self.unready_for_s > self.leader_for_s
 
     @property
-    def was_elected_broken(self) -> bool:
-        return self.was_elected_unready or self.unhealthy_for_s > self.leader_for_s
+    def is_broken(self) -> bool:
+        return self.application_failed or (self.pod is not None and not self.pod.ready)
+
+    @property
+    def worked_for_s(self) -> float:
+        """Seconds from the election until the pod or the application broke. Negative if it was already broken."""
+        return self.leader_for_s - max(self.unready_for_s, self.unhealthy_for_s)
 
 
 class StayReason(StrEnum):
@@ -130,15 +139,18 @@ class HandOver(msgspec.Struct, frozen=True):
 
 
 def find_causes(leader: LeaderHealth) -> list[TransferCause]:
-    """Return the reasons why the leader should hand over. Those without a back-off come first.
+    """Return the reasons why the leader should hand over. The most urgent one comes first.
 
     The readiness of a terminating pod is ignored, because the agent hands over anyway when it shuts down.
     """
     applies = {
         TransferCause.SHUTDOWN: leader.drained,
         TransferCause.API_UNREACHABLE: leader.has_lost_api,
+        TransferCause.POD_NOT_SELECTED: leader.pod == UNSELECTED,
         TransferCause.APPLICATION_UNHEALTHY: leader.application_failed,
         TransferCause.POD_NOT_READY: leader.pod == PodHealth(ready=False) and not leader.application_failed,
+        TransferCause.DISK_FULL: leader.volume_full,
+        TransferCause.PREFERENCE: leader.preferred is not None,
     }
     return [cause for cause in applies if applies[cause]]
 
@@ -146,19 +158,21 @@ def find_causes(leader: LeaderHealth) -> list[TransferCause]:
 def decide_handover(
     leader: LeaderHealth, peers: Sequence[Peer], handover_ages_s: Iterable[float]
 ) -> HandOver | KeepLeadership | None:
-    """Decide whether an unhealthy leader should transfer its leadership, and to which of `peers`.
+    """Decide whether the leader should transfer its leadership, and to which of `peers`.
 
-    Return `None` if the leader is healthy. `handover_ages_s` contains the seconds since each recent handover in the
-    cluster that counts towards the back-off.
+    Return `None` if nothing is wrong with the leader and it stays. `handover_ages_s` contains the seconds since each
+    recent handover in the cluster that counts towards the back-off.
     """
     in_back_off = back_off_left_s(handover_ages_s) > 0
     staying = [peer for peer in peers if not (peer.pod and peer.pod.terminating)]
-    decision = None
+    refusal = None
     for cause in find_causes(leader):
         decision = _decide_for(cause, leader, staying, in_back_off)
         if isinstance(decision, HandOver):
-            break
-    return decision
+            return decision
+        if cause is not TransferCause.PREFERENCE and refusal in (None, KeepLeadership(StayReason.API_UNAVAILABLE)):
+            refusal = decision
+    return refusal
 
 
 def _decide_for(
@@ -174,13 +188,19 @@ def _decide_for(
             return KeepLeadership(StayReason.STARTING)
         if _may_become_ready_by_leading(leader, peers):
             peers = [peer for peer in peers if peer.since_leading_s >= ROLE_CHANGE_S]
+    if cause is TransferCause.PREFERENCE:
+        peers = [peer for peer in peers if peer.name == leader.preferred]
+    if _needs_serving_successor(cause, leader, peers):
+        peers = [peer for peer in peers if peer.can_serve]
     successor = choose_successor(peers, cause)
     if successor is None:
         is_about_api = cause is TransferCause.API_UNREACHABLE
         return KeepLeadership(StayReason.API_UNAVAILABLE if is_about_api else StayReason.NO_SUCCESSOR)
     if not _needs_back_off(cause, leader, successor):
         return HandOver(successor.name, cause, adds_back_off=False)
-    return KeepLeadership(StayReason.BACK_OFF) if in_back_off else HandOver(successor.name, cause)
+    if in_back_off:
+        return KeepLeadership(StayReason.BACK_OFF)
+    return HandOver(successor.name, cause, adds_back_off=leader.is_broken)
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
@@ -191,7 +211,7 @@ def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
     """
     repeats, previous_age_s, wait_s = 0, math.inf, 0.0
     for age_s in sorted(handover_ages_s, reverse=True):
-        repeats = repeats + 1 if previous_age_s - age_s < wait_s + CALM_S else 1
+        repeats = repeats + 1 if previous_age_s - age_s < wait_s + SETTLED_S else 1
         previous_age_s, wait_s = age_s, backoff(repeats, FIRST_BACK_OFF_S, MAX_BACK_OFF_S)
     return max(0.0, wait_s - previous_age_s)
 
@@ -200,12 +220,21 @@ def _awaits_first_probe(leader: LeaderHealth) -> bool:
     return math.isinf(leader.unready_for_s) and leader.member_for_s < STARTUP_S
 
 
+def _followers_can_be_ready(leader: LeaderHealth, peers: Sequence[Peer]) -> bool:
+    return leader.ready_as_follower or any(peer.ready_as_follower for peer in peers)
+
+
 def _may_become_ready_by_leading(leader: LeaderHealth, peers: Sequence[Peer]) -> bool:
-    followers_can_be_ready = leader.ready_as_follower or any(peer.ready_as_follower for peer in peers)
-    return leader.was_elected_unready and not followers_can_be_ready
+    return leader.was_elected_unready and not _followers_can_be_ready(leader, peers)
+
+
+def _needs_serving_successor(cause: TransferCause, leader: LeaderHealth, peers: Sequence[Peer]) -> bool:
+    if cause is TransferCause.POD_NOT_SELECTED:  # a Service with another selector may still route to the leader
+        return _followers_can_be_ready(leader, peers)
+    return not (leader.is_broken or leader.drained)
 
 
 def _needs_back_off(cause: TransferCause, leader: LeaderHealth, successor: Peer) -> bool:
-    if cause in (TransferCause.SHUTDOWN, TransferCause.API_UNREACHABLE):
+    if cause in (TransferCause.SHUTDOWN, TransferCause.API_UNREACHABLE, TransferCause.POD_NOT_SELECTED):
         return False
-    return not (leader.was_elected_broken and successor.is_fit)
+    return not successor.is_fit if leader.worked_for_s < 0 else leader.worked_for_s < SETTLED_S

@@ -1,6 +1,6 @@
-"""Collects what the leader knows about the other voters, so that `handover/transfer_target.py` can choose a successor.
+"""Collects what the leader knows about the other voters, so that `transfer_target.py` can choose a successor.
 
-The facts come from Raft, from the pod watch, and from the members themselves (`handover/peer_health.py`).
+The facts come from Raft, from the pod watch, and from the members themselves (`peer_health.py`).
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from typing import Final, Protocol, TypeAlias
 import msgspec
 
 from raftq_k8s.handover.peer_health import PeerHealth
-from raftq_k8s.handover.transfer_target import READY, Peer, PodHealth, choose_successor, connected_voters
+from raftq_k8s.handover.transfer_target import READY, UNSELECTED, Peer, PodHealth, choose_successor, connected_voters
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.node.raftq import Raftq
@@ -68,21 +68,24 @@ class Successors:
         follows_readiness: bool,
         has_health_check: bool,
         ask: AskPeer,
+        rank: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False),
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`readiness` is `None` without Kubernetes. With a health check, a silent member counts as unhealthy."""
+        """`readiness` is `None` without Kubernetes. With a health check, a silent member counts as unhealthy.
+
+        `rank` returns the value of `Peer.preference` for a member.
+        """
         self._node = node
         self._member = member
         self.readiness = readiness
         self.follows_readiness = follows_readiness
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._ask = ask
+        self._rank = rank
         self._clock = clock
         self._reread_at = -math.inf
         self._attempts: dict[MemberId, tuple[Term, float]] = {}
         """The term and time of the last transfer to each member. It has failed if no other member has led since."""
-        self.preference: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False)
-        """Returns the value of `Peer.preference` for a member."""
 
     async def choose(self, cause: TransferCause) -> MemberId:
         """Return the target for a transfer that is about to start. If that fails, the next call prefers another member.
@@ -92,8 +95,7 @@ class Successors:
         leadership = self._node.leadership()
         if leadership.role != "leader":
             raise NotLeader(leadership.leader)
-        answers, _ = await asyncio.gather(self.ask(), self._reread_unready_pods())
-        successor = choose_successor(self.peers(answers), cause)
+        successor = choose_successor(self.peers(await self.ask_quickly()), cause)
         if successor is None:
             raise InvalidTransferTarget("cannot transfer leadership because no other voter is connected and may lead")
         self.record_attempt(successor.name)
@@ -102,7 +104,12 @@ class Successors:
     def record_attempt(self, successor: MemberId) -> None:
         self._attempts[successor] = self._node.leadership().term, self._clock()
 
-    async def ask(self, timeout_s: float = SHORT_WAIT_S, *, check_api: bool = False) -> Answers:
+    async def ask_quickly(self) -> Answers:
+        """Query the members for a transfer that must not wait for anything, and list the pods if that may help."""
+        answers, _ = await asyncio.gather(self.ask(SHORT_WAIT_S), self._reread_unready_pods())
+        return answers
+
+    async def ask(self, timeout_s: float, *, check_api: bool = False) -> Answers:
         """Query the health of all connected members. The result omits those that do not answer."""
         asked = {
             each.name: self._ask(each.http_address, timeout_s, check_api=check_api)
@@ -124,25 +131,26 @@ class Successors:
             return msgspec.structs.replace(
                 peer,
                 may_lead=answer.may_lead,
-                pod=self._pod(peer.name, answer),
+                pod=self.pod(peer.name, answer.pod_ready),
                 application_healthy=answer.application_healthy,
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
                 answered=peer.name in answers,
                 outdated=readiness is not None and readiness.revision(peer.name) == readiness.revision(self._member),
-                preference=self.preference(peer.name),
+                preference=self._rank(peer.name),
                 since_leading_s=time.time() - led_until.get(peer.name, -math.inf),
                 since_attempt_s=now - tried_at.get(peer.name, -math.inf),
             )
 
         return [complete(peer) for peer in connected_voters(self._member, self._node.members.statuses())]
 
-    def _pod(self, name: MemberId, answer: PeerHealth) -> PodHealth | None:
+    def pod(self, name: MemberId, reported_ready: bool | None = None) -> PodHealth | None:
+        """Return the value of `Peer.pod` for any member. `reported_ready` is the member's own view of its pod."""
         pod = None if self.readiness is None else self.readiness.health(name)
-        if not self.follows_readiness:
+        if not self.follows_readiness and pod != UNSELECTED:
             return PodHealth(ready=True, terminating=pod is not None and pod.terminating)
-        if self.readiness is not None and self.readiness.has_lost_api and answer.pod_ready is not None:
-            return PodHealth(answer.pod_ready)
+        if self.readiness is not None and self.readiness.has_lost_api and reported_ready is not None:
+            return PodHealth(reported_ready)
         return pod
 
     async def _reread_unready_pods(self) -> None:

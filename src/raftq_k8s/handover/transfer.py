@@ -1,5 +1,6 @@
-"""What the core knows of an application that the agent starts and stops (see `features/application/`)."""
+"""Makes one attempt to transfer the leadership. `controller.py` decides when to make or repeat an attempt."""
 
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Protocol
 
@@ -10,6 +11,8 @@ from raftq_k8s.raft.types import MemberId
 
 
 class Application(PromotedApplication, Protocol):
+    """What the core knows of an application that the agent starts and stops (see `features/application/`)."""
+
     def suspended(self) -> AbstractAsyncContextManager[None]:
         """Keep the application stopped during the `with` block."""
 
@@ -17,9 +20,29 @@ class Application(PromotedApplication, Protocol):
         """Stop the application permanently and release its lease."""
 
 
-async def suspend_and_transfer(
-    node: Raftq, application: Application | None, target: MemberId | None, timeout_s: float, cause: TransferCause
-) -> MemberId:
-    """Call `Raftq.transfer_leadership` with the application stopped, so that the successor's can start at once."""
-    async with nullcontext() if application is None else application.suspended():
-        return await node.transfer_leadership(target, timeout_s, cause=cause)
+class Transfers:
+    def __init__(self, node: Raftq, application: Application | None = None) -> None:
+        self._node = node
+        self._application = application
+        self._listeners: list[Callable[[MemberId], object]] = []
+        self.in_progress = 0
+
+    def subscribe(self, listener: Callable[[MemberId], object]) -> None:
+        """Call `listener` with the target whenever a transfer is about to start."""
+        self._listeners.append(listener)
+
+    async def attempt(self, target: MemberId, cause: TransferCause, timeout_s: float) -> MemberId:
+        """Call `Raftq.transfer_leadership`, with the application stopped so that the successor's can start at once.
+
+        If `target` is no connected voter, the transfer cannot succeed, so the application keeps running.
+        """
+        status = self._node.status()
+        is_possible = target in status.connected and target != status.member
+        self.in_progress += 1
+        try:
+            async with self._application.suspended() if self._application and is_possible else nullcontext():
+                for listener in self._listeners if is_possible else ():
+                    listener(target)
+                return await self._node.transfer_leadership(target, timeout_s, cause=cause)
+        finally:
+            self.in_progress -= 1

@@ -1,22 +1,26 @@
 """Chooses the next leader when this member gives up its leadership.
 
-A member is *fit* if it may lead, has caught up, has room on its volume, has a Ready pod that is not terminating, passes
-its health check, and has not lost the Kubernetes API. What the successor needs depends on the cause of the transfer:
+A member *can serve* if it may lead, has caught up, has a Ready pod that matches the selector and is not terminating,
+passes its health check, and has not lost the Kubernetes API. It is *fit* if it also has room on its volume. What the
+successor needs depends on the cause of the transfer:
 
 - At a shutdown or a client's request, the leader must go, so any member that may lead is acceptable.
-- After a failed health check, the successor needs neither a Ready pod nor the API. Some applications are Ready only
-  while they lead, and some clients find the leader without a Service.
-- In all other cases the successor must be fit, because a new leader would not help otherwise.
+- If the leader's pod is not Ready, or the leader has lost the API, the successor must be able to serve.
+- After a failed health check, and if the leader's pod does not match the selector, the successor needs neither a Ready
+  pod nor the API. Some applications are Ready only while they lead, and some clients find the leader without a Service.
+- If the leader's volume is full, the successor needs room on its own. A preferred leader must be fit.
 
 The acceptable members are compared by these criteria, and the first difference decides:
 
- 1. Prefer a member that is fit, or comes closest. One that has just failed to take over is worse than an unready one.
- 2. Avoid a member that has failed to take over, and above all the one that failed last.
- 3. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
- 4. Avoid a member that does not answer, because it may have just failed.
- 5. If the application is at fault, prefer the member that led least recently, so that a working one is found quickly.
- 6. Follow the configured preference: first priority, then zone.
- 7. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
+ 1. Prefer a member that can serve, or comes closest. One that has just failed to take over ranks below an unready
+    one.
+ 2. Prefer a member with room on its volume.
+ 3. Avoid a member that has failed to take over, and above all the one that failed last.
+ 4. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
+ 5. Avoid a member that does not answer, because it may have just failed.
+ 6. If the application is at fault, prefer the member that led least recently, so that a working one is found quickly.
+ 7. Follow the configured preference: first priority, then zone.
+ 8. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
 """
 
 import math
@@ -41,9 +45,12 @@ class PodHealth(msgspec.Struct, frozen=True):
 
     ready: bool
     terminating: bool = False
+    selected: bool = True
+    """False if the pod does not match the selector of the agents' pods. It then never counts as Ready."""
 
 
 READY: Final = PodHealth(ready=True)
+UNSELECTED: Final = PodHealth(ready=False, selected=False)
 
 
 class Peer(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,8 +80,12 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds since the current leader last tried to hand over to this voter. Infinite if it has not tried."""
 
     @property
-    def is_fit(self) -> bool:
+    def can_serve(self) -> bool:
         return self.may_lead and not any((*_serving_defects(self), *_routing_defects(self)))
+
+    @property
+    def is_fit(self) -> bool:
+        return self.can_serve and not self.volume_full
 
 
 def connected_voters(me: MemberId, members: Iterable[MemberStatus]) -> list[Peer]:
@@ -100,18 +111,22 @@ def _is_acceptable(peer: Peer, cause: TransferCause) -> bool:
     match cause:
         case TransferCause.SHUTDOWN | TransferCause.REQUESTED:
             return peer.may_lead
-        case TransferCause.APPLICATION_UNHEALTHY:
+        case TransferCause.APPLICATION_UNHEALTHY | TransferCause.POD_NOT_SELECTED:
             return peer.may_lead and not any(_serving_defects(peer))
+        case TransferCause.POD_NOT_READY:
+            return peer.can_serve
         case TransferCause.API_UNREACHABLE:  # an idle member may not have noticed yet that the API is down for all
-            return peer.is_fit and peer.reaches_api is True
-        case _:
+            return peer.can_serve and peer.reaches_api is True
+        case TransferCause.DISK_FULL:  # the application may be failing everywhere because the leader refuses writes
+            return peer.may_lead and peer.caught_up and not peer.volume_full and peer.pod != UNSELECTED
+        case TransferCause.PREFERENCE:
             return peer.is_fit
 
 
 def _serving_defects(peer: Peer) -> tuple[bool, ...]:
     """Return what would keep the peer from working as the leader, with the worst defect first."""
-    terminating = peer.pod is not None and peer.pod.terminating
-    return not peer.caught_up, peer.volume_full, terminating, not peer.application_healthy
+    pod = peer.pod or READY
+    return not peer.caught_up, pod.terminating, not pod.selected, not peer.application_healthy
 
 
 def _routing_defects(peer: Peer) -> tuple[bool, ...]:
@@ -127,6 +142,7 @@ def _rank(peer: Peer, cause: TransferCause) -> tuple[object, ...]:
         *_serving_defects(peer),
         peer.since_attempt_s < _JUST_FAILED_S,
         *_routing_defects(peer),
+        peer.volume_full,
         -peer.since_attempt_s,
         peer.outdated and cause is TransferCause.SHUTDOWN,
         not peer.answered,

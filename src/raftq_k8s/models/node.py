@@ -111,6 +111,7 @@ class TransferCause(StrEnum):
     PREFERENCE = "preference"
     DISK_FULL = "disk-full"
     API_UNREACHABLE = "api-unreachable"
+    POD_NOT_SELECTED = "pod-not-selected"
 
     @property
     def description(self) -> str:
@@ -125,6 +126,7 @@ _CAUSES: Final = {
     TransferCause.PREFERENCE: "another member is preferred",
     TransferCause.DISK_FULL: "the leader's disk was full",
     TransferCause.API_UNREACHABLE: "the leader could not reach the Kubernetes API",
+    TransferCause.POD_NOT_SELECTED: "the leader's pod no longer matched the selector",
 }
 
 
@@ -150,8 +152,8 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`,
-    `disk-full` or `api-unreachable`. `None` if this was not a transfer. Only the previous leader knows the cause, so
-    the value is also `None` unless that member contributed to this history.
+    `disk-full`, `api-unreachable` or `pod-not-selected`. `None` if this was not a transfer. Only the previous leader
+    knows the cause, so the value is also `None` unless that member contributed to this history.
     """
 
 

@@ -124,6 +124,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     snapshots: SnapshotBounds = DEFAULT_SNAPSHOT_BOUNDS
     volume: str = "the volume"
     """Location of the volume, for log messages."""
+    resign_if_disk_full: bool = True
 
 
 class TransportLimits(msgspec.Struct, frozen=True):

@@ -302,7 +302,7 @@ class Driver:
             consensus.set_eligible(eligible, now)
 
     def observe_term(self, term: Term, now: Instant) -> None:
-        """Handle a Raft term from an external source, such as a pod annotation.
+        """Handle a Raft term that was recorded outside of the cluster.
 
         A higher term is adopted, unless it is implausibly high.
         """
@@ -312,7 +312,7 @@ class Driver:
             consensus.observe_term(term, now)
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """Handle the result of reading the cluster's initial configuration from an external store, such as a ConfigMap.
+        """Handle the result of reading the cluster's initial configuration from an external store.
 
         The result is ignored if this node already belongs to a cluster.
         """
@@ -360,7 +360,7 @@ class Driver:
         is_full = self._snapshots.is_disk_full
         if is_full != self._reported_full:
             self._reported_full = is_full
-            self._resign_at = now if is_full else FOREVER
+            self._resign_at = now if is_full and self._config.resign_if_disk_full else FOREVER
             self._hello_changed = True
             self._log_messages.append(describe_disk_full(is_full, self._snapshots.disk_space))
 

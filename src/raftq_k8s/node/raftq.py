@@ -96,6 +96,7 @@ class Raftq:
         trace: Path | None = None,
         snapshots: SnapshotBounds | None = None,
         clock: Callable[[], Instant] = boottime,
+        resign_if_disk_full: bool = True,
     ) -> None:
         """Create a node without starting it.
 
@@ -104,6 +105,7 @@ class Raftq:
 
         `bootstrap_rule` overrides `options.bootstrap`. `http_address` (`host:port`) is advertised to the other members.
         If `trace` is set, all inputs of the node, including commands, are recorded in that file for replay.
+        If `resign_if_disk_full` is false, a leader with a full disk stays until you call `transfer_leadership`.
         """
         if not all(hasattr(options, field) for field in RaftqOptions.__struct_fields__):
             raise arguments.invalid("options", options, "a RaftqOptions object")
@@ -135,6 +137,7 @@ class Raftq:
         self._trace = Path(trace) if trace else None
         self._snapshot_bounds = snapshots or default_snapshot_bounds(options)
         self._clock = clock
+        self._resign_if_disk_full = arguments.flag(resign_if_disk_full)
         self._event_bus = bus.EventBus()
         self._event_bus_transport: EventBusTransport | None = None
         if transport is None:
@@ -148,8 +151,6 @@ class Raftq:
         self._known_nodes: dict[MemberId, RaftNode] = {}
         self._failure: asyncio.Future[None] | None = None
         self._stage = _Stage.UNSTARTED
-        self.on_transfer: Callable[[], None] = lambda: None
-        """Called when `transfer_leadership` has started a transfer. It is meant for the agent, and must not raise."""
         self._running: RunningNode | None = None
         """The `RunningNode`, or `None` until startup has completed. It remains set after the node stops."""
         self._opened = contextlib.AsyncExitStack()
@@ -426,7 +427,6 @@ class Raftq:
         def start(token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
             running.driver.transfer_leadership(token, target, deadline, now)
             running.driver.failovers.transfer_cause = known_cause
-            self.on_transfer()
 
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:
@@ -445,7 +445,7 @@ class Raftq:
         running.enqueue(partial(running.driver.set_eligible, arguments.flag(eligible)))
 
     def observe_term(self, term: Term) -> None:
-        """Tell this node about a Raft term from an external source, such as a pod annotation.
+        """Tell this node about a Raft term that was recorded outside of the cluster.
 
         If the term is higher than the current one, this node adopts it and becomes a follower. An implausibly high term
         is ignored.
@@ -571,6 +571,7 @@ class Raftq:
             max_command_bytes=limits.max_command_bytes,
             snapshots=self._snapshot_bounds,
             volume=volume.location,
+            resign_if_disk_full=self._resign_if_disk_full,
         )
         if self._trace is None:
             return Driver(config, self.state, self._transport.connected, self._clock())

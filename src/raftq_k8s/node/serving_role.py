@@ -59,9 +59,9 @@ def leads_for_sure(status: ReportedQuorum) -> bool:
 
 
 class PromotedApplication(Protocol):
-    """The user's application in this pod.
+    """The user's application beside this member.
 
-    The pod gets the leader label only after the application has switched to its leader role.
+    The member serves clients as the leader only after the application has switched to its leader role.
     """
 
     def promoted_in(self) -> Term | None:
@@ -107,7 +107,7 @@ async def watch_serving_role(
 async def _watch_leadership(node: Raftq, on_change: Callable[[], None]) -> None:
     leadership = node.leadership()
     on_change()
-    # The process may outlive the node, so a last `on_change` is needed to withdraw the label and the address.
+    # The process may outlive the node, so a last `on_change` must announce that the member no longer serves.
     with contextlib.suppress(NotStarted):
         while True:
             leadership = await node.next_leadership(leadership)

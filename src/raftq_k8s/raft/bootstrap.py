@@ -70,7 +70,7 @@ class NoRecord(msgspec.Struct, frozen=True, tag="none"):
     """Lookup result: the ConfigMap contains no bootstrap record."""
 
     highest_term: Term = NO_TERM
-    """Highest Raft term found in the ConfigMap or in pod annotations. A new cluster starts at a higher term."""
+    """Highest Raft term that is recorded outside of the volumes. A new cluster starts at a higher term."""
 
 
 class RecordFound(msgspec.Struct, frozen=True, tag="found"):

@@ -279,7 +279,7 @@ class Consensus:
         handshake.rejected_by(self.state, peer, rejection, now)
 
     def observe_term(self, term: Term, now: Instant) -> None:
-        """Handle a term that was seen outside of Raft, for example in a pod annotation.
+        """Handle a term that was seen outside of Raft.
 
         If the term is higher than the current one, adopt it and step down, so that the next election uses a term above
         it. A term that is more than `MAX_TERM_JUMP` ahead is ignored.

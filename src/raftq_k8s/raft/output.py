@@ -118,8 +118,7 @@ class LeadershipState(msgspec.Struct, frozen=True):
     term: Term
     leader: MemberId | None
     established: bool
-    """Whether this node is the leader and has committed an entry in its term. Only then may its pod get the leader
-    label."""
+    """Whether this node is the leader and has committed an entry in its term. Only then may it serve clients."""
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, gc=False):

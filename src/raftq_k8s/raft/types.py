@@ -13,7 +13,7 @@ TransferId = NewType("TransferId", int)
 """Sequence number of a leadership transfer within one leader's term."""
 
 MemberId = NewType("MemberId", str)
-"""Name of a member, such as the pod name `raftq-0`. It stays the same across restarts and address changes."""
+"""Name of a member, such as `raftq-0`. It stays the same across restarts and address changes."""
 
 ClusterId = NewType("ClusterId", str)
 Incarnation = NewType("Incarnation", str)
@@ -38,9 +38,9 @@ NO_TRANSFER = TransferId(0)
 """Stands for no leadership transfer. It is lower than every transfer id."""
 
 MAX_TERM_JUMP = 1 << 32
-"""Largest increase of the Raft term that a node accepts from an outside source, such as a pod annotation.
+"""Largest increase of the Raft term that a node accepts from an outside source.
 
 It is also the upper limit of a cluster's first term, and of the generation and protocol versions in a handshake.
 
-The limit keeps anyone who can edit a pod from jumping to the highest possible term.
+The limit keeps anyone who can write to that source from jumping to the highest possible term.
 """

@@ -11,10 +11,11 @@ from hypothesis import strategies as st
 
 from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
 from raftq_k8s.handover.health_history import ApiContact, ReadinessHistory
-from raftq_k8s.handover.transfer_target import Peer, PodHealth, choose_successor
+from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
+CONFIRMED_BY_A_LIST = {"pod-not-ready", "pod-not-selected", "disk-full", "preference"}
 
 
 @dataclass(eq=False)
@@ -24,8 +25,14 @@ class SimulatedPod:
     """When it is probed, within the period."""
     nofailover: bool = False
     priority: int = 0
+    in_zone: bool = False
     refuses_transfers: bool = False
     """It does not take over, and does not say so beforehand."""
+    silent: bool = False
+    """It does not answer the leader's query about its health in time."""
+    lagging: bool = False
+    volume_full: bool = False
+    selected: bool = True
     revision: int = 0
     created_at: float = 0
     drained: bool = False
@@ -41,13 +48,19 @@ class SimulatedPod:
     # The agent's memory
     started_at: float = 0
     seems_ready: bool | None = False
+    seems_selected: bool = True
     must_list: bool = False
+    handovers: list[float] = field(default_factory=list)
     contact: ApiContact = field(default_factory=ApiContact)
     history: ReadinessHistory = field(default_factory=lambda: ReadinessHistory(0))
 
     @property
     def has_api(self):
         return self.api_lost_at == math.inf
+
+    @property
+    def works(self):
+        return self.ready and self.selected and self.unhealthy_since == math.inf
 
     @property
     def may_lead(self):
@@ -65,7 +78,8 @@ class Cluster:
         self.paused = False
         self.api_is_frozen = False
         """Connections to a frozen API server stay open, so only the periodic list notices it."""
-        self.handovers, self.backed_off, self.attempts = [], [], {}
+        self.handovers, self.attempts = [], {}
+        self.preferred = self.label_holder = None
         self.decision = None
         self.leader = self.labelled = self.pods[0]
         self.leader.leads, self.elected_at = True, 0
@@ -79,6 +93,7 @@ class Cluster:
                 self._probe(pod, works(pod, self.now - pod.role_changed_at))
                 self._watch(pod)
             self._decide()
+            self.label_holder = None
             if self.leader.has_api:
                 self.labelled = None if self.leader.drained else self.leader
             elif self.labelled is not None and self.labelled.has_api:
@@ -88,23 +103,20 @@ class Cluster:
         previous = self.leader
         previous.leads, previous.role_changed_at, previous.led_until = False, self.now, self.now
         self.leader, self.elected_at, self.attempts = pod, self.now, {}
+        self.preferred = self.label_holder = None
         pod.leads, pod.role_changed_at = True, self.now
         self._observe(previous)
         self._observe(pod)
 
-    def transfer(self, cause):
-        """Make one attempt at a planned transfer."""
-        peers = self._peers()
-        if cause is TransferCause.PREFERENCE:
-            peers = [peer for peer in peers if peer.preference[0] > self.leader.priority]
-        if (successor := choose_successor(peers, cause)) is not None:
+    def transfer_on_request(self):
+        if (successor := choose_successor(self._peers(), TransferCause.REQUESTED)) is not None:
             self._try_transfer(successor.name)
 
     def restart(self, pod):
         """Restart the agent. A terminating pod is replaced."""
         pod.created_at = self.now if pod.terminating else pod.created_at
         pod.drained = pod.terminating = pod.ready = pod.seems_ready = False
-        pod.started_at, pod.must_list = self.now, True
+        pod.started_at, pod.must_list, pod.handovers = self.now, True, []
         pod.contact, pod.history = ApiContact(), ReadinessHistory(self.now)
 
     def _probe(self, pod, works):
@@ -118,10 +130,13 @@ class Cluster:
             pod.ready_until = self.now
 
     def _watch(self, pod):
-        seems_ready = pod.ready
+        seems_ready = pod.ready and pod.selected
+        if pod.has_api:
+            pod.seems_selected = pod.selected
         if pod.must_list or not pod.has_api:
             self._list_if_due(pod)
-            seems_ready = None if pod.contact.is_lost(self.now) else pod.ready if pod.has_api else pod.seems_ready
+            seems_ready = seems_ready if pod.has_api else pod.seems_ready
+            seems_ready = None if pod.contact.is_lost(self.now) else seems_ready
         if seems_ready != pod.seems_ready:
             pod.seems_ready = seems_ready
             self._observe(pod)
@@ -141,31 +156,39 @@ class Cluster:
 
     def _peer(self, pod):
         self._observe(pod)
-        ready = pod.ready if self.leader.has_api else pod.seems_ready
+        ready = pod.ready if self.leader.has_api else None if pod.silent else pod.seems_ready
+        health = None if ready is None else PodHealth(ready, pod.terminating)
         return Peer(
             name=pod.name,
-            may_lead=pod.may_lead,
-            pod=None if ready is None else PodHealth(ready, pod.terminating),
+            caught_up=not pod.lagging,
+            volume_full=pod.volume_full,
+            may_lead=pod.may_lead or pod.silent,
+            pod=UNSELECTED if self.leader.has_api and not pod.selected else health,
             application_healthy=pod.unhealthy_since == math.inf,
-            reaches_api=pod.contact.reaches_api(self.now),
-            ready_as_follower=pod.history.ready_as_follower,
+            reaches_api=None if pod.silent else pod.contact.reaches_api(self.now),
+            ready_as_follower=pod.history.ready_as_follower and not pod.silent,
+            answered=not pod.silent,
             outdated=pod.revision == self.leader.revision,
-            preference=(pod.priority, False),
+            preference=(pod.priority, pod.in_zone),
             since_leading_s=self.now - pod.led_until,
             since_attempt_s=self.now - self.attempts.get(pod.name, -math.inf),
         )
 
     def _decide(self):
         pod, self.decision = self.leader, None
+        health = PodHealth(pod.seems_ready, pod.terminating) if pod.seems_selected else UNSELECTED
         leader = LeaderHealth(
-            pod=None if pod.seems_ready is None else PodHealth(pod.seems_ready, pod.terminating),
+            pod=None if pod.seems_ready is None else health,
             application_failed=self.now - pod.unhealthy_since >= UNHEALTHY_AFTER_S,
             has_lost_api=pod.contact.is_lost(self.now),
+            volume_full=pod.volume_full,
+            preferred=self.preferred and self.preferred.name,
             drained=pod.drained,
             paused=self.paused,
             ready_as_follower=pod.history.ready_as_follower,
             unhealthy_for_s=max(0, self.now - pod.unhealthy_since),
             unready_for_s=pod.history.unready_for_s(self.now),
+            label_holder=self.label_holder and self.label_holder.name,
             leader_for_s=self.now - self.elected_at - 0.5,  # within a step, the election comes after the probes
             member_for_s=self.now - pod.started_at,
         )
@@ -173,27 +196,33 @@ class Cluster:
             return
         for each in self.pods:
             each.must_list |= leader.has_lost_api
-        self.decision = decide_handover(leader, self._peers(), [self.now - at for at in self.backed_off[-16:]])
+        ages_s = [self.now - at for each in self.pods if each.leads or not each.silent for at in each.handovers[-16:]]
+        self.decision = decide_handover(leader, self._peers(), ages_s)
         if isinstance(self.decision, HandOver):
             self._hand_over(self.decision)
 
     def _hand_over(self, handover):
-        assert self.leader.drained or not self.paused, "handed over during a pause"
-        if handover.cause is TransferCause.POD_NOT_READY and not self.leader.has_api:  # the confirming list fails
-            self.leader.must_list = True
-        elif handover.cause is TransferCause.API_UNREACHABLE and self.leader.has_api:  # the confirming list succeeds
-            self.leader.contact.succeeded(self.now)
+        previous, cause = self.leader, handover.cause
+        assert previous.drained or not self.paused, "handed over during a pause"
+        if cause in CONFIRMED_BY_A_LIST and not previous.has_api:
+            previous.must_list = True
+        elif cause is TransferCause.API_UNREACHABLE and previous.has_api:  # the confirming list succeeds
+            previous.contact.succeeded(self.now)
         elif self._try_transfer(handover.successor):
-            needs_ready = handover.cause is TransferCause.POD_NOT_READY
-            assert self.leader.ready or not needs_ready, "handed over to a pod that is no better"
+            served = previous.works and previous.has_api and previous.seems_ready and not previous.drained
+            if served or cause is TransferCause.POD_NOT_READY:
+                assert self.leader.works, "handed over to a pod that is no better"
+            if previous.has_api and not previous.drained:
+                assert self.leader.selected, "handed over to a pod that no Service selects"
             self.handovers.append(self.now)
-            self.backed_off += [self.now] * handover.adds_back_off
+            previous.handovers += [self.now] * handover.adds_back_off
+        self.preferred = None
 
     def _try_transfer(self, name):
         successor = next(pod for pod in self.pods if pod.name == name)
-        assert successor.may_lead, "handed over to a member that may not lead"
+        assert successor.may_lead or successor.silent, "handed over to a member that may not lead"
         self.attempts[name] = self.now
-        if not successor.refuses_transfers:
+        if successor.may_lead and not successor.refuses_transfers:
             self.elect(successor)
         return successor.leads
 

@@ -160,6 +160,12 @@ class FakeKubeApi(InMemoryKubeApi):
         self._changes[plural].append((self._version, change, copy.deepcopy(found)))
         self._tell_watches()
 
+    def relabel(self, name: str) -> None:
+        """Take a pod out of the agents' selector. A watch reports that as a deletion of the pod's previous state."""
+        self.touch(name)
+        self._remember("DELETED", self.pods[name])
+        self.touch(name, labels={"app": "debug"})
+
     def end_watches(self, status: int | None = None) -> None:
         """Close the connections, after an error event if there is a `status`. With 410, later watches must begin with a
         new list."""

@@ -10,6 +10,7 @@ from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.features.context import FeatureContext
+from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
 from tests.support.api.fake_raftq import FakeRaftq
@@ -32,7 +33,8 @@ async def context_for(api, data, *, application=None, **settings):
             settings=operator_settings(resolved_settings(data, **settings), has_application=application is not None),
             client=client,
             manager=Manager(),
-            node=FakeNode(),
+            node=(node := FakeNode()),
+            transfers=Transfers(node),
             discovery=create_autospec(DiscoveryPoller, instance=True),
             application=application,
             begin_shutdown=Mock(),

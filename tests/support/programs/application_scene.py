@@ -141,7 +141,7 @@ class RecordingHook:
 
 
 class Scene:
-    def __init__(self, *, reports=False, stop_timeout=10_000.0, waits_s=30.0):
+    def __init__(self, *, reports=False, stop_timeout=10_000.0, waits_s=30.0, choose_successor=None):
         """`waits_s`: how long a start and a shutdown wait for the end of the application."""
         self.log = []
         self.node = FakeNode()
@@ -151,7 +151,14 @@ class Scene:
         timeouts = HookTimeouts(start=5.0, stop=waits_s, announce=1.0, renew=20.0)
         lease = ApplicationLease(ME, times)
         self.controller = ApplicationController(
-            self.node, "raftq-0", ME, lease, hooks, timeouts, stops_within_ms=times.stops_within_ms
+            self.node,
+            "raftq-0",
+            ME,
+            lease,
+            hooks,
+            timeouts,
+            stops_within_ms=times.stops_within_ms,
+            choose_successor=choose_successor,
         )
         self._task = None
 

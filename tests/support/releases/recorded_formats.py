@@ -295,7 +295,7 @@ FORMATS = {
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,
-    "failovers-3.txt": failovers,
+    "failovers-4.txt": failovers,
     "programs-1.txt": programs,
     "kubernetes-2.txt": kubernetes,
 }

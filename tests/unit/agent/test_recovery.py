@@ -49,6 +49,7 @@ class Member:
             ME,
             ELECTION_TIMEOUT,
             request_restart=self._request_restart,
+            begin_shutdown=print,
             settings={},
             recent_log=RecentLog(),
         )

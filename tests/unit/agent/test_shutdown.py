@@ -2,15 +2,15 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from raftq_k8s.agent.shutdown import Shutdown, ShutdownTimeouts, is_needed_for_quorum
 from raftq_k8s.kube.errors import KubeForbidden
-from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
+from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.status import UNSTARTED
-from raftq_k8s.raft.consensus import InvalidTransferTarget
 from tests.support.waiting import until
 
 LONG = ShutdownTimeouts(quorum=5.0, transfer=5.0, route=5.0, settle=5.0)
@@ -21,15 +21,12 @@ def seen_by_a(*connected, voters=("a", "b", "c")):
 
 
 class FakeNode:
-    """`outcomes` are the results of `transfer_leadership` in order; the last one is repeated."""
+    """The node and its handover controller. A leader's transfer to `successor` ends at the first poll."""
 
-    def __init__(self, *outcomes, connected=("b", "c")):
-        self.outcomes = list(outcomes)
-        self.connected = connected
-        self.leader = None
+    def __init__(self, successor, *, leader="a", connected=("b", "c")):
+        self.successor, self.leader, self.connected = successor, leader, connected
         self.calls = []
-        self.targets = []
-        self.is_handing_over = False
+        self.is_transferring = False
         self.stop_fails = self.release_fails = None
         self.routed = []
         """Whether the Services route to the successor, at each question."""
@@ -40,22 +37,8 @@ class FakeNode:
     def set_eligible(self, eligible):
         self.calls.append(f"eligible: {eligible}")
 
-    async def transfer_leadership(self, target, timeout_s, *, cause):
-        assert (cause, self.is_handing_over) == ("shutdown", False)
-        self.calls.append("transfer")
-        self.targets.append(target)
-        outcome = self.outcomes.pop(0) if len(self.outcomes) > 1 else self.outcomes[0]
-        if isinstance(outcome, Exception):
-            raise outcome
-        if outcome is None:
-            await asyncio.Event().wait()
-        return outcome
-
-    async def choose_successor(self, cause):
-        return "cb"[len(self.targets) % 2]
-
-    def keep_handing_over(self, is_on):
-        self.is_handing_over = is_on
+    def drain(self):
+        self.calls.append("drained")
 
     def shutdown(self, timeouts=LONG):
         async def release():
@@ -64,7 +47,9 @@ class FakeNode:
             self.calls.append("routes released")
 
         async def sleep(seconds):
-            self.calls.append(f"sleep {seconds:g}")
+            self.calls.append("transfer" if seconds == 0.02 else f"sleep {seconds:g}")
+            if self.calls[-1] == "transfer" and self.successor is not None:
+                self.leader, self.is_transferring = self.successor, False
             await asyncio.sleep(0)
 
         async def stop_application():
@@ -86,8 +71,7 @@ class FakeNode:
             self,
             timeouts,
             redirect_clients=redirect_clients,
-            choose_successor=self.choose_successor,
-            keep_handing_over=self.keep_handing_over,
+            handover=self,
             application=SimpleNamespace(shut_down=stop_application),
             operator=SimpleNamespace(release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)),
             sleep=sleep,
@@ -99,6 +83,7 @@ async def test_shutdown_steps_of_a_leader_are_in_order():
     await node.shutdown().run("asked")
     assert node.calls == [
         "clients redirected",
+        "drained",
         "application stopped",
         "eligible: False",
         "transfer",
@@ -108,36 +93,34 @@ async def test_shutdown_steps_of_a_leader_are_in_order():
     ]
 
 
-async def test_without_kubernetes_and_application_only_leadership_is_transferred():
-    node = FakeNode("b")
+async def test_without_kubernetes_and_application_the_member_is_only_drained():
+    node = FakeNode(None, leader="b")
     timeouts = ShutdownTimeouts(quorum=0, transfer=5, route=5, settle=0)
-    shutdown = Shutdown(
-        node,
-        timeouts,
-        redirect_clients=lambda: None,
-        choose_successor=node.choose_successor,
-        keep_handing_over=node.keep_handing_over,
-        application=None,
-        operator=None,
-    )
+    shutdown = Shutdown(node, timeouts, redirect_clients=lambda: None, handover=node, application=None, operator=None)
     assert not shutdown.has_begun()
     await shutdown.run("asked")
     assert shutdown.has_begun()
-    assert node.calls == ["eligible: False", "transfer"]
-    assert node.targets == ["c"]
+    assert node.calls == ["drained", "eligible: False"]
 
 
-@pytest.mark.parametrize("error", [NotLeader("b"), NotStarted("not yet")])
-async def test_follower_transfers_nothing(error):
-    node = FakeNode(error)
+async def test_follower_waits_for_no_transfer():
+    node = FakeNode(None, leader="b")
     await node.shutdown().run("asked")
-    assert node.calls[-3:] == ["transfer", "routes released", "sleep 5"]
+    assert node.calls[-3:] == ["eligible: False", "routes released", "sleep 5"]
 
 
-async def test_after_a_failed_transfer_the_successor_is_chosen_again():
-    node = FakeNode(TransferFailed("b did not make it"), InvalidTransferTarget("not now"), "c")
+async def test_member_whose_node_has_stopped_still_releases_its_routes():
+    node = FakeNode(None, leader=None)
+    node.set_eligible = Mock(side_effect=NotStarted("stopped"))
     await node.shutdown().run("asked")
-    assert node.targets == ["c", "b", "c"]
+    assert node.calls[-2:] == ["routes released", "sleep 5"]
+
+
+async def test_leader_that_has_stepped_down_waits_until_the_successor_is_known():
+    node = FakeNode("b", leader=None)
+    node.is_transferring = True
+    await node.shutdown().run("asked")
+    assert node.calls[-4:] == ["transfer", "routes released", "routed to b?", "sleep 5"]
 
 
 async def test_shutdown_ends_if_nobody_takes_over_in_time():
@@ -145,7 +128,6 @@ async def test_shutdown_ends_if_nobody_takes_over_in_time():
     async with asyncio.timeout(5):
         await node.shutdown(ShutdownTimeouts(quorum=0, transfer=0.01, route=0, settle=0)).run("asked")
     assert node.calls[-2:] == ["routes released", "sleep 0"]
-    assert node.is_handing_over
 
 
 async def test_shutdown_continues_if_the_application_cannot_be_stopped(caplog):
@@ -156,35 +138,35 @@ async def test_shutdown_continues_if_the_application_cannot_be_stopped(caplog):
     assert [record.exc_info[1] for record in caplog.records if record.levelname == "ERROR"] == [node.stop_fails]
 
 
-async def test_transfer_is_not_repeated_without_connected_voters():
-    node = FakeNode(InvalidTransferTarget("no voter"), connected=())
+async def test_transfer_is_not_awaited_without_connected_voters():
+    node = FakeNode(None, connected=())
     await node.shutdown().run("asked")
-    assert node.calls.count("transfer") == 1
+    assert "transfer" not in node.calls
 
 
 async def test_shutdown_waits_while_the_others_have_no_quorum():
-    node = FakeNode(NotLeader("b"), connected=("b",))
+    node = FakeNode(None, leader="b", connected=("b",))
     waiting = asyncio.create_task(node.shutdown().run("asked"))
     await until(lambda: node.calls.count("sleep 0.1") >= 3, "three checks of the quorum", every_s=0)
     assert not {"application stopped", "eligible: False"} & set(node.calls)  # no other member may be electable
-    assert node.is_handing_over
+    assert "drained" in node.calls
     node.connected = ("b", "c")
     await waiting
     assert node.calls[-2:] == ["routes released", "sleep 5"]
 
 
 async def test_leader_that_handed_over_during_the_wait_for_a_quorum_waits_for_the_routes():
-    node = FakeNode(NotLeader("b"), connected=("b",))
+    node = FakeNode(None, leader="b", connected=("b",))
     node.leader = "a"
     steps = node.shutdown().begin("asked")
-    await until(lambda: node.is_handing_over, "the wait for a quorum", every_s=0)
+    await until(lambda: "drained" in node.calls, "the wait for a quorum", every_s=0)
     node.leader, node.connected = "b", ("b", "c")
     await steps
     assert node.calls[-2:] == ["routed to b?", "sleep 5"]
 
 
 async def test_wait_for_a_quorum_is_limited():
-    node = FakeNode(NotLeader("b"), connected=("b",))
+    node = FakeNode(None, leader="b", connected=("b",))
     async with asyncio.timeout(5):
         await node.shutdown(ShutdownTimeouts(quorum=0.01, transfer=1, route=0, settle=0)).run("asked")
 
@@ -258,7 +240,7 @@ async def test_missing_right_to_read_services_does_not_delay_the_shutdown():
 
 @pytest.mark.parametrize("quorum_s", [0, 0.01])
 async def test_wait_for_a_quorum_is_announced_only_if_it_is_enabled(quorum_s, caplog):
-    node = FakeNode(NotLeader("b"), connected=("b",))
+    node = FakeNode(None, leader="b", connected=("b",))
     await node.shutdown(ShutdownTimeouts(quorum=quorum_s, transfer=1, route=0, settle=0)).run("asked")
     (warning,) = (record for record in caplog.records if record.levelname == "WARNING")
     assert warning.args == ((quorum_s,) if quorum_s else ())

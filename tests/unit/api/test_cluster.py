@@ -10,6 +10,9 @@ from raftq_k8s.api import cluster
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.handover.controller import HandoverController
+from raftq_k8s.handover.successors import Successors
+from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.errors import NotLeader, OutcomeUnknown, TransferFailed
 from raftq_k8s.node.status import RaftRole
@@ -151,19 +154,19 @@ async def test_repeated_transfer_finds_the_leadership_moved(
     assert application.calls == []
 
 
-async def test_application_is_suspended_during_transfer(
-    http: ClientSession, application: FakeApplicationController
+@pytest.mark.parametrize(("target", "calls"), [("raftq-1", ["suspended", "resumed"]), ("raftq-2", [])])
+async def test_application_is_suspended_only_during_a_transfer_to_a_connected_voter(
+    raftq: FakeRaftq, application: FakeApplicationController, target: str, calls: list[str]
 ) -> None:
-    async with http.post("/v1/transfer", json={"to": "raftq-1"}) as response:
-        assert response.status == 200
-    assert application.calls == ["suspended", "resumed"]
-
-
-async def test_application_is_not_suspended_for_impossible_transfer(
-    http: ClientSession, application: FakeApplicationController
-) -> None:
-    async with http.post("/v1/transfer", json={"to": "raftq-2"}):  # it is not connected
-        assert application.calls == []
+    successors = Successors(raftq, "raftq-0", readiness=None, follows_readiness=False, has_health_check=False, ask=None)
+    handover = HandoverController(raftq, "raftq-0", transfers=Transfers(raftq, application), successors=successors)
+    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(handover=handover))
+    await api.start()
+    try:
+        async with ClientSession() as http, http.post(f"http://127.0.0.1:{api.port}/v1/transfer", json={"to": target}):
+            assert application.calls == calls
+    finally:
+        await api.close()
 
 
 @pytest.mark.parametrize(

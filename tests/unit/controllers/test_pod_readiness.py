@@ -8,6 +8,7 @@ import pytest
 from raftq_k8s.controllers import pod_readiness
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
+from raftq_k8s.handover.transfer_target import READY, UNSELECTED
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeError
@@ -68,7 +69,7 @@ async def test_endpoints_are_the_ready_pods_with_the_leader_label(api, readiness
     readiness.pod_changed(watched(api, "raftq-0"), deleted=False)
     assert (readiness.ready_leaders(), unready(readiness)) == ((), {"raftq-0"})
     readiness.pod_changed(watched(api, "raftq-0"), deleted=True)
-    assert readiness.health("raftq-0") is None
+    assert readiness.health("raftq-0") == UNSELECTED
 
 
 async def test_pods_are_listed_only_if_the_watch_has_missed_a_change(api, readiness):
@@ -81,7 +82,7 @@ async def test_pods_are_listed_only_if_the_watch_has_missed_a_change(api, readin
     api.delete("raftq-1")
     list_pods(api, readiness)
     await readiness.reconcile()
-    assert (unready(readiness), readiness.health("raftq-1")) == ({"raftq-0"}, None)
+    assert (unready(readiness), readiness.health("raftq-1")) == ({"raftq-0", "raftq-1"}, UNSELECTED)
 
 
 async def test_pods_are_polled_only_while_the_watch_is_connecting(api, readiness):
@@ -149,3 +150,38 @@ async def test_silent_watch_is_repaired_after_a_list_of_the_label_controller(api
     list_pods(api, readiness)
     await until(lambda: unready(readiness) == {"raftq-0"}, "the list")
     running.cancel()
+
+
+@pytest.mark.parametrize("seen_by", ["the watch", "a list", "a restarted agent"])
+async def test_pod_with_a_changed_label_is_not_selected_until_the_label_returns(api, readiness, seen_by):
+    if seen_by != "a restarted agent":
+        await readiness.refresh()
+    api.touch("raftq-0", labels={"app": "debug"})
+    if seen_by == "the watch":
+        readiness.pod_changed(watched(api, "raftq-0"), deleted=True)
+    elif seen_by == "a list":
+        await readiness.refresh()
+    else:
+        readiness.pod_changed(watched(api, "raftq-1"), deleted=False)
+        assert readiness.health("raftq-0") is None, "its event may still come"
+        readiness.pods_listed([watched(api, "raftq-1").metadata])
+    assert (readiness.health("raftq-0"), readiness.health("raftq-1")) == (UNSELECTED, READY)
+    api.touch("raftq-0", labels={"app": "raftq"})
+    readiness.pod_changed(watched(api, "raftq-0"), deleted=False)
+    assert readiness.health("raftq-0") == READY
+
+
+async def test_pod_that_its_statefulset_has_released_is_not_selected_unless_all_were_orphaned(api, readiness, clock):
+    def set_owner(name, has_owner):
+        readiness.pod_changed(watched(api, name)._replace(has_owner=has_owner), deleted=False)
+
+    set_owner("raftq-1", True)
+    set_owner("raftq-0", False)
+    assert readiness.health("raftq-0") == READY
+    clock.now += 2
+    assert (readiness.health("raftq-0"), readiness.health("raftq-1")) == (UNSELECTED, READY)
+    set_owner("raftq-1", False)
+    clock.now += 60
+    assert readiness.health("raftq-0") == READY
+    set_owner("raftq-1", True)
+    assert readiness.health("raftq-0") == READY, "it is about to be adopted too"

@@ -10,7 +10,8 @@ import pytest
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.successors import Successors
-from raftq_k8s.handover.transfer_target import PodHealth
+from raftq_k8s.handover.transfer import Transfers
+from raftq_k8s.handover.transfer_target import UNSELECTED, PodHealth
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus, TransferCause
@@ -37,7 +38,8 @@ class FakeReadiness:
         self.on_change()
 
     def health(self, name):
-        return None if self.has_lost_api else PodHealth(self.watched[name])
+        pod = self.watched[name]
+        return None if self.has_lost_api else pod if pod == UNSELECTED else PodHealth(pod)
 
     def age_s(self, name):
         return 1000.0
@@ -58,21 +60,21 @@ class FakeReadiness:
 class Leader:
     """The node raftq-0, which leads two other voters, and its controller. Its pod was Ready and no longer is."""
 
-    def __init__(self, health_check=None, application=None, was_ready=True):
+    def __init__(self, health_check=None, application=None, was_ready=True, follows_readiness=True):
         self.now = 1000.0
         self.state = SimpleNamespace(paused=None)
         self.voters = {name: MemberStatus(name, "i", "voter", True, 1, 0, 1.0, 1.0, name) for name in NAMES}
         self.members = SimpleNamespace(statuses=lambda: tuple(self.voters.values()))
         self.changes = {}
-        self.history = (Failover(time.time() - 100, None, "raftq-0", 1, "first", 1.0),)
+        self.history = (Failover(time.time() - 30, None, "raftq-0", 1, "first", 1.0),)
         self.answers = {name: PeerHealth() for name in NAMES[1:]}
-        self.may_lead, self.transfer_fails, self.transfers, self.asked = True, False, [], 0
+        self.transfer_fails, self.transfers, self.asked = False, [], 0
         self.pods, self.label_holder = FakeReadiness(), None
         self.successors = Successors(
             self,
             "raftq-0",
             readiness=self.pods,
-            follows_readiness=True,
+            follows_readiness=follows_readiness,
             has_health_check=health_check is not None,
             ask=self.ask,
             clock=lambda: self.now,
@@ -80,10 +82,9 @@ class Leader:
         self.controller = HandoverController(
             self,
             "raftq-0",
+            transfers=Transfers(self, application),
             successors=self.successors,
             health_check=health_check,
-            application=application,
-            may_lead=lambda: self.may_lead,
             label_holder=lambda: self.label_holder,
             clock=lambda: self.now,
         )
@@ -91,7 +92,8 @@ class Leader:
         self.pods.show("raftq-0", False)
 
     def status(self):
-        return msgspec.structs.replace(UNSTARTED, **{"established": True, "quorum_left_ms": 100.0, **self.changes})
+        leading = {"member": "raftq-0", "connected": NAMES[1:], "established": True, "quorum_left_ms": 100.0}
+        return msgspec.structs.replace(UNSTARTED, **leading | self.changes)
 
     def failovers(self):
         return self.history
@@ -141,9 +143,12 @@ async def test_only_a_leader_that_is_not_transferring_acts(leader, changes):
     assert await leader.reconcile() == ([], None)
 
 
-async def test_shutdown_is_not_disturbed_and_is_told_to_the_others(leader):
-    leader.may_lead = False
-    assert await leader.reconcile() == ([], None)
+async def test_drained_leader_hands_over_without_the_api_and_tells_the_others(leader):
+    leader.pods.error = KubeUnreachable("no connection")
+    assert await leader.reconcile() == ([], "api-unavailable")
+    leader.controller.drain()
+    await leader.reconcile()
+    assert leader.transfers == [("raftq-1", "shutdown")]
     assert not leader.controller.peer_health().may_lead
 
 
@@ -176,7 +181,7 @@ async def test_leader_stays_while_the_api_is_unavailable(leader):
 
 
 async def test_failed_health_check_needs_no_api_but_an_answer_of_the_successor():
-    leader = Leader(SimpleNamespace(has_failed=True, is_healthy=False, unhealthy_for_s=30.0))
+    leader = Leader(SimpleNamespace(subscribe=id, has_failed=True, is_healthy=False, unhealthy_for_s=30.0))
     leader.pods.error, leader.answers["raftq-1"] = KubeUnreachable("no connection"), None
     await leader.reconcile()
     assert leader.transfers == [("raftq-2", "application-unhealthy")]
@@ -238,11 +243,32 @@ async def test_application_that_the_agent_started_is_stopped_first():
 
     leader = Leader(application=SimpleNamespace(suspended=suspended))
     assert await leader.reconcile() == (["suspended", "raftq-1"], None)
+    await leader.controller.transfer_on_request("raftq-2", 1.0)
+    await leader.controller.transfer_on_request("no voter", 1.0)
+    assert [target for target, _ in leader.transfers[2:]] == ["suspended", "raftq-2", "no voter"]
+
+
+async def test_ready_leader_with_a_full_volume_hands_over_only_to_a_pod_that_a_list_shows_as_ready(leader):
+    leader.changes = {"volume_full": True}
+    leader.pods.show("raftq-0", True)
+    leader.pods.listed = {"raftq-1": False, "raftq-2": False}
+    assert await leader.reconcile() == ([], "no-successor")
+    leader.pods.watched["raftq-2"] = leader.pods.listed["raftq-2"] = True
+    await leader.reconcile()
+    assert leader.transfers == [("raftq-2", "disk-full")]
+
+
+@pytest.mark.parametrize("follows_readiness", [True, False])
+async def test_relabelled_leader_hands_over_but_not_to_another_relabelled_pod(follows_readiness):
+    leader = Leader(follows_readiness=follows_readiness)
+    leader.pods.watched |= {"raftq-0": UNSELECTED, "raftq-1": UNSELECTED}
+    await leader.reconcile()
+    assert (leader.transfers, leader.pods.lists) == ([("raftq-2", "pod-not-selected")], 1)
 
 
 async def test_drained_leader_keeps_trying(leader):
-    leader.may_lead, leader.answers = False, dict.fromkeys(NAMES, PeerHealth(may_lead=False))
-    leader.controller.set_drained(True)
+    leader.answers = dict.fromkeys(NAMES, PeerHealth(may_lead=False))
+    leader.controller.drain()
     assert await leader.reconcile() == ([], "no-successor")
     leader.answers["raftq-2"] = PeerHealth()
     await leader.reconcile()
@@ -266,12 +292,12 @@ async def test_leader_stays_if_the_api_has_returned_for_it_too(leader):
 
 async def test_transfer_without_a_target_prefers_a_ready_pod_and_needs_one_that_may_lead(leader):
     leader.pods.show("raftq-1", False)
-    assert await leader.controller.successor_on_request() == "raftq-2"
+    assert await leader.controller.transfer_on_request(None, 1.0) == "raftq-2"
     leader.answers["raftq-2"] = PeerHealth(may_lead=False)
-    assert await leader.controller.successor_on_request() == "raftq-1"
+    assert await leader.controller.transfer_on_request(None, 1.0) == "raftq-1"
     leader.answers["raftq-1"] = PeerHealth(may_lead=False)
     with pytest.raises(InvalidTransferTarget):
-        await leader.controller.successor_on_request()
+        await leader.controller.transfer_on_request(None, 1.0)
     assert leader.pods.lists == 1
 
 

@@ -5,8 +5,7 @@ import math
 import pytest
 
 from raftq_k8s.handover.decision import (
-    CALM_S,
-    MAX_BACK_OFF_S,
+    UNSELECTED,
     HandOver,
     KeepLeadership,
     LeaderHealth,
@@ -141,9 +140,47 @@ def test_back_off_doubles_up_to_its_maximum():
     for _ in range(9):
         waits_s.append(wait_s := back_off_left_s(ages_s))
         ages_s = [0.0, *(age_s + wait_s for age_s in ages_s)]
-    assert waits_s == [0, 10, 20, 40, 80, 160, 320, MAX_BACK_OFF_S, MAX_BACK_OFF_S]
+    assert waits_s == [0, 10, 20, 40, 60, 60, 60, 60, 60]
 
 
-def test_back_off_starts_again_after_a_calm_period():
-    assert back_off_left_s([0.0, 20 + CALM_S - 1, 30 + CALM_S]) == 40
-    assert back_off_left_s([0.0, 20 + CALM_S, 30 + CALM_S]) == 10
+def test_back_off_starts_again_a_minute_after_the_wait():
+    assert back_off_left_s([0.0, 79.0, 89.0]) == 40
+    assert back_off_left_s([0.0, 80.0, 90.0]) == 10
+
+
+@pytest.mark.parametrize("failure", ["unready_for_s", "unhealthy_for_s"])
+@pytest.mark.parametrize(("worked_for_s", "counts"), [(59.0, True), (60.0, False)])
+def test_leader_that_has_worked_for_a_minute_does_not_lengthen_the_back_off(failure, worked_for_s, counts):
+    assert decide(A, leader_for_s=worked_for_s + 100, **{failure: 100.0}).adds_back_off is counts
+
+
+def test_leader_that_serves_with_a_full_volume_needs_a_fit_successor():
+    unready, full = Peer(name="raftq-0", pod=UNREADY), Peer(name="raftq-1", volume_full=True)
+    never_leads = Peer(name="raftq-1", may_lead=False)
+    assert decide(unready, full, never_leads, pod=READY, volume_full=True) == KeepLeadership("no-successor")
+    assert decide(unready, full, B, pod=READY, volume_full=True) == HandOver("raftq-2", "disk-full", False)
+    assert decide(B, pod=READY, volume_full=True, handovers=[1.0]) == KeepLeadership("back-off")
+
+
+def test_unready_leader_takes_a_ready_pod_with_a_full_volume_before_an_unready_one_with_room():
+    unready, full = Peer(name="raftq-0", pod=UNREADY), Peer(name="raftq-1", volume_full=True)
+    assert decide(unready, full, B, volume_full=True) == HandOver("raftq-2", "pod-not-ready")
+    assert decide(unready, full, volume_full=True) == HandOver("raftq-1", "pod-not-ready")
+    assert decide(unready, volume_full=True) == HandOver("raftq-0", "disk-full")
+
+
+def test_last_resort_counts_towards_the_back_off_because_an_earlier_release_hands_back_at_once():
+    elected_unready = {"unready_for_s": 100.0, "leader_for_s": 0.1}
+    assert decide(Peer(name="raftq-1", volume_full=True), **elected_unready).adds_back_off
+
+
+def test_relabelled_leader_ignores_the_back_off_and_needs_a_ready_pod_if_followers_can_be_ready():
+    unready = Peer(name="raftq-1", pod=UNREADY)
+    assert decide(A, pod=UNSELECTED, handovers=[1.0]) == HandOver("raftq-1", "pod-not-selected", False)
+    assert decide(unready, pod=UNSELECTED).successor == "raftq-1"
+    assert decide(unready, pod=UNSELECTED, ready_as_follower=True) == KeepLeadership("no-successor")
+
+
+def test_preferred_member_that_is_not_fit_blocks_nothing():
+    assert decide(A, B, pod=READY, preferred="raftq-2") == HandOver("raftq-2", "preference", False)
+    assert decide(A, Peer(name="raftq-2", volume_full=True), pod=READY, preferred="raftq-2") is None

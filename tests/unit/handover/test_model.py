@@ -39,12 +39,21 @@ def check_restart_on_role_change(cluster, restart_s):
     assert cluster.leader.ready
 
 
-def check_overload(cluster, onset_s, recovery_s):
+def overload(cluster, onsets_s, recovery_s):
+    """Let each leader break after the next of `onsets_s`, for an hour. Return the gaps between the handovers."""
     cluster.run(100, healthy)
-    cluster.run(HOUR_S, lambda pod, age_s: age_s < onset_s if pod.leads else age_s > recovery_s)
-    gaps_s = [later - earlier for earlier, later in pairwise(cluster.handovers)]
-    assert cluster.handovers
-    assert all(gap_s >= min(600, 10 * 2**number) for number, gap_s in enumerate(gaps_s)), "went in circles"
+
+    def works(pod, age_s):
+        return age_s < onsets_s[len(cluster.handovers) % len(onsets_s)] if pod.leads else age_s > recovery_s
+
+    cluster.run(HOUR_S, works)
+    return [later - earlier for earlier, later in pairwise(cluster.handovers)]
+
+
+def check_overload(cluster, onset_s, recovery_s):
+    gaps_s = overload(cluster, [onset_s], recovery_s)[1:]  # the first leader had settled
+    assert gaps_s
+    assert all(gap_s >= min(60, 10 * 2**number) for number, gap_s in enumerate(gaps_s)), "went in circles"
 
 
 few_examples = settings(max_examples=settings().max_examples // 2, deadline=None)
@@ -70,16 +79,42 @@ def test_application_that_is_ready_only_while_it_leads_keeps_each_leader(cluster
 
 
 @few_examples
-@given(clusters(), st.integers(1, 580))
-@example(Cluster([SimulatedPod("raftq-0", 0), SimulatedPod("raftq-1", 1)], 2, 1), 400)
+@given(clusters(), st.integers(1, 49))
+@example(Cluster([SimulatedPod("raftq-0", 0), SimulatedPod("raftq-1", 1)], 2, 1), 49)
 def test_application_that_restarts_when_its_role_changes_comes_to_rest(cluster, restart_s):
     check_restart_on_role_change(cluster, restart_s)
 
 
 @few_examples
-@given(clusters(), st.integers(0, 500), st.integers(0, 120))
-def test_overload_that_follows_the_traffic_moves_it_less_and_less_often(cluster, onset_s, recovery_s):
+@given(clusters(), st.integers(0, 29), st.integers(0, 10))
+def test_application_that_breaks_whenever_it_leads_ends_at_one_handover_a_minute(cluster, onset_s, recovery_s):
     check_overload(cluster, onset_s, recovery_s)
+
+
+@few_examples
+@given(clusters(), st.lists(st.integers(0, 90), min_size=1, max_size=5), st.integers(0, 120))
+@example(Cluster([SimulatedPod(f"raftq-{n}", 0) for n in range(5)], 1, 1), [62, 62, 2, 2, 2], 0)
+def test_no_timing_of_the_failures_causes_more_than_two_handovers_a_minute(cluster, onsets_s, recovery_s):
+    assert 0 < len(overload(cluster, onsets_s, recovery_s)) <= 2 * HOUR_S / 60 + 4
+
+
+def seconds_until_handover(cluster):
+    hung, before = cluster.leader, len(cluster.handovers)
+    for _ in range(700):
+        cluster.run(1, lambda pod, age_s: pod is not hung)
+        if len(cluster.handovers) > before:
+            break
+    return cluster.now - hung.ready_until
+
+
+@few_examples
+@given(clusters(), st.integers(1, 12))
+def test_hang_after_short_failures_and_two_healthy_minutes_costs_as_much_as_the_first(cluster, failures):
+    costs_s = []
+    for _ in range(failures + 1):
+        cluster.run(120, healthy)
+        costs_s.append(seconds_until_handover(cluster))
+    assert set(costs_s) == {1}
 
 
 @few_examples
@@ -88,7 +123,7 @@ def test_broken_applications_everywhere_cause_no_chain_and_the_first_repair_is_u
     cluster.run(100, healthy)
     cluster.run(600, lambda pod, age_s: False)
     handovers = [at for at in cluster.handovers if at > 100]
-    assert len(handovers) <= 1 + (cluster.period_s > 10), "only to pods whose probes had not failed yet"
+    assert len(handovers) <= 2 + (cluster.period_s > 10), "only to pods whose probes had not failed yet"
     repaired = next(pod for pod in cluster.pods if not pod.leads)
     cluster.run(cluster.period_s, lambda pod, age_s: pod is repaired)
     assert cluster.leader is repaired
@@ -102,7 +137,7 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
             cluster.elect(next(pod for pod in reversed(cluster.pods) if not pod.leads))
         cluster.run(seconds, lambda pod, age_s, broken=broken: int(pod.name[-1]) not in broken)
     cluster.paused = False
-    cluster.run(750, lambda pod, age_s: pod is cluster.pods[-1])
+    cluster.run(130, lambda pod, age_s: pod is cluster.pods[-1])
     assert cluster.leader is cluster.pods[-1]
 
 
@@ -114,7 +149,7 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
         ("_routing_defects", lambda peer: (), check_ready_only_while_leading),
         ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),
-        ("CALM_S", 1.0, lambda cluster: check_overload(cluster, 30, 5)),
+        ("SETTLED_S", 1.0, lambda cluster: check_overload(cluster, 20, 5)),
     ],
 )
 def test_model_finds_a_missing_rule(monkeypatch, rule, replacement, check):

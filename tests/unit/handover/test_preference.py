@@ -2,13 +2,16 @@
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
+from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.peer_health import PeerHealth
-from raftq_k8s.handover.preference import Preference, PreferenceController, stable_time
+from raftq_k8s.handover.preference import PreferenceWatch, Ranking, stable_time
 from raftq_k8s.handover.successors import Successors
+from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.handover.transfer_target import MAX_SUCCESSOR_LAG, PodHealth
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import EndpointSlice
@@ -27,7 +30,7 @@ def voter(ordinal, **changes):
 
 async def preferred(priorities, *others, zone="", zones={}):  # noqa: B006 (never changed)
     """Member that should lead instead of raftq-0."""
-    leader = Leader(Preference(priorities, zone))
+    leader = Leader(priorities, zone)
     leader.node.members.statuses = lambda: (voter(0), *others)
     for endpoint in leader.kube.endpoints:
         endpoint["zone"] = zones.get(endpoint["targetRef"]["name"])
@@ -89,7 +92,12 @@ class FakeNode:
 
     def status(self):
         status = msgspec.structs.replace(
-            UNSTARTED, member="raftq-0", cluster="c", established=True, quorum_left_ms=100.0
+            UNSTARTED,
+            member="raftq-0",
+            cluster="c",
+            connected=("raftq-1", "raftq-2"),
+            established=True,
+            quorum_left_ms=100.0,
         )
         return msgspec.structs.replace(status, **self.changes)
 
@@ -129,24 +137,36 @@ class FakeKube:
 class Leader:
     """The controller of raftq-0, and its clock."""
 
-    def __init__(self, preference, application=None):
+    def __init__(self, priorities=(), zone="", application=None):
         self.node, self.kube = FakeNode(), FakeKube()
         self.now = 1000.0
-        self.is_shutting_down = False
         self.unready, self.answers, self.asked = set(), {}, 0
-        pods = SimpleNamespace(
-            health=lambda name: PodHealth(name not in self.unready), revision=lambda name: None, has_lost_api=False
+        readiness = SimpleNamespace(
+            health=lambda name: PodHealth(name not in self.unready),
+            revision=lambda name: None,
+            age_s=lambda name: 0.0,
+            subscribe=id,
+            refresh=AsyncMock(),
+            has_lost_api=False,
+            reaches_api=None,
         )
-        self.controller = PreferenceController(
+        ranking = Ranking(dict(priorities), zone, self.kube, "raftq-headless")
+        successors = Successors(
             self.node,
-            preference,
-            kube=self.kube,
-            service="raftq-headless",
-            successors=Successors(
-                self.node, "raftq-0", readiness=pods, follows_readiness=True, has_health_check=True, ask=self.ask
-            ),
-            application=application,
-            is_shutting_down=lambda: self.is_shutting_down,
+            "raftq-0",
+            readiness=readiness,
+            follows_readiness=True,
+            has_health_check=True,
+            ask=self.ask,
+            rank=ranking.rank,
+        )
+        self.watch = PreferenceWatch(self.node, ranking, successors, application, lambda: self.now)
+        self.controller = HandoverController(
+            self.node,
+            "raftq-0",
+            transfers=Transfers(self.node, application),
+            successors=successors,
+            preference=self.watch,
             clock=lambda: self.now,
         )
 
@@ -159,13 +179,14 @@ class Leader:
         until = self.now + seconds
         while self.now < until:
             self.now += 10.0
+            await self.watch.reconcile()
             await self.controller.reconcile()
         return self.node.transfers
 
 
 @pytest.fixture
 def leader():
-    return Leader(Preference({2: 10}))
+    return Leader({2: 10})
 
 
 async def test_leadership_moves_after_a_minute(leader):
@@ -188,7 +209,7 @@ async def test_preferred_member_must_be_fit(leader, answer):
 
 
 async def test_preferred_leader_asks_nobody():
-    leader = Leader(Preference({0: 1}))
+    leader = Leader({0: 1})
     assert (await leader.after(70.0), leader.asked) == ([], 0)
 
 
@@ -222,25 +243,20 @@ async def test_leadership_stays_while_the_cluster_is_paused(leader):
     assert await leader.after(600.0) == []
 
 
-async def test_shutdown_chooses_its_own_successor(leader):
-    leader.is_shutting_down = True
-    assert await leader.after(600.0) == []
-
-
 async def test_leadership_moves_into_the_preferred_zone():
-    leader = Leader(Preference(zone="b"))
+    leader = Leader(zone="b")
     assert await leader.after(70.0) == ["raftq-1"]
     assert leader.kube.requests == 2, "once a minute"
 
 
 async def test_leader_in_the_preferred_zone_reads_no_zones_again():
-    leader = Leader(Preference(zone="a"))
+    leader = Leader(zone="a")
     assert await leader.after(600.0) == []
     assert leader.kube.requests == 1
 
 
 async def test_priorities_work_without_the_right_to_read_zones():
-    leader = Leader(Preference({2: 10}, zone="b"))
+    leader = Leader({2: 10}, zone="b")
     leader.kube.error = KubeForbidden("403")
     assert await leader.after(70.0) == ["raftq-2"]
 
@@ -259,6 +275,6 @@ async def test_application_is_stopped_during_the_transfer():
             self.calls = (*leader.node.transfers, "resumed")
 
     application = Application()
-    leader = Leader(Preference({2: 10}), application)
+    leader = Leader({2: 10}, application=application)
     await leader.after(70.0)
     assert application.calls == ("raftq-2", "resumed")

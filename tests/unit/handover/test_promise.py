@@ -7,6 +7,7 @@ simulated pods, not what the agents believe.
 import contextlib
 import math
 import random
+from collections import defaultdict
 
 import msgspec
 import pytest
@@ -16,12 +17,13 @@ from hypothesis import strategies as st
 from raftq_k8s.handover import decision, health_history, transfer_target
 from raftq_k8s.handover.decision import KeepLeadership
 from raftq_k8s.node.status import TransferCause
+from tests.support.agents import handover_model
 from tests.support.agents.handover_model import UNHEALTHY_AFTER_S, Cluster, SimulatedPod, clusters, healthy
 
 ROUTING_S = 3
 """The part of the promised times that is left for the label, the EndpointSlice and kube-proxy."""
 PROMISED_S, PROMISED_WITHOUT_API_S = 10, 30
-STARTUP_S, ROLE_CHANGE_S = 10, 90
+STARTUP_S, ROLE_CHANGE_S, SETTLED_S, LONGEST_BACK_OFF_S = 10, 90, 60, 60
 
 
 class Scenario:
@@ -32,17 +34,20 @@ class Scenario:
         pods = [SimulatedPod(f"raftq-{n}", rng.randrange(10)) for n in range(rng.choice([3, 3, 5]))]
         for pod in pods[1:]:
             pod.priority, pod.nofailover = rng.randrange(3), rng.random() < 0.2
-            pod.refuses_transfers = rng.random() < 0.1
+            pod.refuses_transfers, pod.in_zone = rng.random() < 0.1, rng.random() < 0.3
         self.cluster = Cluster(pods, rng.randint(1, 10), rng.randint(1, 3))
         self.broken = set()
-        self.worked_as_leader = None
+        self.tenure, self.worked_until = None, -math.inf
+        self.suspect_at = -math.inf
+        """When the leadership last left a pod that may have been broken by leading."""
         self.was_ready_as_follower = set()
         self.outage_s, self.limit_s = 0, PROMISED_S
 
     def play(self):
         self.wait(self.random.choice([0, 20, 100]))
-        events = [self.break_probe, self.break_check, self.cut_api, self.drain, self.kill, self.elect, self.transfer]
-        for event in self.random.choices([*events, self.roll_out, self.pause, *[self.repair] * 5], k=25):
+        faults = [self.break_probe, self.break_check, self.cut_api, self.fill_volume, self.relabel, self.slow_down]
+        moves = [self.drain, self.kill, self.elect, self.transfer, self.prefer, self.roll_out]
+        for event in self.random.choices([*faults, *moves, self.fail_briefly, self.pause, *[self.repair] * 9], k=25):
             event(self.random.choice([self.cluster.leader, *self.cluster.pods]))
             self.outage_s = 0  # the time counts from the last event
             self.wait(self.random.choice([1, 3, 15, 40]))
@@ -56,6 +61,25 @@ class Scenario:
     def cut_api(self, pod):
         pod.api_lost_at = min(pod.api_lost_at, self.cluster.now)
 
+    def fill_volume(self, pod):
+        pod.volume_full = True
+
+    def relabel(self, pod):
+        pod.selected = False
+
+    def slow_down(self, pod):
+        pod.silent, pod.lagging = self.random.choice([(True, False), (False, True)])
+
+    def fail_briefly(self, _):
+        """Let the probe of whichever pod leads fail several times, each time just long enough to show."""
+        gap_s = self.random.choice([5, 70, 120])
+        for _ in range(self.random.randint(1, 6)):
+            pod, self.outage_s = self.cluster.leader, 0
+            self.broken.add(pod)
+            self.wait(self.cluster.period_s * self.cluster.failure_threshold + 3)
+            self.broken.discard(pod)
+            self.wait(gap_s)
+
     def pause(self, _):
         self.cluster.paused = True
 
@@ -63,13 +87,12 @@ class Scenario:
         self.broken.discard(pod)
         self.cluster.paused = False
         pod.unhealthy_since = pod.api_lost_at = math.inf
+        pod.selected, pod.volume_full, pod.silent, pod.lagging = True, False, False, False
         if pod.drained:
             self.kill(pod)
 
     def drain(self, pod):
         pod.drained = True
-        if pod.leads:
-            self.cluster.transfer(TransferCause.SHUTDOWN)
 
     def kill(self, pod):
         self.cluster.restart(pod)
@@ -79,13 +102,15 @@ class Scenario:
 
     def elect(self, pod):
         if pod.may_lead and not pod.leads:
+            previous = self.cluster.leader
             self.cluster.elect(pod)
+            self.cluster.label_holder = previous if previous.works else None
 
     def transfer(self, _):
-        cause, before = self.random.choice([TransferCause.REQUESTED, TransferCause.PREFERENCE]), self.cluster.leader
-        self.cluster.transfer(cause)
-        if cause is TransferCause.PREFERENCE and self.cluster.leader is not before:
-            assert self.cluster.leader.unhealthy_since == math.inf, "handed over to a preferred pod that is unhealthy"
+        self.cluster.transfer_on_request()
+
+    def prefer(self, pod):
+        self.cluster.preferred = pod
 
     def roll_out(self, _):
         """Replace the pods from the highest ordinal down, until one does not become Ready."""
@@ -110,8 +135,15 @@ class Scenario:
 
     def _note_working_leader(self):
         cluster, leader = self.cluster, self.cluster.leader
-        if (leader.ready or leader.seems_ready) and leader.unhealthy_since > cluster.now:
-            self.worked_as_leader = leader, cluster.elected_at
+        if self.tenure != (leader, cluster.elected_at):
+            if self.tenure and seems_broken(self.tenure[0], cluster.now) and self._may_be_broken_by_leading():
+                self.suspect_at = cluster.now
+            self.tenure, self.worked_until = (leader, cluster.elected_at), -math.inf
+        if not seems_broken(leader, cluster.now):
+            self.worked_until = cluster.now
+
+    def _may_be_broken_by_leading(self):
+        return self.worked_until - self.tenure[1] <= SETTLED_S
 
     def _judge(self):
         cluster, endpoint = self.cluster, self.cluster.labelled
@@ -120,8 +152,10 @@ class Scenario:
             is_settled = cluster.now - max(pod.led_until, pod.started_at) > ROLE_CHANGE_S
             if pod.seems_ready and not pod.leads and (is_new or is_settled):
                 self.was_ready_as_follower.add(pod)
-        works = endpoint is not None and endpoint.ready and cluster.now - endpoint.unhealthy_since < UNHEALTHY_AFTER_S
-        if works or not any(map(is_fit, cluster.pods)) or self._is_excused():
+        works = endpoint is not None and endpoint.ready and endpoint.selected
+        works = works and cluster.now - endpoint.unhealthy_since < UNHEALTHY_AFTER_S
+        better = [pod for pod in cluster.pods if can_serve(pod) and not (works and pod.volume_full)]
+        if (works and not cluster.leader.volume_full) or not better or self._is_excused(better):
             self.outage_s, self.limit_s = 0, PROMISED_S
             return
         self.outage_s += 1
@@ -129,21 +163,35 @@ class Scenario:
             self.limit_s = PROMISED_WITHOUT_API_S
         assert self.outage_s <= self.limit_s - ROUTING_S, f"no endpoint beside a fit member: {cluster.decision}"
 
-    def _is_excused(self):
+    def _is_excused(self, better):
         cluster, leader = self.cluster, self.cluster.leader
         if leader.drained:
             return False
         if cluster.paused:
             return True
-        broke_while_leading = self.worked_as_leader == (leader, cluster.elected_at)
+        if not leader.has_api and all(pod.silent for pod in better):
+            return True
+        if not leader.selected:
+            return False
         if cluster.decision == KeepLeadership("back-off"):
-            return broke_while_leading and leader.has_api
-        all_led_recently = all(cluster.now - pod.led_until < ROLE_CHANGE_S for pod in filter(is_fit, cluster.pods))
-        return cluster.now - leader.started_at < STARTUP_S or (all_led_recently and not self.was_ready_as_follower)
+            was_elected_broken = self.worked_until == -math.inf
+            return (
+                cluster.now - self.suspect_at <= LONGEST_BACK_OFF_S
+                and self._may_be_broken_by_leading()
+                and (not was_elected_broken or all(pod.volume_full for pod in better))
+                and leader.has_api
+            )
+        all_led_recently = all(cluster.now - pod.led_until < ROLE_CHANGE_S for pod in better)
+        has_witness = any(pod.leads or not pod.silent for pod in self.was_ready_as_follower)
+        return cluster.now - leader.started_at < STARTUP_S or (all_led_recently and not has_witness)
 
 
-def is_fit(pod):
-    return pod.may_lead and not pod.refuses_transfers and pod.ready and pod.unhealthy_since == math.inf and pod.has_api
+def seems_broken(pod, now):
+    return not (pod.ready or pod.seems_ready) or pod.unhealthy_since <= now
+
+
+def can_serve(pod):
+    return pod.may_lead and pod.works and pod.has_api and not (pod.refuses_transfers or pod.lagging)
 
 
 @pytest.mark.parametrize(
@@ -159,6 +207,21 @@ def test_service_has_an_endpoint_whenever_a_member_is_fit(seeds):
     for seed in seeds:
         with naming(seed):
             Scenario(seed).play()
+
+
+def test_model_varies_every_input_of_the_decision(monkeypatch):
+    seen = defaultdict(set)
+
+    def record(leader, peers, ages_s):
+        for facts in (leader, *peers):
+            for name, value in msgspec.structs.asdict(facts).items():
+                seen[type(facts).__name__, name].add(value)
+        return decision.decide_handover(leader, peers, ages_s)
+
+    monkeypatch.setattr(handover_model, "decide_handover", record)
+    for seed in range(15):
+        Scenario(seed).play()
+    assert [name for name, values in seen.items() if len(values) < 2] == []
 
 
 @contextlib.contextmanager
@@ -210,11 +273,22 @@ def ignoring(**facts):
     )
 
 
+def with_room(peers):
+    return [peer for peer in peers if not peer.volume_full]
+
+
 def without(cause, find_causes=decision.find_causes):
     return lambda leader: [each for each in find_causes(leader) if each is not cause]
 
 
 MISSING_RULES = {
+    "changed labels": ("find_causes", without(TransferCause.POD_NOT_SELECTED)),
+    "full volume": ("find_causes", without(TransferCause.DISK_FULL)),
+    "serving successor": ("_needs_serving_successor", lambda cause, leader, peers: False),
+    "successor's labels": ("choose_successor", ignoring(pod=transfer_target.READY)),
+    "last resort": ("choose_successor", lambda peers, cause: transfer_target.choose_successor(with_room(peers), cause)),
+    "settled leader": ("SETTLED_S", 600.0),
+    "longest back-off": ("MAX_BACK_OFF_S", 600.0),
     "lost API": ("find_causes", without(TransferCause.API_UNREACHABLE)),
     "drained leader": ("find_causes", without(TransferCause.SHUTDOWN)),
     "nofailover": ("choose_successor", ignoring(may_lead=True)),

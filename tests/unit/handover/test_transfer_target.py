@@ -2,7 +2,14 @@
 
 import pytest
 
-from raftq_k8s.handover.transfer_target import MAX_SUCCESSOR_LAG, Peer, PodHealth, choose_successor, connected_voters
+from raftq_k8s.handover.transfer_target import (
+    MAX_SUCCESSOR_LAG,
+    UNSELECTED,
+    Peer,
+    PodHealth,
+    choose_successor,
+    connected_voters,
+)
 from raftq_k8s.node.status import MemberStatus, TransferCause
 
 WORST_LAST = [
@@ -15,12 +22,13 @@ WORST_LAST = [
     Peer(name="raftq-8", outdated=True, preference=(9, True)),
     Peer(name="raftq-7", since_attempt_s=40.0),
     Peer(name="raftq-6", since_attempt_s=30.0),
+    Peer(name="raftq-1", volume_full=True),
     Peer(name="raftq-5", pod=PodHealth(False)),
     Peer(name="raftq-4", reaches_api=False),
     Peer(name="raftq-30", since_attempt_s=1.0),
     Peer(name="raftq-3", application_healthy=False),
+    Peer(name="raftq-31", pod=UNSELECTED),
     Peer(name="raftq-2", pod=PodHealth(True, terminating=True)),
-    Peer(name="raftq-1", volume_full=True),
     Peer(name="raftq-0", caught_up=False),
 ]
 PLANNED = {"shutdown", "requested"}
@@ -37,12 +45,13 @@ def test_first_difference_decides_at_a_shutdown(count):
     [
         ({}, set(TransferCause)),
         ({"reaches_api": None}, set(TransferCause) - {"api-unreachable"}),
-        ({"reaches_api": False}, {*PLANNED, "application-unhealthy"}),
-        ({"pod": PodHealth(False)}, {*PLANNED, "application-unhealthy"}),
-        ({"pod": None}, {*PLANNED, "application-unhealthy"}),
-        ({"pod": PodHealth(True, terminating=True)}, PLANNED),
-        ({"application_healthy": False}, PLANNED),
-        ({"volume_full": True}, PLANNED),
+        ({"reaches_api": False}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
+        ({"pod": PodHealth(False)}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
+        ({"pod": None}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
+        ({"pod": PodHealth(True, terminating=True)}, {*PLANNED, "disk-full"}),
+        ({"pod": UNSELECTED}, PLANNED),
+        ({"application_healthy": False}, {*PLANNED, "disk-full"}),
+        ({"volume_full": True}, set(TransferCause) - {"disk-full", "preference"}),
         ({"caught_up": False}, PLANNED),
         ({"may_lead": False}, set()),
     ],

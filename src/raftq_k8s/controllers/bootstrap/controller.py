@@ -133,8 +133,11 @@ class BootstrapController:
         self._next_request_at = float("-inf")
         """The earliest event loop time for the next Kubernetes API request, according to the last `Retry-After` header.
         """
-        self.on_record_missing: Callable[[], None] = lambda: None
-        """Called when this node belongs to a cluster, and finds that the ConfigMap records none."""
+        self._listeners: list[Callable[[], object]] = []
+
+    def subscribe_to_missing_record(self, listener: Callable[[], object]) -> None:
+        """Call `listener` whenever this node belongs to a cluster, and finds that the ConfigMap records none."""
+        self._listeners.append(listener)
 
     async def run(self) -> None:
         """Help the local Raft node to create or find its cluster.
@@ -281,7 +284,8 @@ class BootstrapController:
         for _ in range(_MAX_ATTEMPTS):
             found = await self._read()
             if found.record is None:
-                self.on_record_missing()
+                for listener in self._listeners:
+                    listener()
             match decide_upkeep(found, node):
                 case RecordWrite() as write:
                     if self._cluster_node() != node:

@@ -98,7 +98,7 @@ def setup(context: Context) -> None:
         application=context.application,
     )
     controller.metrics = manager.metrics["label"]
-    context.node.on_transfer = controller.leave_label_to_successor
+    context.transfers.subscribe(lambda target: controller.leave_label_to_successor())
     manager.add("label", controller)
 
 

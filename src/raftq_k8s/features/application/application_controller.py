@@ -11,7 +11,7 @@ import contextlib
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -59,6 +59,10 @@ class HookTimeouts(msgspec.Struct, frozen=True):
     """Interval in milliseconds at which the lease of a running application is renewed."""
 
 
+ChooseSuccessor: TypeAlias = Callable[[TransferCause], Awaitable[MemberId]]
+"""Returns the target of a transfer, or raises `InvalidTransferTarget`. Without such a function, Raft chooses."""
+
+
 class ApplicationController:
     def __init__(
         self,
@@ -70,6 +74,7 @@ class ApplicationController:
         timeouts: HookTimeouts,
         *,
         stops_within_ms: int,
+        choose_successor: ChooseSuccessor | None = None,
         clock: Callable[[], Instant] = boottime,
     ) -> None:
         """Create the controller.
@@ -85,6 +90,7 @@ class ApplicationController:
         self._hooks = HookRunner(hooks)
         self._timeouts = timeouts
         self._stops_within_ms = stops_within_ms
+        self._choose_successor = choose_successor
         self._clock = clock
 
         reports = next((hook for hook in hooks if isinstance(hook, HttpHook)), None)
@@ -93,7 +99,7 @@ class ApplicationController:
 
         self._loop = ControlLoop(log)
         self._running = False
-        self._shutting_down = False
+        self._shutting_down = self._has_shut_down = False
         self._suspensions = 0
         """Number of leadership transfers in progress. The application is kept stopped during any transfer."""
         self._application_stopped = asyncio.Event()
@@ -106,8 +112,6 @@ class ApplicationController:
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
         """Latest term in which this leader warned that it is waiting for an earlier cluster's application."""
-        self.choose_successor: Callable[[TransferCause], Awaitable[MemberId]] | None = None
-        """Returns the target of a transfer, or raises `InvalidTransferTarget`. If it is not set, Raft chooses."""
         self._start_task: asyncio.Task[None] | None = None
         self._notify_task: asyncio.Task[None] | None = None
         """Background task that passes a lease renewal or a leader change to the hooks."""
@@ -184,6 +188,7 @@ class ApplicationController:
         """
         self._shutting_down = True
         await self._suspend()
+        self._has_shut_down = True
 
     async def abandon(self) -> None:
         """Tell the application to stop, unless it has already been told.
@@ -228,7 +233,8 @@ class ApplicationController:
         """Stop the application for a leadership transfer. It is not restarted until the `async with` block exits."""
         self._suspensions += 1
         try:
-            await self._suspend()
+            if not self._has_shut_down:  # a stop that has timed out must not delay the transfer a second time
+                await self._suspend()
             yield
         finally:
             self._suspensions -= 1
@@ -343,7 +349,7 @@ class ApplicationController:
             if paused is not None:
                 raise TransferFailed("the cluster is paused")
             cause = TransferCause.APPLICATION_UNHEALTHY
-            target = None if self.choose_successor is None else await self.choose_successor(cause)
+            target = None if self._choose_successor is None else await self._choose_successor(cause)
             successor = await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S, cause=cause)
             log.info("transferred leadership to %s, because this member cannot run the application", successor)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:

@@ -11,7 +11,7 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.features.application.api import ApplicationApi
-from raftq_k8s.features.application.application_controller import ApplicationController
+from raftq_k8s.features.application.application_controller import ApplicationController, ChooseSuccessor
 from raftq_k8s.features.application.health_check import ApplicationHealthCheck
 from raftq_k8s.features.application.health_watch import (
     PermanentApplicationWatch,
@@ -26,10 +26,14 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus
 
 
-def create_application(resolved: ResolvedConfig, raftq: Raftq) -> ApplicationController | None:
+def create_application(
+    resolved: ResolvedConfig, raftq: Raftq, choose_successor: ChooseSuccessor
+) -> ApplicationController | None:
     if not manages_application(resolved.config):
         return None
-    return create_application_controller(resolved.config, raftq, resolved.name, resolved.timings.minimum_election)
+    return create_application_controller(
+        resolved.config, raftq, resolved.name, resolved.timings.minimum_election, choose_successor
+    )
 
 
 def create_health_watch(

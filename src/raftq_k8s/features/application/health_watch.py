@@ -90,8 +90,11 @@ class PermanentApplicationWatch:
         """Why the application failed its last check, or `None` if it passed."""
         self.has_failed = False
         """Whether the application's health checks have been failing continuously for `unhealthy_after` ms or longer."""
-        self.on_failure: Callable[[], object] = lambda: None
-        """Called when `has_failed` becomes true."""
+        self._listeners: list[Callable[[], object]] = []
+
+    def subscribe(self, listener: Callable[[], object]) -> None:
+        """Call `listener` whenever `has_failed` becomes true."""
+        self._listeners.append(listener)
 
     @property
     def is_healthy(self) -> bool:
@@ -119,4 +122,5 @@ class PermanentApplicationWatch:
         self._unhealthy_since = min(self._unhealthy_since, began)
         if not self.has_failed and self._clock() - self._unhealthy_since >= self._unhealthy_after:
             self.has_failed = True
-            self.on_failure()
+            for listener in self._listeners:
+                listener()

@@ -6,7 +6,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftq_k8s.config.settings import AgentConfig, ConfigError
-from raftq_k8s.features.application.application_controller import ApplicationController, HookTimeouts
+from raftq_k8s.features.application.application_controller import ApplicationController, ChooseSuccessor, HookTimeouts
 from raftq_k8s.features.application.application_lease import ApplicationLease, LeaseTimings
 from raftq_k8s.features.application.file_hook import FileHook, is_mount_point
 from raftq_k8s.features.application.hooks import Hook, HttpHook, HttpPromotionHook, Webhook
@@ -41,7 +41,11 @@ def _has_hook(config: AgentConfig) -> bool:
 
 
 def create_application_controller(
-    config: AgentConfig, node: Raftq, member: MemberId, minimum_election_timeout: Milliseconds
+    config: AgentConfig,
+    node: Raftq,
+    member: MemberId,
+    minimum_election_timeout: Milliseconds,
+    choose_successor: ChooseSuccessor | None = None,
 ) -> ApplicationController:
     """Create the controller that starts and stops the application. Raise `InvalidApplicationOptions` if it cannot."""
     _check(config, minimum_election_timeout)
@@ -65,6 +69,7 @@ def create_application_controller(
             renew=min(500.0, config.application_stop_timeout_ms / 20),
         ),
         stops_within_ms=timings.stops_within_ms,
+        choose_successor=choose_successor,
     )
     return controller
 

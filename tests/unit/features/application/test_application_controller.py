@@ -208,7 +208,7 @@ async def test_failed_start_is_stopped_and_causes_a_transfer():
 @pytest.mark.parametrize("takes_over", [True, False])
 async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
     """The application may work on only one member, and some member may never accept the leadership."""
-    async with Scene() as scene:
+    async with Scene(choose_successor=lambda cause: successors.choose(cause)) as scene:
         others = [MemberStatus(f"raftq-{n}", "i", "voter", True, 1, 0, 1.0, 1.0, None) for n in (1, 2)]
         scene.node.members.statuses = lambda: others
         scene.node.failovers = lambda: (
@@ -217,7 +217,6 @@ async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
         successors = Successors(
             scene.node, "raftq-0", readiness=None, follows_readiness=False, has_health_check=False, ask=None
         )
-        scene.controller.choose_successor = successors.choose
         scene.node.takes_over = takes_over
         scene.hook.failing.add("start")
         scene.node.lead(3)

@@ -18,7 +18,7 @@ class Application:
         self.now = 0.0
         self.failures: list[float] = []
         self.watch = PermanentApplicationWatch(self, 1000.0, clock=lambda: self.now)
-        self.watch.on_failure = lambda: self.failures.append(self.now)
+        self.watch.subscribe(lambda: self.failures.append(self.now))
 
     async def find_problem(self) -> str | None:
         return self.problem
