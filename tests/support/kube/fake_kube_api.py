@@ -166,6 +166,12 @@ class FakeKubeApi(InMemoryKubeApi):
         self._remember("DELETED", self.pods[name])
         self.touch(name, labels={"app": "debug"})
 
+    def _remember(self, change: str, pod: dict[str, Any]) -> None:
+        if pod["metadata"]["labels"].get("app") == "debug":
+            self.history.append(self.labelled())
+        else:
+            super()._remember(change, pod)
+
     def end_watches(self, status: int | None = None) -> None:
         """Close the connections, after an error event if there is a `status`. With 410, later watches must begin with a
         new list."""
