@@ -10,7 +10,6 @@ import asyncio
 import logging
 import math
 import time
-from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -34,11 +33,6 @@ _POLL_S: Final = 1.0
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 0.25
 _MAX_RETRY_S: Final = 4.0
-_REMEMBERED_HANDOVERS: Final = 16
-"""Number of recent leadership transfers that the controller remembers. Their times determine the back-off.
-
-The back-off reaches its maximum with fewer handovers than this.
-"""
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +81,6 @@ class HandoverController:
         self._history = ReadinessHistory(clock())
         self._is_drained = False
         self._retry_at = -math.inf
-        self._handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
         transfers.subscribe(successors.record_attempt)
@@ -105,7 +98,7 @@ class HandoverController:
         return PeerHealth(
             application_healthy=self._health_check is None or self._health_check.is_healthy,
             may_lead=self._may_lead and not self._is_drained,
-            handover_ages_s=tuple(now - at for at in self._handovers),
+            handover_ages_s=tuple(now - at for at in self._history.handovers),
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
@@ -221,12 +214,12 @@ class HandoverController:
 
     async def _hand_over(self, handover: HandOver) -> None:
         if handover.adds_back_off:
-            self._handovers.append(self._clock())  # the successor may ask for it before the transfer returns
+            self._history.handovers.append(self._clock())  # the successor may ask for it before the transfer returns
         try:
             leader = await self._transfers.attempt(handover.successor, handover.cause, _TRANSFER_TIMEOUT_S)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
-            if handover.adds_back_off:
-                self._handovers.pop()
+            if handover.adds_back_off and self._history.handovers:
+                self._history.handovers.pop()
             self._retry_later(StayReason.TRANSFER_FAILED, error)  # writes wait during each attempt
         else:
             self._stay(None)

@@ -18,6 +18,7 @@ Rules:
  4. *Back-off.* Leadership itself may break an application, for example if the traffic overloads it. If leaders keep
     breaking within `SETTLED_S` of their election, only the first of them hands over immediately. The wait doubles with
     each further one, up to `MAX_BACK_OFF_S`. It is reset if `SETTLED_S` passes after the wait without such a handover.
+    A member whose pod then breaks as a follower too withdraws its handovers, because leading was not the reason.
  5. *No back-off if leading cannot be the reason.* That is so if the leader is drained, has lost the API, does not match
     the selector, or has worked for `SETTLED_S`. It is also so if the leader was already broken at its election and the
     successor is fit. An application cannot cause a cycle of those, because the successor works at its own election. A

@@ -4,6 +4,7 @@ The classes read no clock. All times are seconds on the caller's clock.
 """
 
 import math
+from collections import deque
 from typing import Final
 
 API_LOSS_S: Final = 5.0
@@ -18,6 +19,12 @@ ROLE_CHANGE_S: Final = 90.0
 
 The value allows 60 seconds for the application to learn its role, plus 30 seconds for three failed probes.
 """
+UNRELATED_AFTER_S: Final = 45.0
+"""Seconds after the end of its leadership from which a pod's failure counts as unrelated to its role.
+
+Failed probes take up to 30 seconds to show by default.
+"""
+_REMEMBERED_HANDOVERS: Final = 16
 
 
 class ApiContact:
@@ -65,6 +72,8 @@ class ReadinessHistory:
         self._started_at = now
         self._became_ready_as_follower = False
         self._was_ready_without_leading = False
+        self.handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
+        """The times of this member's handovers that count towards the back-off (rule 4 in `decision.py`)."""
 
     def observe(self, now: float, *, ready: bool, leads: bool, pod_age_s: float) -> None:
         """Record the current state. Call this at least whenever the state changes."""
@@ -72,6 +81,8 @@ class ReadinessHistory:
         # If the agent has restarted in an old pod, that pod may be Ready only because the previous process led.
         led_until = self._led_until if pod_age_s < ROLE_CHANGE_S else max(self._led_until, self._started_at)
         self._was_ready_without_leading |= (was_ready or (ready and not leads)) and now - led_until > ROLE_CHANGE_S
+        if was_ready and not ready and now - self._led_until >= UNRELATED_AFTER_S:
+            self.handovers.clear()
         if ready != was_ready:
             self._became_ready_as_follower = ready and not leads
         self._ready_until = math.inf if ready else min(self._ready_until, now)

@@ -50,7 +50,6 @@ class SimulatedPod:
     seems_ready: bool | None = False
     seems_selected: bool = True
     must_list: bool = False
-    handovers: list[float] = field(default_factory=list)
     contact: ApiContact = field(default_factory=ApiContact)
     history: ReadinessHistory = field(default_factory=lambda: ReadinessHistory(0))
 
@@ -116,7 +115,7 @@ class Cluster:
         """Restart the agent. A terminating pod is replaced."""
         pod.created_at = self.now if pod.terminating else pod.created_at
         pod.drained = pod.terminating = pod.ready = pod.seems_ready = False
-        pod.started_at, pod.must_list, pod.handovers = self.now, True, []
+        pod.started_at, pod.must_list = self.now, True
         pod.contact, pod.history = ApiContact(), ReadinessHistory(self.now)
 
     def _probe(self, pod, works):
@@ -196,7 +195,8 @@ class Cluster:
             return
         for each in self.pods:
             each.must_list |= leader.has_lost_api
-        ages_s = [self.now - at for each in self.pods if each.leads or not each.silent for at in each.handovers[-16:]]
+        histories = [each.history for each in self.pods if each.leads or not each.silent]
+        ages_s = [self.now - at for history in histories for at in history.handovers]
         self.decision = decide_handover(leader, self._peers(), ages_s)
         if isinstance(self.decision, HandOver):
             self._hand_over(self.decision)
@@ -215,7 +215,7 @@ class Cluster:
             if previous.has_api and not previous.drained:
                 assert self.leader.selected, "handed over to a pod that no Service selects"
             self.handovers.append(self.now)
-            previous.handovers += [self.now] * handover.adds_back_off
+            previous.history.handovers += [self.now] * handover.adds_back_off
         self.preferred = None
 
     def _try_transfer(self, name):

@@ -57,6 +57,7 @@ def check_overload(cluster, onset_s, recovery_s):
 
 
 few_examples = settings(max_examples=settings().max_examples // 2, deadline=None)
+hour_long = settings(max_examples=max(1, settings().max_examples // 8), deadline=None)
 
 
 @given(clusters())
@@ -85,17 +86,42 @@ def test_application_that_restarts_when_its_role_changes_comes_to_rest(cluster, 
     check_restart_on_role_change(cluster, restart_s)
 
 
-@few_examples
+@hour_long
 @given(clusters(), st.integers(0, 29), st.integers(0, 10))
 def test_application_that_breaks_whenever_it_leads_ends_at_one_handover_a_minute(cluster, onset_s, recovery_s):
     check_overload(cluster, onset_s, recovery_s)
 
 
-@few_examples
+@hour_long
 @given(clusters(), st.lists(st.integers(0, 90), min_size=1, max_size=5), st.integers(0, 120))
 @example(Cluster([SimulatedPod(f"raftq-{n}", 0) for n in range(5)], 1, 1), [62, 62, 2, 2, 2], 0)
-def test_no_timing_of_the_failures_causes_more_than_two_handovers_a_minute(cluster, onsets_s, recovery_s):
+def test_no_timing_of_the_leaders_failures_causes_more_than_two_handovers_a_minute(cluster, onsets_s, recovery_s):
     assert 0 < len(overload(cluster, onsets_s, recovery_s)) <= 2 * HOUR_S / 60 + 4
+
+
+@hour_long
+@given(clusters(), st.integers(0, 15), st.integers(40, 60))
+def test_application_that_also_fails_in_followers_causes_at_most_three_handovers_a_minute(cluster, onset_s, fails_at_s):
+    cluster.run(100, healthy)
+    cluster.run(HOUR_S, lambda pod, age_s: age_s < onset_s if pod.leads else not 0 <= age_s - fails_at_s < 4)
+    assert len(cluster.handovers) <= 3 * HOUR_S / 60 + 4
+
+
+def check_restarts_of_a_dependency(cluster):
+    """All applications fail three times. After the last time, the leader's does not recover."""
+    cluster.run(100, healthy)
+    for works_for_s in (30, 30, 0):
+        cluster.run(50, lambda pod, age_s: False)
+        cluster.run(works_for_s, healthy)
+    stuck = cluster.leader
+    cluster.run(cluster.period_s + 10, lambda pod, age_s: pod is not stuck)
+    assert cluster.leader is not stuck, "not handed over, because failures of all pods built up the back-off"
+
+
+@given(st.lists(st.integers(0, 9), min_size=3, max_size=3))
+def test_restarts_of_a_dependency_build_up_no_back_off(phases_s):
+    pods = [SimulatedPod(f"raftq-{ordinal}", phase_s) for ordinal, phase_s in enumerate(phases_s)]
+    check_restarts_of_a_dependency(Cluster(pods, period_s=10, failure_threshold=3))
 
 
 def seconds_until_handover(cluster):
@@ -149,6 +175,7 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
         ("_routing_defects", lambda peer: (), check_ready_only_while_leading),
         ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),
+        ("UNRELATED_AFTER_S", math.inf, check_restarts_of_a_dependency),
         ("SETTLED_S", 1.0, lambda cluster: check_overload(cluster, 20, 5)),
     ],
 )
