@@ -89,9 +89,6 @@ class Shutdown:
             self._task = asyncio.create_task(self._run_steps(), name="shutdown")
         return self._task
 
-    def has_begun(self) -> bool:
-        return self._task is not None
-
     async def run(self, reason: str) -> None:
         """Start the shutdown and wait until it finishes. Cancelling the caller does not cancel the shutdown."""
         await asyncio.shield(self.begin(reason))

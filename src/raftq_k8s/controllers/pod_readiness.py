@@ -35,7 +35,7 @@ from raftq_k8s.raft.types import MemberId
 _WATCH_DELAY_S: Final = 2.0
 """Seconds to wait for a watch event before assuming that it was lost. This delay also limits the rate of lists."""
 _RELEASED_AFTER_S: Final = 2.0
-"""Seconds for which a pod must lack an owner while other pods have one, before it counts as released.
+"""Seconds for which a pod must lack an owner while most pods have one, before it counts as released.
 
 The delay lets Kubernetes orphan or adopt all pods, as it does if the StatefulSet is recreated.
 """
@@ -81,7 +81,7 @@ class PodReadiness(Reconciler):
         self._pods: dict[MemberId, WatchedPod] = {}
         self._selected: set[MemberId] = set()
         """Names of the pods in the latest list, except those that have left the watch since."""
-        self._partly_owned_since = math.inf
+        self._few_unowned_since = math.inf
         self._changed: set[MemberId] = set()
         """Names of the pods that have had a watch event since the last request to list the pods."""
         self._is_watch_silent = False
@@ -96,8 +96,9 @@ class PodReadiness(Reconciler):
         self._listeners.append(listener)
 
     def _notify(self) -> None:
-        is_partly_owned = len({pod.has_owner for pod in self._pods.values() if pod.metadata.ours}) > 1
-        self._partly_owned_since = min(self._partly_owned_since, self._clock()) if is_partly_owned else math.inf
+        has_owner = [pod.has_owner for pod in self._pods.values() if pod.metadata.ours]
+        few_lack_one = 0 < has_owner.count(False) < has_owner.count(True)
+        self._few_unowned_since = min(self._few_unowned_since, self._clock()) if few_lack_one else math.inf
         for listener in self._listeners:
             listener()
 
@@ -120,7 +121,7 @@ class PodReadiness(Reconciler):
             return None
         if (pod := self._pods.get(name)) is None:
             return UNSELECTED if self._selected and name not in self._selected else None
-        is_released = not pod.has_owner and self._clock() - self._partly_owned_since >= _RELEASED_AFTER_S
+        is_released = not pod.has_owner and self._clock() - self._few_unowned_since >= _RELEASED_AFTER_S
         return pod.health if pod.metadata.ours and not is_released else UNSELECTED
 
     def pod(self, name: str) -> WatchedPod | None:

@@ -8,7 +8,7 @@ These modules decide. They read no clock and do no I/O, and the model tests use 
 
 These modules collect the inputs and carry the decision out:
 
-- `controller.py`: the loop that starts and repeats every automatic transfer.
+- `controller.py`: the loop that starts and repeats the transfers.
 - `successors.py`, `peer_health.py`: what the leader knows about the other voters, and what they tell it.
 - `preference.py`: whether another member has been preferred for long enough.
 - `transfer.py`: one attempt at a transfer.

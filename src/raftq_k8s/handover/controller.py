@@ -1,9 +1,11 @@
-"""Starts and repeats every transfer of the leadership that no client has asked for.
+"""Starts and repeats the transfers of the leadership for a shutdown, a preference or a leader that cannot serve.
 
 `decision.py` decides whether to transfer and to which member. This controller collects the inputs for that decision
 and carries it out. It runs when a pod, the health check or the leadership changes, and once a second on the leader.
 Only a leader with a cause to hand over sends requests: it then queries the other agents' health each time, except while
 it waits to repeat a failed attempt.
+
+An application that the agent starts has its own rule for a failed start (see `features/application/`).
 """
 
 import asyncio
@@ -14,12 +16,12 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from raftq_k8s.handover.decision import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
-from raftq_k8s.handover.health_history import ReadinessHistory
+from raftq_k8s.handover.health_history import FullVolumeHistory, ReadinessHistory
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.preference import PreferenceWatch
 from raftq_k8s.handover.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
 from raftq_k8s.handover.transfer import Transfers
-from raftq_k8s.handover.transfer_target import PodHealth
+from raftq_k8s.handover.transfer_target import UNSELECTED, PodHealth
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
@@ -79,8 +81,10 @@ class HandoverController:
         self._clock = clock
         self._loop = ControlLoop(log)
         self._history = ReadinessHistory(clock())
+        self._full_volume = FullVolumeHistory()
         self._is_drained = False
         self._retry_at = -math.inf
+        self._deciding: asyncio.Timeout | None = None
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
         transfers.subscribe(successors.record_attempt)
@@ -109,12 +113,15 @@ class HandoverController:
 
         Raises the errors of `Raftq.transfer_leadership`.
         """
-        target = target or await self._successors.choose(TransferCause.REQUESTED)
+        if target is None:
+            target = await self._successors.choose(TransferCause.REQUESTED)
         return await self._transfers.attempt(target, TransferCause.REQUESTED, timeout_s)
 
     def drain(self) -> None:
         """Hand the leadership over now and whenever this member leads again, because the member is shutting down."""
         self._is_drained, self._retry_at = True, -math.inf
+        if self._deciding is not None:  # the shutdown cannot wait for a slow Kubernetes API
+            self._deciding.reschedule(0)
         self._loop.succeeded()
         self._loop.enqueue()
 
@@ -135,6 +142,7 @@ class HandoverController:
 
     async def reconcile(self) -> None:
         """If this member leads and has a cause to hand over, do what `decide_handover` says."""
+        self._full_volume.observe(is_full=self._node.status().volume_full)
         if not self._leads() or not find_causes(leader := self._leader_health()):
             self._stay(None)
             self._loop.succeeded()
@@ -142,19 +150,27 @@ class HandoverController:
             return
         if self._clock() < self._retry_at:
             return
-        answers = await self._ask(leader)
-        decision = self._decide(answers)
-        if isinstance(decision, HandOver):
-            try:
-                await self._confirm(decision.cause)
-            except KubeError as error:
+        try:
+            async with asyncio.timeout(None) as self._deciding:
+                decision = await self._ask_and_decide(leader)
+        except (KubeError, TimeoutError) as error:
+            if isinstance(error, KubeError) and not self._is_drained:
                 self._retry_later(StayReason.API_UNAVAILABLE, error, error.retry_after_s)
-                return
-            decision = self._decide(answers)
+            return
+        finally:
+            self._deciding = None
         if isinstance(decision, HandOver):
             await self._hand_over(decision)
         else:
             self._stay(None if decision is None else decision.reason)
+
+    async def _ask_and_decide(self, leader: LeaderHealth) -> HandOver | KeepLeadership | None:
+        answers = await self._ask(leader)
+        decision = self._decide(answers)
+        if not isinstance(decision, HandOver):
+            return decision
+        await self._confirm(decision.cause)
+        return self._decide(answers)
 
     async def _ask(self, leader: LeaderHealth) -> Answers:
         if leader.drained:
@@ -195,6 +211,7 @@ class HandoverController:
             application_failed=self._health_check is not None and self._health_check.has_failed,
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
             volume_full=self._node.status().volume_full,
+            handed_back_by=self._full_volume.handed_back_by(self._clock()),
             preferred=None if self._preference is None else self._preference.due,
             drained=self._is_drained,
             paused=self._node.state.paused is not None,
@@ -210,7 +227,9 @@ class HandoverController:
         if not self._leads():
             return None
         ages_s = [age_s for report in (self.peer_health(), *answers.values()) for age_s in report.handover_ages_s]
-        return decide_handover(self._leader_health(), self._successors.peers(answers), ages_s)
+        leader = self._leader_health()
+        peers = self._successors.peers(answers, prefers_ready=leader.volume_full or leader.pod == UNSELECTED)
+        return decide_handover(leader, peers, ages_s)
 
     async def _hand_over(self, handover: HandOver) -> None:
         if handover.adds_back_off:
@@ -223,6 +242,8 @@ class HandoverController:
             self._retry_later(StayReason.TRANSFER_FAILED, error)  # writes wait during each attempt
         else:
             self._stay(None)
+            if handover.cause is TransferCause.DISK_FULL:
+                self._full_volume.handed_over(leader, self._clock())
             is_planned = handover.cause in (TransferCause.SHUTDOWN, TransferCause.PREFERENCE)
             level = logging.INFO if is_planned else logging.WARNING
             log.log(level, "transferred leadership to %s: %s", leader, handover.cause.description)
@@ -232,13 +253,13 @@ class HandoverController:
         self._retry_at = self._clock() + max(at_least_s, self._loop.retry_delay(_FIRST_RETRY_S, _MAX_RETRY_S))
 
     def _stay(self, reason: StayReason | None, error: Exception | None = None) -> None:
-        self.blocked = reason
+        causes = [] if reason is None else find_causes(self._leader_health())
+        self.blocked = reason if set(causes) - {TransferCause.PREFERENCE} else None
         if reason is None:
             self._loop.resolved()
         elif reason is not StayReason.STARTING and (error or not self._is_drained):  # the shutdown logs its timeout
-            causes = ", ".join(find_causes(self._leader_health()))
             self._loop.report(
-                f"this member should hand over its leadership ({causes or TransferCause.PREFERENCE}), but keeps it for "
-                f"now, because {reason.description}",
+                f"this member should hand over its leadership ({', '.join(causes or [TransferCause.PREFERENCE])}), but "
+                f"keeps it for now, because {reason.description}",
                 error,
             )

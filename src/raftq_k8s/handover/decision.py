@@ -11,7 +11,8 @@ Rules:
     label, and Kubernetes will soon mark the pods of a node without the API as not Ready. Lesser causes are a full
     volume and a preferred member. A pause blocks all of these. A drained leader always hands over.
  2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays. A
-    leader that is neither broken nor drained hands over only to a member that can serve.
+    leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
+    member again soon because of a full volume.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
     Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, a leader that
     has not been Ready since its election therefore does not hand over to a pod that led in the last `ROLE_CHANGE_S`.
@@ -68,6 +69,8 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the application's health check has been failing for longer than the configured tolerance."""
     has_lost_api: bool = False
     volume_full: bool = False
+    handed_back_by: frozenset[MemberId] = frozenset()
+    """The members that have recently taken over because of this full volume, and have lost the leadership again."""
     preferred: MemberId | None = None
     """The member that has been preferred to this leader for long enough."""
     drained: bool = False
@@ -191,6 +194,8 @@ def _decide_for(
             peers = [peer for peer in peers if peer.since_leading_s >= ROLE_CHANGE_S]
     if cause is TransferCause.PREFERENCE:
         peers = [peer for peer in peers if peer.name == leader.preferred]
+    if cause is TransferCause.DISK_FULL and not leader.is_broken:
+        peers = [peer for peer in peers if peer.name not in leader.handed_back_by]
     if _needs_serving_successor(cause, leader, peers):
         peers = [peer for peer in peers if peer.can_serve]
     successor = choose_successor(peers, cause)
@@ -201,7 +206,7 @@ def _decide_for(
         return HandOver(successor.name, cause, adds_back_off=False)
     if in_back_off:
         return KeepLeadership(StayReason.BACK_OFF)
-    return HandOver(successor.name, cause, adds_back_off=leader.is_broken)
+    return HandOver(successor.name, cause, adds_back_off=leader.is_broken or leader.has_lost_api)
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
@@ -236,6 +241,8 @@ def _needs_serving_successor(cause: TransferCause, leader: LeaderHealth, peers: 
 
 
 def _needs_back_off(cause: TransferCause, leader: LeaderHealth, successor: Peer) -> bool:
-    if cause in (TransferCause.SHUTDOWN, TransferCause.API_UNREACHABLE, TransferCause.POD_NOT_SELECTED):
+    if cause is TransferCause.SHUTDOWN:
         return False
+    if cause in (TransferCause.API_UNREACHABLE, TransferCause.POD_NOT_SELECTED):
+        return successor.volume_full  # before 0.5.0, a member with a full volume hands back at once
     return not successor.is_fit if leader.worked_for_s < 0 else leader.worked_for_s < SETTLED_S

@@ -7,6 +7,8 @@ import math
 from collections import deque
 from typing import Final
 
+from raftq_k8s.raft.types import MemberId
+
 API_LOSS_S: Final = 5.0
 """Seconds for which all of a member's attempts to list the pods must fail before it has lost the Kubernetes API."""
 API_PROOF_S: Final = 3.0
@@ -24,6 +26,8 @@ UNRELATED_AFTER_S: Final = 45.0
 
 Failed probes take up to 30 seconds to show by default.
 """
+HANDED_BACK_S: Final = 300.0
+"""Seconds before a leader that serves with a full volume hands over to the same member again."""
 _REMEMBERED_HANDOVERS: Final = 16
 
 
@@ -59,6 +63,24 @@ class ApiContact:
         if self.is_failing:
             return False
         return True if now - self._proved_at <= API_PROOF_S and now - self._failed_at > API_LOSS_S else None
+
+
+class FullVolumeHistory:
+    """The members to which this one has handed over since its volume became full."""
+
+    def __init__(self) -> None:
+        self._handed_over_at: dict[MemberId, float] = {}
+
+    def observe(self, *, is_full: bool) -> None:
+        if not is_full:
+            self._handed_over_at.clear()
+
+    def handed_over(self, successor: MemberId, now: float) -> None:
+        self._handed_over_at[successor] = now
+
+    def handed_back_by(self, now: float) -> frozenset[MemberId]:
+        """Return the value of `LeaderHealth.handed_back_by`, for a member that leads again."""
+        return frozenset(name for name, at in self._handed_over_at.items() if now - at < HANDED_BACK_S)
 
 
 class ReadinessHistory:

@@ -67,6 +67,7 @@ class Successors:
         readiness: PodWatch | None,
         follows_readiness: bool,
         has_health_check: bool,
+        starts_application: bool = False,
         ask: AskPeer,
         rank: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False),
         clock: Callable[[], float] = time.monotonic,
@@ -80,6 +81,7 @@ class Successors:
         self.readiness = readiness
         self.follows_readiness = follows_readiness
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
+        self._starts_application = starts_application
         self._ask = ask
         self._rank = rank
         self._clock = clock
@@ -119,8 +121,13 @@ class Successors:
         answers = await asyncio.gather(*asked.values())
         return {name: answer for name, answer in zip(asked, answers, strict=True) if answer is not None}
 
-    def peers(self, answers: Answers) -> list[Peer]:
-        """Combine the members' answers with the current state of Raft and of the pods."""
+    def peers(self, answers: Answers, *, prefers_ready: bool = False) -> list[Peer]:
+        """Combine the members' answers with the current state of Raft and of the pods.
+
+        With `prefers_ready`, the pods' readiness counts even without `follows_readiness`, if any pod is Ready.
+        """
+        voters = connected_voters(self._member, self._node.members.statuses())
+        heeds_readiness = prefers_ready and self._is_any_ready([peer.name for peer in voters])
         failovers, now, readiness = self._node.failovers(), self._clock(), self.readiness
         led_until = {each.from_: each.at for each in failovers}
         others_term = max((each.term for each in failovers if each.to != self._member), default=NO_TERM)
@@ -131,7 +138,9 @@ class Successors:
             return msgspec.structs.replace(
                 peer,
                 may_lead=answer.may_lead,
-                pod=self.pod(peer.name, answer.pod_ready),
+                pod=readiness.health(peer.name)
+                if readiness and heeds_readiness
+                else self.pod(peer.name, answer.pod_ready),
                 application_healthy=answer.application_healthy,
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
@@ -142,7 +151,12 @@ class Successors:
                 since_attempt_s=now - tried_at.get(peer.name, -math.inf),
             )
 
-        return [complete(peer) for peer in connected_voters(self._member, self._node.members.statuses())]
+        return [complete(peer) for peer in voters]
+
+    def _is_any_ready(self, followers: list[MemberId]) -> bool:
+        # An application that the agent starts runs only on the leader, so that pod says nothing about the others.
+        names = followers if self._starts_application else [self._member, *followers]
+        return self.readiness is not None and any(self.readiness.health(name) == READY for name in names)
 
     def pod(self, name: MemberId, reported_ready: bool | None = None) -> PodHealth | None:
         """Return the value of `Peer.pod` for any member. `reported_ready` is the member's own view of its pod."""

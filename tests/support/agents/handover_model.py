@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from hypothesis import strategies as st
 
 from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
-from raftq_k8s.handover.health_history import ApiContact, ReadinessHistory
+from raftq_k8s.handover.health_history import ApiContact, FullVolumeHistory, ReadinessHistory
 from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
 
@@ -50,6 +50,7 @@ class SimulatedPod:
     seems_ready: bool | None = False
     seems_selected: bool = True
     must_list: bool = False
+    full_volume: FullVolumeHistory = field(default_factory=FullVolumeHistory)
     contact: ApiContact = field(default_factory=ApiContact)
     history: ReadinessHistory = field(default_factory=lambda: ReadinessHistory(0))
 
@@ -116,7 +117,7 @@ class Cluster:
         pod.created_at = self.now if pod.terminating else pod.created_at
         pod.drained = pod.terminating = pod.ready = pod.seems_ready = False
         pod.started_at, pod.must_list = self.now, True
-        pod.contact, pod.history = ApiContact(), ReadinessHistory(self.now)
+        pod.contact, pod.history, pod.full_volume = ApiContact(), ReadinessHistory(self.now), FullVolumeHistory()
 
     def _probe(self, pod, works):
         if not pod.has_api:  # the kubelet cannot report
@@ -175,12 +176,14 @@ class Cluster:
 
     def _decide(self):
         pod, self.decision = self.leader, None
+        pod.full_volume.observe(is_full=pod.volume_full)
         health = PodHealth(pod.seems_ready, pod.terminating) if pod.seems_selected else UNSELECTED
         leader = LeaderHealth(
             pod=None if pod.seems_ready is None else health,
             application_failed=self.now - pod.unhealthy_since >= UNHEALTHY_AFTER_S,
             has_lost_api=pod.contact.is_lost(self.now),
             volume_full=pod.volume_full,
+            handed_back_by=pod.full_volume.handed_back_by(self.now),
             preferred=self.preferred and self.preferred.name,
             drained=pod.drained,
             paused=self.paused,
@@ -214,6 +217,8 @@ class Cluster:
                 assert self.leader.works, "handed over to a pod that is no better"
             if previous.has_api and not previous.drained:
                 assert self.leader.selected, "handed over to a pod that no Service selects"
+            if cause is TransferCause.DISK_FULL:
+                previous.full_volume.handed_over(self.leader.name, self.now)
             self.handovers.append(self.now)
             previous.history.handovers += [self.now] * handover.adds_back_off
         self.preferred = None

@@ -97,9 +97,7 @@ async def test_without_kubernetes_and_application_the_member_is_only_drained():
     node = FakeNode(None, leader="b")
     timeouts = ShutdownTimeouts(quorum=0, transfer=5, route=5, settle=0)
     shutdown = Shutdown(node, timeouts, redirect_clients=lambda: None, handover=node, application=None, operator=None)
-    assert not shutdown.has_begun()
     await shutdown.run("asked")
-    assert shutdown.has_begun()
     assert node.calls == ["drained", "eligible: False"]
 
 

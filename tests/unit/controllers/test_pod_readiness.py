@@ -171,17 +171,18 @@ async def test_pod_with_a_changed_label_is_not_selected_until_the_label_returns(
     assert readiness.health("raftq-0") == READY
 
 
-async def test_pod_that_its_statefulset_has_released_is_not_selected_unless_all_were_orphaned(api, readiness, clock):
+async def test_pod_that_its_statefulset_has_released_is_not_selected_unless_most_were_orphaned(api, readiness, clock):
     def set_owner(name, has_owner):
         readiness.pod_changed(watched(api, name)._replace(has_owner=has_owner), deleted=False)
 
-    set_owner("raftq-1", True)
-    set_owner("raftq-0", False)
-    assert readiness.health("raftq-0") == READY
+    api.create("raftq-2")
+    for name in api.pods:
+        set_owner(name, name != "raftq-0")
+    assert readiness.health("raftq-0") == READY, "the other pods may be about to lose their owner too"
     clock.now += 2
     assert (readiness.health("raftq-0"), readiness.health("raftq-1")) == (UNSELECTED, READY)
     set_owner("raftq-1", False)
     clock.now += 60
-    assert readiness.health("raftq-0") == READY
+    assert readiness.health("raftq-0") == READY, "a new StatefulSet has replaced only raftq-2 so far"
     set_owner("raftq-1", True)
     assert readiness.health("raftq-0") == READY, "it is about to be adopted too"

@@ -1,5 +1,6 @@
 """What the handover controller collects for its decision, and what it does when a step fails."""
 
+import asyncio
 import contextlib
 import time
 from types import SimpleNamespace
@@ -76,6 +77,7 @@ class Leader:
             readiness=self.pods,
             follows_readiness=follows_readiness,
             has_health_check=health_check is not None,
+            starts_application=application is not None,
             ask=self.ask,
             clock=lambda: self.now,
         )
@@ -150,6 +152,27 @@ async def test_drained_leader_hands_over_without_the_api_and_tells_the_others(le
     await leader.reconcile()
     assert leader.transfers == [("raftq-1", "shutdown")]
     assert not leader.controller.peer_health().may_lead
+
+
+async def test_drain_does_not_wait_for_a_list_that_hangs(leader):
+    is_listing = asyncio.Event()
+
+    async def hang():
+        is_listing.set()
+        await asyncio.Event().wait()
+
+    leader.pods.refresh = hang
+    reconciling = asyncio.create_task(leader.reconcile())
+    await is_listing.wait()
+    leader.controller.drain()
+    await asyncio.wait_for(reconciling, 30)
+    await leader.reconcile()
+    assert leader.transfers == [("raftq-1", "shutdown")]
+
+
+async def test_empty_target_of_a_client_is_not_replaced_by_a_successor(leader):
+    await leader.controller.transfer_on_request("", 1.0)
+    assert leader.transfers == [("", "requested")]
 
 
 async def test_paused_leader_stays_until_the_pause_ends(leader):
@@ -256,6 +279,35 @@ async def test_ready_leader_with_a_full_volume_hands_over_only_to_a_pod_that_a_l
     leader.pods.watched["raftq-2"] = leader.pods.listed["raftq-2"] = True
     await leader.reconcile()
     assert leader.transfers == [("raftq-2", "disk-full")]
+
+
+@pytest.mark.parametrize(
+    ("ready", "starts_application", "targets"),
+    [
+        (["raftq-0", "raftq-2"], False, ["raftq-2"]),
+        (["raftq-0", "raftq-2"], True, ["raftq-2"]),
+        (["raftq-0"], False, []),
+        (["raftq-0"], True, ["raftq-1"]),
+        ([], False, ["raftq-1"]),
+    ],
+)
+async def test_full_volume_moves_no_traffic_to_an_unready_pod_even_if_readiness_is_not_followed(
+    ready, starts_application, targets
+):
+    application = SimpleNamespace(suspended=contextlib.nullcontext) if starts_application else None
+    leader = Leader(follows_readiness=False, application=application)
+    leader.changes, leader.pods.watched = {"volume_full": True}, {name: name in ready for name in NAMES}
+    assert (await leader.reconcile())[0] == targets
+
+
+async def test_leader_with_a_full_volume_tries_each_member_once_in_five_minutes(leader):
+    """This node keeps leading after each transfer, as if the successor had handed back."""
+    leader.changes = {"volume_full": True}
+    leader.pods.show("raftq-0", True)
+    for _ in range(3):
+        outcome = await leader.reconcile(99.0)
+    assert outcome == (["raftq-1", "raftq-2"], "no-successor")
+    assert await leader.reconcile(102.0) == (["raftq-1", "raftq-2", "raftq-1"], None)
 
 
 @pytest.mark.parametrize("follows_readiness", [True, False])

@@ -170,8 +170,9 @@ def test_unready_leader_takes_a_ready_pod_with_a_full_volume_before_an_unready_o
 
 
 def test_last_resort_counts_towards_the_back_off_because_an_earlier_release_hands_back_at_once():
-    elected_unready = {"unready_for_s": 100.0, "leader_for_s": 0.1}
-    assert decide(Peer(name="raftq-1", volume_full=True), **elected_unready).adds_back_off
+    full = Peer(name="raftq-1", volume_full=True, reaches_api=True)
+    for fault in ({"pod": UNREADY}, {"pod": UNSELECTED}, {"pod": None, "has_lost_api": True}):
+        assert decide(full, unready_for_s=100.0, leader_for_s=0.1, **fault).adds_back_off
 
 
 def test_relabelled_leader_ignores_the_back_off_and_needs_a_ready_pod_if_followers_can_be_ready():

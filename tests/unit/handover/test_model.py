@@ -107,6 +107,17 @@ def test_application_that_also_fails_in_followers_causes_at_most_three_handovers
     assert len(cluster.handovers) <= 3 * HOUR_S / 60 + 4
 
 
+@hour_long
+@given(clusters())
+def test_pods_with_full_volumes_seldom_return_the_traffic_to_a_pod_that_breaks_when_it_leads(cluster):
+    cluster.run(100, healthy)
+    other = cluster.pods[1]
+    for pod in cluster.pods:
+        pod.volume_full = pod is not other
+    cluster.run(HOUR_S, lambda pod, age_s: not (pod is other and pod.leads))
+    assert 0 < len(cluster.handovers) <= 2 * (len(cluster.pods) - 1) * HOUR_S / 300
+
+
 def check_restarts_of_a_dependency(cluster):
     """All applications fail three times. After the last time, the leader's does not recover."""
     cluster.run(100, healthy)

@@ -39,7 +39,7 @@ class Scenario:
         self.broken = set()
         self.tenure, self.worked_until = None, -math.inf
         self.suspect_at = -math.inf
-        """When the leadership last left a pod that may have been broken by leading."""
+        """When the leadership last left a pod that may have been broken by leading, or went to a last resort."""
         self.was_ready_as_follower = set()
         self.outage_s, self.limit_s = 0, PROMISED_S
 
@@ -136,7 +136,8 @@ class Scenario:
     def _note_working_leader(self):
         cluster, leader = self.cluster, self.cluster.leader
         if self.tenure != (leader, cluster.elected_at):
-            if self.tenure and seems_broken(self.tenure[0], cluster.now) and self._may_be_broken_by_leading():
+            is_suspect = self.tenure and seems_broken(self.tenure[0], cluster.now) and self._may_be_broken_by_leading()
+            if is_suspect or leader.volume_full:
                 self.suspect_at = cluster.now
             self.tenure, self.worked_until = (leader, cluster.elected_at), -math.inf
         if not seems_broken(leader, cluster.now):
@@ -154,7 +155,10 @@ class Scenario:
                 self.was_ready_as_follower.add(pod)
         works = endpoint is not None and endpoint.ready and endpoint.selected
         works = works and cluster.now - endpoint.unhealthy_since < UNHEALTHY_AFTER_S
-        better = [pod for pod in cluster.pods if can_serve(pod) and not (works and pod.volume_full)]
+        better = [pod for pod in cluster.pods if can_serve(pod)]
+        if works:  # only the writes to the document are at stake
+            tried = cluster.leader.full_volume.handed_back_by(cluster.now)
+            better = [pod for pod in better if not pod.volume_full and pod.name not in tried]
         if (works and not cluster.leader.volume_full) or not better or self._is_excused(better):
             self.outage_s, self.limit_s = 0, PROMISED_S
             return
@@ -171,6 +175,8 @@ class Scenario:
             return True
         if not leader.has_api and all(pod.silent for pod in better):
             return True
+        if cluster.decision == KeepLeadership("back-off") and all(pod.volume_full for pod in better):
+            return cluster.now - cluster.handovers[-1] <= LONGEST_BACK_OFF_S  # none of these pods is fit
         if not leader.selected:
             return False
         if cluster.decision == KeepLeadership("back-off"):
@@ -178,7 +184,7 @@ class Scenario:
             return (
                 cluster.now - self.suspect_at <= LONGEST_BACK_OFF_S
                 and self._may_be_broken_by_leading()
-                and (not was_elected_broken or all(pod.volume_full for pod in better))
+                and not was_elected_broken
                 and leader.has_api
             )
         all_led_recently = all(cluster.now - pod.led_until < ROLE_CHANGE_S for pod in better)
