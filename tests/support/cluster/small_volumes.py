@@ -1,0 +1,82 @@
+"""PersistentVolumes that a test can fill, for the fault-injecting cluster, whose nodes see this machine's folders.
+
+The cluster's own volumes share this machine's disk. Each of these volumes is a tmpfs with a size limit instead.
+"""
+
+import errno
+import json
+import secrets
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from tests.support.cluster.cluster_access import Object, kubectl, run
+from tests.support.cluster.raftq_release import Release
+
+_SIZE_MIB = 256
+_FILLER = "filler"
+_BLOCK = bytes(1 << 20)
+
+
+class SmallVolumes:
+    """Volumes of a StorageClass that nobody else uses. Each has the name of its folder."""
+
+    def __init__(self, storage_class: str, folders: Sequence[Path]) -> None:
+        self.values = (f"--set=persistence.storageClass={storage_class}", f"--set=persistence.size={_SIZE_MIB}Mi")
+        """Helm values that put the agents' data on these volumes."""
+        self._folders = {folder.name: folder for folder in folders}
+
+    def fill(self, release: Release, pod: str) -> None:
+        """Use up the free space of a pod's volume. The agent notices that when one of its writes fails."""
+        folder = self._folder(release, pod)
+        assert folder.is_mount(), f"{folder} is not mounted, so filling it would fill this machine's disk"
+        try:
+            with (folder / _FILLER).open("ab", buffering=0) as filler:
+                for _ in range(_SIZE_MIB + 1):
+                    filler.write(_BLOCK)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+
+    def free(self, release: Release, pod: str) -> None:
+        """Undo `fill`."""
+        (self._folder(release, pod) / _FILLER).unlink(missing_ok=True)
+
+    def _folder(self, release: Release, pod: str) -> Path:
+        claim = release.access.get(f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims/data-{pod}")
+        return self._folders[claim["spec"]["volumeName"]]
+
+
+@contextmanager
+def small_volumes(count: int) -> Iterator[SmallVolumes]:
+    """Create volumes, and remove them and their mounts at the end. Delete the pods that use them before then."""
+    storage_class = f"e2e-small-{secrets.token_hex(3)}"
+    with tempfile.TemporaryDirectory(prefix=f"{storage_class}-") as parent, ExitStack() as undo:
+        folders = [Path(parent, f"{storage_class}-{number}") for number in range(count)]
+        for folder in folders:
+            folder.mkdir()
+            undo.callback(_unmount, folder)  # before the mount, in case Ctrl-C comes right after it
+            run("mount", "-t", "tmpfs", "-o", f"size={_SIZE_MIB}m,mode=755", storage_class, folder)
+        names = [folder.name for folder in folders]
+        undo.callback(kubectl, "delete", "persistentvolume", *names, "--wait=false", "--ignore-not-found")
+        volumes = {"apiVersion": "v1", "kind": "List", "items": [_volume(storage_class, each) for each in folders]}
+        kubectl("create", "--filename", "-", feed=json.dumps(volumes))
+        yield SmallVolumes(storage_class, folders)
+
+
+def _unmount(folder: Path) -> None:
+    if folder.is_mount():
+        run("umount", "--lazy", folder)
+
+
+def _volume(storage_class: str, folder: Path) -> Object:
+    any_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+    spec = {
+        "capacity": {"storage": f"{_SIZE_MIB}Mi"},
+        "storageClassName": storage_class,
+        "accessModes": ["ReadWriteOnce"],
+        "local": {"path": str(folder)},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [any_node]}},
+    }
+    return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": folder.name}, "spec": spec}
