@@ -4,10 +4,12 @@ The input is a series of samples. Each has the outcome of one new connection, an
 Kubernetes and to the injected faults. No agent is asked who is fit, or whether a back-off applies.
 
  1. An *outage* is a period in which the leader's server does not answer. It ends after `STABLE_S` of answers.
- 2. Its time is *counted* while a quorum runs and one of its members is fit. The count restarts if that ends.
+ 2. Its time is *counted* while a quorum runs and one of its members is fit. The count restarts if that ends. A member
+    with a full volume counts as fit here, because it must serve if no other member can.
  3. The count pauses while Kubernetes still shows a leader with a broken application as Ready.
  4. The count also pauses during the documented back-off, if the leader's pod broke while it led, and during the
-    grace period of a leader whose agent has just started and whose pod has not been Ready since.
+    grace period of a leader whose agent has just started and whose pod has not been Ready since. The back-off
+    excuses no outage of a leader that is Ready, or whose pod no longer matches the selector.
  5. The counted time must not exceed `LIMIT_S`, or `LIMIT_WITHOUT_API_S` if the leader has lost the Kubernetes API.
 
 The constants repeat the manual instead of importing the agent's, so that a change of the agent cannot change the rules.
@@ -23,8 +25,11 @@ LIMIT_WITHOUT_API_S = 30.0
 STABLE_S = 1.0
 STARTUP_S = 10.0
 FIRST_BACK_OFF_S = 10.0
-MAX_BACK_OFF_S = 600.0
-CALM_S = 600.0
+MAX_BACK_OFF_S = 60.0
+CALM_S = 60.0
+"""The back-off is reset if this time passes after its end without a handover that counts."""
+PROBATION_S = 60.0
+"""A handover counts towards the back-off only if the leader broke within this time of its election."""
 
 
 class MemberState(NamedTuple):
@@ -38,6 +43,11 @@ class MemberState(NamedTuple):
     reaches_api: bool = True
     stalled: bool = False
     """Whether the test has frozen the agent. Unlike a restarted agent, it still remembers its handovers afterwards."""
+    selected: bool = True
+    """Whether the pod has the labels that the Services select, apart from the leader label."""
+    volume_full: bool = False
+    led_s: float = 0.0
+    """Seconds since the election of this member, if it has the leader label."""
 
     @property
     def runs(self) -> bool:
@@ -45,7 +55,7 @@ class MemberState(NamedTuple):
 
     @property
     def is_fit(self) -> bool:
-        return self.runs and self.ready and not self.broken and self.reaches_api
+        return self.runs and self.ready and not self.broken and self.reaches_api and self.selected
 
 
 class Sample(NamedTuple):
@@ -67,7 +77,10 @@ class Sample(NamedTuple):
 
 
 class PastHandover(NamedTuple):
-    """A handover by a leader that broke while it led. It lengthens the back-off for as long as `agent` runs."""
+    """A handover by a leader that became unready, or whose volume filled up, soon after its election.
+
+    It lengthens the back-off for as long as `agent` runs.
+    """
 
     at: float
     agent: str
@@ -106,16 +119,20 @@ def judge(samples: Sequence[Sample], handovers: tuple[PastHandover, ...] = ()) -
     steps = []
     grace_ends_at = {each.agent: -math.inf for first in samples[:1] for each in first.members}
     healthy_leader = None  # the agent of the last leader, if its pod has been Ready while it led
+    healthy_s = 0.0  # for how long that leader had led when it broke
     for sample, following in pairwise(samples):
         leader, running = sample.leader, {each.agent: each for each in sample.members if each.agent}
         handovers = tuple(each for each in handovers if each.agent in running)
         previous = running.get(healthy_leader)
-        has_broken = previous is not None and not previous.ready and previous.reaches_api
+        has_broken = previous is not None and _may_be_broken_by_leading(previous)
         if leader and leader.agent != healthy_leader:
-            if has_broken:
+            if has_broken and healthy_s < PROBATION_S:
                 handovers += (PastHandover(sample.at, healthy_leader),)
-            healthy_leader = leader.agent if leader.ready else None
-        in_back_off = has_broken and leader == previous and sample.at < back_off_ends_at(handovers)
+            healthy_leader, healthy_s = leader.agent if leader.ready else None, 0.0
+        if leader and leader.ready and not leader.volume_full:
+            healthy_s = leader.led_s
+        is_waiting = has_broken and leader == previous and not previous.ready
+        in_back_off = is_waiting and sample.at < back_off_ends_at(handovers)
         for agent, member in running.items():
             grace_ends_at[agent] = -math.inf if member.ready else grace_ends_at.get(agent, sample.at + STARTUP_S)
         in_startup = leader is not None and sample.at < grace_ends_at.get(leader.agent, -math.inf)
@@ -131,6 +148,10 @@ def back_off_ends_at(handovers: Sequence[PastHandover]) -> float:
         delay_s = min(2 * delay_s, MAX_BACK_OFF_S) if handover.at < ends_at + CALM_S else FIRST_BACK_OFF_S
         ends_at = handover.at + delay_s
     return ends_at
+
+
+def _may_be_broken_by_leading(member: MemberState) -> bool:
+    return (not member.ready or member.volume_full) and member.reaches_api and member.selected
 
 
 def _split_into_outages(unserved: Sequence[_Step]) -> Iterator[list[_Step]]:
@@ -189,5 +210,7 @@ def _describe(member: MemberState) -> str:
         "unready": not member.ready,
         "broken": member.broken,
         "no API": not member.reaches_api,
+        "relabelled": not member.selected,
+        "full": member.volume_full,
     }
     return f"{member.name}({', '.join(fact for fact, applies in facts.items() if applies)})"

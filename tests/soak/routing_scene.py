@@ -8,15 +8,17 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from http import HTTPStatus
 from pathlib import Path
+from typing import Any
 
-from tests.soak.outage_history import FIRST_BACK_OFF_S, LIMIT_WITHOUT_API_S, Sample, back_off_ends_at
-from tests.soak.routing_observer import INTERVAL_S, RoutingObserver
+from tests.soak.outage_history import CALM_S, FIRST_BACK_OFF_S, LIMIT_WITHOUT_API_S, Sample, back_off_ends_at
+from tests.soak.routing_observer import INTERVAL_S, SELECTOR_LABEL, RoutingObserver
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.raftq_release import MEMBERS, NAME, names
 from tests.support.cluster.recovery import wait_recovered
 from tests.support.cluster.route_history import bridging
+from tests.support.cluster.small_volumes import SmallVolumes
 from tests.support.cluster.web_example import AGENT, CONTAINER, WebExample
 from tests.support.waiting import eventually
 
@@ -28,13 +30,21 @@ _PROOFS = 3
 _BRIDGE_LIMIT_S = 10.0
 """Seconds for which the bridge may keep an address after Kubernetes' own slices have the leader. If the address is not
 the leader's, another member removes it within about 6 seconds."""
+_PADDING = "x" * 100_000
+"""The value that is written until an agent runs out of space."""
 
 
 class RoutingScene:
     """Faults last until `repair` is called."""
 
     def __init__(
-        self, example: WebExample, observer: RoutingObserver, faults: Internals, image: Image, chart: Path
+        self,
+        example: WebExample,
+        observer: RoutingObserver,
+        faults: Internals,
+        volumes: SmallVolumes,
+        image: Image,
+        chart: Path,
     ) -> None:
         self.release = example.release
         self.observer = observer
@@ -47,6 +57,7 @@ class RoutingScene:
         self.repairs = ExitStack()
         self._example = example
         self._faults = faults
+        self._volumes = volumes
         self._image = image
         self._chart = chart
         self._rollouts = 0
@@ -56,6 +67,15 @@ class RoutingScene:
         leader = eventually(self.release.leading, "a leader").name
         followers = [name for name in self.release.members if name != leader]
         return [leader, *self.rng.sample(followers, len(followers))]
+
+    def term(self) -> int:
+        return eventually(self.release.leading, "a leader").term
+
+    def leader_changes(self, pod: str, after_term: int) -> list[dict[str, Any]]:
+        """Return the later entries of an agent's `/v1/history`. Only a former leader knows why it handed over."""
+        place = self.release.place(self.release.pods[pod])
+        history = eventually(lambda: self.release.json(place, "/v1/history"), f"the history of {pod}")
+        return [each for each in history["failovers"] if each["term"] > after_term]
 
     # Faults
 
@@ -72,6 +92,26 @@ class RoutingScene:
         if shown and not shown.pod.terminating and shown.started.get(CONTAINER) in self.observer.broken:
             self._example.set_ready(pod, True)
             self.observer.broken.remove(shown.started[CONTAINER])
+
+    def relabel(self, pod: str) -> None:
+        """Change a selector label, as people do to take a pod out of service for debugging."""
+        self._record("changed label", pod)
+        self.repairs.callback(self._set_selected, pod, selected=True)
+        self._set_selected(pod, selected=False)
+
+    def fill_volume(self, pod: str) -> None:
+        """Fill a pod's volume with another file, and write to the document until the agent has noticed."""
+        self._record("full volume", pod)
+        self.repairs.callback(self._free_volume, pod)
+        self.observer.full.add(pod)
+        self._volumes.fill(self.release, pod)
+
+        def has_noticed() -> bool:
+            if leader := self.release.leading():
+                self.release.put(self.release.place(self.release.pods[leader.name]), "padding", _PADDING)
+            return bool(self.release.status(pod)["volume_full"])
+
+        eventually(has_noticed, f"{pod} to report a full volume", every_s=0.01)
 
     def freeze_application(self, pod: str) -> None:
         self._record("frozen application", pod)
@@ -204,10 +244,16 @@ class RoutingScene:
         now = time.monotonic()
         eventually(lambda: self._has_recovered(since=now), "the Service to work after the repair", every_s=INTERVAL_S)
 
+    def back_off_left_s(self) -> float:
+        return max(0.0, back_off_ends_at(self.observer.judgement().handovers) - time.monotonic())
+
     def avoid_back_off(self, *, reset: bool = False) -> None:
-        """Replace agents that remember a handover until no back-off applies. With `reset`, replace all of them."""
+        """Replace agents that remember a handover until no back-off applies.
+
+        With `reset`, continue until the next back-off would be the shortest one.
+        """
         while handovers := self.observer.judgement().handovers:
-            if not reset and back_off_ends_at(handovers) < time.monotonic():
+            if back_off_ends_at(handovers) + (CALM_S if reset else 0) < time.monotonic():
                 return
             agent = Counter(each.agent for each in reversed(handovers)).most_common()[0][0]
             self.replace(*(name for name in MEMBERS if self._container(name, AGENT) == agent))
@@ -243,6 +289,17 @@ class RoutingScene:
 
     def _container(self, pod: str, name: str) -> str:
         return eventually(lambda: self.observer.pods.state[pod].started.get(name), f"the container {name} of {pod}")
+
+    def _set_selected(self, pod: str, *, selected: bool) -> None:
+        self.release.kubectl("label", "pod", pod, f"{SELECTOR_LABEL}={NAME if selected else 'debug'}", "--overwrite")
+        eventually(lambda: self.observer.pods.state[pod].selected == selected, f"the new label of {pod}")
+
+    def _free_volume(self, pod: str) -> None:
+        self._volumes.free(self.release, pod)
+        try:
+            eventually(lambda: not self.release.status(pod)["volume_full"], f"{pod} to report free space")
+        finally:
+            self.observer.full.discard(pod)
 
     def _request_eviction(self, pod: str) -> bool:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}

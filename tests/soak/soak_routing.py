@@ -15,6 +15,7 @@ import shutil
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -22,13 +23,14 @@ from typing import Any
 from tests.soak import soak_options
 from tests.soak.outage_history import format_samples
 from tests.soak.routing_observer import RoutingObserver
-from tests.soak.routing_scenarios import ROUNDS, Scenario, schedule
+from tests.soak.routing_scenarios import MAX_REPLICAS, ROUNDS, Scenario, schedule
 from tests.soak.routing_scene import RoutingScene
 from tests.support.cluster import cluster_access, images
 from tests.support.cluster.cluster_access import CHART
 from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.cluster.route_history import two_addresses, two_endpoints, two_leaders
+from tests.support.cluster.small_volumes import small_volumes
 from tests.support.cluster.web_example import WebExample
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import RELEASED, source_of
@@ -44,8 +46,9 @@ _FIGURES = {
 }
 """The reported fields of `Outage`, and their headings."""
 _LEGEND = """\
-Each time is the longest of its scenario, in seconds. outage: the leader's server did not answer. failed: no server
-answered. counted: the time to which the limit applies. back-off, start-up: excused by these documented delays."""
+Each time is the longest of its rounds, in seconds. A round counts for every kind of event that it contains.
+outage: the leader's server did not answer. failed: no server answered. counted: the time to which the limit applies.
+back-off, start-up: excused by these documented delays."""
 
 
 class RoutingSoak:
@@ -55,6 +58,7 @@ class RoutingSoak:
         self._options = options
         self._say = soak_options.progress(options)
         self._rounds: list[dict[str, Any]] = []
+        self._recorded_events: Counter[str] = Counter()
         self._overlaps: set[str] = set()
         self._started_at = time.monotonic()
         self._term = self._labelled_term()
@@ -79,11 +83,13 @@ class RoutingSoak:
     def result(self) -> dict[str, Any]:
         """Return all figures, for JSON."""
         groups = {each.__name__: [one for one in self._rounds if one["scenario"] == each.__name__] for each in ROUNDS}
+        kinds = {kind: [one for one in self._rounds if kind in one["events"]] for kind in sorted(self._recorded_events)}
         return {
             "seed": self._options.seed,
             "seconds": round(self._elapsed_s()),
             "events": dict(self._scene.events.most_common()),
             "scenarios": {name: _summarize(rounds) for name, rounds in groups.items() if rounds},
+            "event_kinds": {kind: _summarize(rounds) for kind, rounds in kinds.items()},
             "two_leaders": sorted(self._overlaps),
             "problems": self.problems,
             "rounds": self._rounds,
@@ -128,7 +134,9 @@ class RoutingSoak:
         elections, load = max(0, self._labelled_term() - self._term), round(os.getloadavg()[0], 1)
         self._term += elections
         context = {"steps": scene.steps, "seconds": round(seconds, 1), "elections": elections, "load_average": load}
-        self._rounds.append({"scenario": name, **context, **figures, "problems": problems})
+        events = scene.events - self._recorded_events
+        self._recorded_events += events
+        self._rounds.append({"scenario": name, "events": dict(events), **context, **figures, "problems": problems})
         self.problems += [f"round {number}, {name}: {problem}" for problem in problems]
         self._save()
 
@@ -171,14 +179,21 @@ def _summarize(rounds: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     }
 
 
-def table(result: Mapping[str, Any]) -> str:
-    lines = [f"{'scenario':34}" + "".join(f"{each:>10}" for each in ("passed", *_FIGURES.values()))]
-    for name, row in result["scenarios"].items():
+def _rows(heading: str, summaries: Mapping[str, Mapping[str, float]]) -> list[str]:
+    lines = [f"{heading:34}" + "".join(f"{each:>10}" for each in ("passed", *_FIGURES.values()))]
+    for name, row in summaries.items():
         passed = f"{row['rounds'] - row['failed_rounds']}/{row['rounds']}"
         lines.append(f"{name:34}{passed:>10}" + "".join(f"{row[field]:10.1f}" for field in _FIGURES))
+    return lines
+
+
+def table(result: Mapping[str, Any]) -> str:
     events, rounds = result["events"], result["rounds"]
     back_offs = [each["back_off_s"] for each in rounds if each["back_off_s"]]
-    lines += [
+    lines = [
+        *_rows("scenario", result["scenarios"]),
+        "",
+        *_rows("kind of event", result["event_kinds"]),
         _LEGEND,
         f"{sum(events.values())} events in {len(rounds)} rounds and {result['seconds'] / 60:.1f} minutes: "
         + ", ".join(f"{kind} {count}" for kind, count in events.items()),
@@ -223,12 +238,17 @@ def _run(options: argparse.Namespace, faults: Internals) -> int:
     source = source_of(options.released) if options.released else REPOSITORY
     # Upgrades use a copy, so that an edit of the chart during the soak does not restart the pods.
     chart = shutil.copytree(source / CHART.relative_to(REPOSITORY), options.output / "chart")
-    with cluster_access.open_access() as access, namespace("routing") as name, Release(access, name) as release:
-        example = WebExample(release, image, chart=chart)
+    with (
+        cluster_access.open_access() as access,
+        small_volumes(MAX_REPLICAS) as volumes,
+        namespace("routing") as name,
+        Release(access, name) as release,
+    ):
+        example = WebExample(release, image, *volumes.values, chart=chart)
         release.wait_settled()
         example.wait_routed()
         with RoutingObserver(example) as observer:
-            scene = RoutingScene(example, observer, faults, image, chart)
+            scene = RoutingScene(example, observer, faults, volumes, image, chart)
             soak = RoutingSoak(scene, options)
             with scene.repairs, soak_options.reporting(options, soak.result, table):
                 soak.run()
