@@ -28,7 +28,7 @@ FIRST_BACK_OFF_S = 10.0
 MAX_BACK_OFF_S = 60.0
 CALM_S = 60.0
 """The back-off is reset if this time passes after its end without a handover that counts."""
-PROBATION_S = 60.0
+SETTLED_S = 60.0
 """A handover counts towards the back-off only if the leader broke within this time of its election."""
 
 
@@ -77,10 +77,7 @@ class Sample(NamedTuple):
 
 
 class PastHandover(NamedTuple):
-    """A handover by a leader that became unready, or whose volume filled up, soon after its election.
-
-    It lengthens the back-off for as long as `agent` runs.
-    """
+    """A handover by a leader that broke soon after its election. It lengthens the back-off while `agent` runs."""
 
     at: float
     agent: str
@@ -124,15 +121,14 @@ def judge(samples: Sequence[Sample], handovers: tuple[PastHandover, ...] = ()) -
         leader, running = sample.leader, {each.agent: each for each in sample.members if each.agent}
         handovers = tuple(each for each in handovers if each.agent in running)
         previous = running.get(healthy_leader)
-        has_broken = previous is not None and _may_be_broken_by_leading(previous)
+        has_broken = previous is not None and not previous.ready and previous.reaches_api and previous.selected
         if leader and leader.agent != healthy_leader:
-            if has_broken and healthy_s < PROBATION_S:
+            if has_broken and healthy_s < SETTLED_S:
                 handovers += (PastHandover(sample.at, healthy_leader),)
-            healthy_leader, healthy_s = leader.agent if leader.ready else None, 0.0
-        if leader and leader.ready and not leader.volume_full:
+            healthy_leader = leader.agent if leader.ready else None
+        if leader and leader.ready:
             healthy_s = leader.led_s
-        is_waiting = has_broken and leader == previous and not previous.ready
-        in_back_off = is_waiting and sample.at < back_off_ends_at(handovers)
+        in_back_off = has_broken and leader == previous and sample.at < back_off_ends_at(handovers)
         for agent, member in running.items():
             grace_ends_at[agent] = -math.inf if member.ready else grace_ends_at.get(agent, sample.at + STARTUP_S)
         in_startup = leader is not None and sample.at < grace_ends_at.get(leader.agent, -math.inf)
@@ -148,10 +144,6 @@ def back_off_ends_at(handovers: Sequence[PastHandover]) -> float:
         delay_s = min(2 * delay_s, MAX_BACK_OFF_S) if handover.at < ends_at + CALM_S else FIRST_BACK_OFF_S
         ends_at = handover.at + delay_s
     return ends_at
-
-
-def _may_be_broken_by_leading(member: MemberState) -> bool:
-    return (not member.ready or member.volume_full) and member.reaches_api and member.selected
 
 
 def _split_into_outages(unserved: Sequence[_Step]) -> Iterator[list[_Step]]:
