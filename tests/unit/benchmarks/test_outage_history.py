@@ -9,6 +9,8 @@ UNREADY = {"ready": False}
 UNREADY_LEADER = LEADER | UNREADY
 DOWN = {"agent": None}
 NO_API = {"reaches_api": False}
+RELABELLED = {"selected": False}
+FULL = {"volume_full": True}
 
 
 def failed(at: float, **changes: dict[str, object]) -> Sample:
@@ -39,6 +41,8 @@ def test_working_service_has_no_outage() -> None:
         ({}, 10),
         ({"a": UNREADY_LEADER, "b": DOWN}, 10),
         ({"a": UNREADY_LEADER, "b": NO_API}, 10),
+        ({"a": LEADER | RELABELLED}, 10),
+        ({"a": UNREADY_LEADER, "b": FULL, "c": FULL}, 10),
         ({"a": UNREADY_LEADER | NO_API}, 30),
     ],
 )
@@ -62,7 +66,7 @@ def test_stalled_agent_remembers_its_handover() -> None:
     assert judge(samples).handovers == (PastHandover(0, "a"),)
 
 
-@pytest.mark.parametrize("defect", [UNREADY, DOWN, NO_API, {"broken": True}])
+@pytest.mark.parametrize("defect", [UNREADY, DOWN, NO_API, RELABELLED, {"broken": True}])
 def test_count_begins_when_a_member_becomes_fit(defect) -> None:
     others = {"a": UNREADY_LEADER, "b": UNREADY}
     outage = only_outage(failed(0, **others, c=defect), failed(60, **others), served(62, "c"))
@@ -110,6 +114,8 @@ def test_back_off_is_excused_only_for_the_documented_delay() -> None:
         pytest.param({"b": UNREADY_LEADER | DOWN}, id="terminating"),
         pytest.param({"b": UNREADY}, id="no-label"),
         pytest.param({"b": LEADER}, id="ready"),
+        pytest.param({"b": LEADER | FULL}, id="full"),
+        pytest.param({"b": UNREADY_LEADER | RELABELLED}, id="relabelled"),
         pytest.param({"b": UNREADY_LEADER, "a": {"agent": "restarted"}}, id="handover-forgotten"),
     ],
 )
@@ -122,6 +128,17 @@ def test_handover_by_a_leader_that_was_elected_unready_starts_no_back_off() -> N
     assert not judge([failed(0, a=UNREADY_LEADER), served(1, "b", a=UNREADY), served(2, "b")]).handovers
 
 
+@pytest.mark.parametrize(("led_s", "counts"), [(59, True), (60, False)])
+def test_handover_counts_only_if_the_leader_broke_soon_after_its_election(led_s: float, counts: bool) -> None:
+    healthy, broken = failed(0, a=LEADER | {"led_s": led_s}), failed(5, a=UNREADY_LEADER | {"led_s": led_s + 5})
+    assert bool(judge([healthy, broken, served(6, "b", a=UNREADY), served(7, "b")]).handovers) is counts
+
+
+@pytest.mark.parametrize("defect", [FULL, RELABELLED])
+def test_handover_by_a_ready_leader_starts_no_back_off(defect) -> None:
+    assert not judge([served(0, "a"), served(1, "b", a=defect), served(2, "b")]).handovers
+
+
 def test_back_off_carries_over_to_the_next_round() -> None:
     handovers = judge([*HANDOVER_TO_B, served(1, "b")]).handovers
     (outage,) = judge([served(1, "b"), failed(2, b=UNREADY_LEADER), served(5, "b")], handovers).outages
@@ -129,7 +146,7 @@ def test_back_off_carries_over_to_the_next_round() -> None:
 
 
 @pytest.mark.parametrize(
-    ("times", "delay_s"), [([0], 10), ([0, 10], 20), ([0, 10, 30], 40), (range(9), 600), ([0, 609], 20), ([0, 610], 10)]
+    ("times", "delay_s"), [([0], 10), ([0, 10], 20), ([0, 10, 30], 40), (range(9), 60), ([0, 69], 20), ([0, 70], 10)]
 )
 def test_back_off_doubles_up_to_a_maximum_and_is_reset_by_a_quiet_period(times, delay_s: float) -> None:
     assert back_off_ends_at([PastHandover(at, "a") for at in times]) == times[-1] + delay_s
