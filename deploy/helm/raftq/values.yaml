@@ -447,8 +447,8 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# Timing of the agent's startup probe, which succeeds once the agent has opened its volume. The chart sets the path and
-# port of all three probes. Set a probe to null to disable it.
+# Timing of the agent's startup probe, which succeeds once the agent has opened its volume. The proxy's startup probe
+# has the same timing. The chart sets the path and port of all three probes. Set a probe to null to disable it.
 startupProbe:
   periodSeconds: 1
   timeoutSeconds: 2

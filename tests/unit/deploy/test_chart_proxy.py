@@ -46,6 +46,19 @@ def test_one_restricted_container_serves_all_ports(deployment: Deployment) -> No
     assert mounted_files(chart) == {}
 
 
+@pytest.mark.parametrize("values", [{}, {"startupProbe": {"failureThreshold": 900}}])
+def test_proxy_has_as_long_to_start_as_the_agent(deployment: Deployment, values: Object) -> None:
+    chart = render(deployment, **values)
+    proxy = proxy_of(chart)
+    assert proxy["startupProbe"] == chart.agent()["startupProbe"] | {"httpGet": proxy["livenessProbe"]["httpGet"]}
+
+
+def test_probes_give_a_busy_proxy_as_long_to_answer_as_a_live_agent(deployment: Deployment) -> None:
+    chart = render(deployment)
+    for probe in ("readinessProbe", "livenessProbe"):
+        assert proxy_of(chart)[probe]["timeoutSeconds"] >= chart.agent()["livenessProbe"]["timeoutSeconds"]
+
+
 def test_command_accepts_the_arguments_and_the_users_option_wins(deployment: Deployment) -> None:
     name, *arguments = proxy_of(render(deployment, proxy={"ports": PORTS, "extraArgs": ["--close-after=2"]}))["args"]
     command = get_command(load_application()).commands[name]

@@ -125,6 +125,11 @@ def test_pod_with_the_proxy_is_valid_and_uses_the_chosen_image(tmp_path: Path) -
     assert proxy["image"].startswith("registry.example.org/raftq:")
 
 
+def test_proxy_has_as_long_to_start_as_the_agent(tmp_path: Path) -> None:
+    _, agent, proxy = render(tmp_path, kustomization=KUSTOMIZATION + proxy_patch()).pod()["spec"]["containers"]
+    assert proxy["startupProbe"] == agent["startupProbe"] | {"httpGet": proxy["livenessProbe"]["httpGet"]}
+
+
 @HELM_3.mark
 def test_post_renderer_adds_the_agent_to_a_chart(tmp_path: Path, store: Objects) -> None:
     shutil.copytree(REPOSITORY / "deploy/sidecar", tmp_path / "raftq-sidecar")

@@ -40,12 +40,20 @@
     {{- end }}
     - name: proxy-metrics
       containerPort: {{ int $proxy.metricsPort }}
+  {{- with .Values.startupProbe }}
+  startupProbe:
+    httpGet:
+      path: /livez
+      port: proxy-metrics
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  # A busy proxy may answer slowly. A failed probe would only move the leadership, and the load with it.
   readinessProbe:
     httpGet:
       path: /readyz
       port: proxy-metrics
     periodSeconds: 2
-    timeoutSeconds: 3
+    timeoutSeconds: 5
   livenessProbe:
     httpGet:
       path: /livez
