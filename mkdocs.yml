@@ -71,6 +71,7 @@ nav:
           - runbooks/RaftqProgramNoSpare.md
           - runbooks/RaftqProgramNotRunning.md
           - runbooks/RaftqProposalsFailing.md
+          - runbooks/RaftqProxyDroppingClients.md
           - runbooks/RaftqQuorumLost.md
           - runbooks/RaftqSlowDisk.md
           - runbooks/RaftqSlowNetwork.md

@@ -361,6 +361,29 @@ groups:
     for: 5m
     labels:
       severity: warning
+  - alert: RaftqProxyDroppingClients
+    annotations:
+      description: In at least 5 of the last 15 minutes, a proxy closed new connections for the application's port
+        {{ $labels.port }} without forwarding them. The reason is {{ $labels.reason }}.
+      runbook_url: docs/runbooks/RaftqProxyDroppingClients.md
+      summary: The proxy of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} drops clients
+    expr: |
+      count_over_time(
+        (
+          count by (namespace, cluster, port, reason) (
+            label_replace(
+              last_over_time(raftq_proxy_failures_total{namespace="raftq",proxy_cluster="raftq"}[10m]) > 0
+                unless last_over_time(raftq_proxy_failures_total{namespace="raftq",proxy_cluster="raftq"}[10m])
+                  == last_over_time(raftq_proxy_failures_total{namespace="raftq",proxy_cluster="raftq"}[10m] offset 1m),
+              "cluster", "$1", "proxy_cluster", "(.*)"
+            )
+          )
+          unless on (namespace, cluster)
+            last_over_time(ALERTS{alertname=~"RaftqNoLeader|RaftqNoLeaderEndpoint",alertstate="firing"}[2m])
+        )[15m:1m]
+      ) >= 5
+    labels:
+      severity: critical
   - alert: RaftqQuorumLost
     annotations:
       description: There is no leader, and at least one member cannot reach a majority of the voters. Writes resume

@@ -25,12 +25,14 @@ HERE = Path(__file__).parent
 CHART = HERE.parent / "helm" / "raftq"
 MOUNTS = "/etc/prometheus"
 VALUES = "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,monitoring.prometheusRule.enabled=true"
+ANY_PROXY = '--set-json=proxy.ports=[{"name": "any", "port": 8081, "targetPort": 8080}]'
+"""Adds the job for the proxies if the Helm release's values are unknown. Without proxies, that job has no targets."""
 
 
 def render(release: str, namespace: str, values: Sequence[Path] = ()) -> dict[str, Any]:
     """Render the chart with the files `values`, and return the content of each output file, keyed by file name."""
     shown = ("--show-only", "templates/podmonitor.yaml", "--show-only", "templates/prometheusrule.yaml")
-    files = [f"--values={file}" for file in values]
+    files = [f"--values={file}" for file in values] or [ANY_PROXY]
     command = ["helm", "template", release, str(CHART), "--namespace", namespace, *files, "--set", VALUES, *shown]
     done = subprocess.run(command, check=False, stdout=subprocess.PIPE)
     if done.returncode:

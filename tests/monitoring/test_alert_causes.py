@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 import sys
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
@@ -13,9 +13,9 @@ from unittest.mock import patch
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.cli.demo.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster, free_ports
 from raftq_k8s.client.http import NoResponse, RequestNotSent
-from tests.support.agents.agent_process import create_certificates, put, use_tls
+from tests.support.agents.agent_process import create_certificates, put, running_command, use_tls
 from tests.support.agents.labelled_cluster import create_pods
 from tests.support.agents.local_holder import LocalHolder
 from tests.support.agents.local_workload import LocalWorkload
@@ -41,6 +41,8 @@ SHORTER = {
     "[2m]": "[10s]",
     "[3m:15s]": "[6s:500ms]",
     "offset 5m": "offset 5s",
+    "[15m:1m]": "[15s:1s]",
+    "offset 1m": "offset 1s",
     "[5m]": "[10s]",
     "[15m]": "[30s]",
     "[2h]": "[10s]",
@@ -70,6 +72,7 @@ class Watched(NamedTuple):
     network: OneWayNetwork
     prometheus: PrometheusServer
     folder: Path
+    proxy_metrics_port: int
 
     async def firing(self):
         return {alert["metric"]["alertname"] for alert in await self.prometheus.now('ALERTS{alertstate="firing"}')}
@@ -108,8 +111,10 @@ async def running(tmp_path_factory):
             use_small_volume(cluster.agents[0], "64m")
         network.connect(cluster.agents)
         ports = {agent.name: network.way("prometheus", agent.name, agent.http_port) for agent in cluster.agents}
-        async with network, cluster, PrometheusServer("prometheus", folder, ports, rules()) as prometheus:
-            yield Watched(cluster, kube, workload, LocalHolder(kube), network, prometheus, folder)
+        [proxy_port] = free_ports(1)
+        prometheus = PrometheusServer("prometheus", folder, ports, rules(), proxy_ports={"raftq-0": proxy_port})
+        async with network, cluster, prometheus:
+            yield Watched(cluster, kube, workload, LocalHolder(kube), network, prometheus, folder, proxy_port)
 
 
 def rules():
@@ -312,6 +317,26 @@ async def namespace_wants_too_many_singletons(watched, repair):
     report = json.dumps({"key": "fedcba9876543210", "namespace": "crowded", "token": token}).encode()
     repair.push_async_callback(watched.cluster.agents[0].request, "POST", "/v1/elections/first/stopped", report)
     repair.callback(asyncio.create_task(join_repeatedly()).cancel)
+
+
+@fires("RaftqProxyDroppingClients")
+async def proxy_forwards_to_a_closed_port(watched, repair):
+    [closed] = free_ports(1)
+    command = running_command(
+        *("proxy", "--json", "--wait=0.2", f"--listen={HOST}:0", f"--port={closed}"),
+        f"--metrics-listen={HOST}:{watched.proxy_metrics_port}",
+        f"--server=http://{HOST}:{watched.cluster.agents[0].http_port}",
+    )
+    proxy = await repair.enter_async_context(command)
+    port = json.loads(await proxy.output.readline())["port"]
+
+    async def connect_repeatedly():
+        while True:
+            reader, writer = await asyncio.open_connection(HOST, port)
+            with closing(writer), suppress(ConnectionError):
+                await reader.read()
+
+    repair.callback(asyncio.create_task(connect_repeatedly()).cancel)
 
 
 # ---------------------------------------------------------------------------------------------------------------- tests

@@ -115,8 +115,31 @@ ONE_PAGE = {
     ),
 }
 """Outages in which the leader has seen an empty direct route, keyed by the only alert that should page."""
+DROPPING = "RaftqProxyDroppingClients"
+
+
+def dropped(values: str, reason: str = "limit", pod: str = "0", release: str = "raftq") -> dict[str, str]:
+    return {f'raftq_proxy_failures_total{{proxy_cluster="{release}",pod="{pod}",port="80",reason="{reason}"}}': values}
+
 
 CASES = [
+    *(
+        fires(DROPPING, f"for the reason {reason}", "5m", dropped("0+100x20", reason))
+        for reason in ("limit", "no-ports", "unreachable", "no-leader")
+    ),
+    fires(DROPPING, "for one client in three minutes", "16m", dropped(" ".join(f"{n}x11" for n in range(6)))),
+    fires(DROPPING, "with one scrape a minute", "5m", dropped(" ".join(f"{n} _x3" for n in range(6)))),
+    fires(DROPPING, "although the proxy keeps restarting", "5m", dropped("0x3 9x3 7x3 5x3 3x3 1x3")),
+    fires(
+        *(DROPPING, "when each drop is the first value of a new series", "5m"),
+        {name: values for n in range(1, 6) for name, values in dropped(f"_x{4 * n} 1x20", pod=str(n)).items()},
+    ),
+    quiet(DROPPING, "after a failover that drops many clients", "20m", dropped("0x7 900+900x3 3600x70", "no-leader")),
+    quiet(DROPPING, "after two failovers", "20m", dropped("0x7 1 2x19 3 4x50", "unreachable")),
+    quiet(DROPPING, "when a new series has an old count", "20m", dropped("_x8 500x72")),
+    quiet(DROPPING, "when scrapes fail now and then", "20m", dropped(" ".join(["500x3 stale _x3"] * 10))),
+    quiet(DROPPING, "when new proxies drop nothing", "20m", dropped("0x80") | dropped("_x8 0x72", pod="1")),
+    quiet(DROPPING, "for the proxy of another Helm release", "20m", dropped("0+100x80", release="other")),
     fires("RaftqDirectRouteEmpty", "when the leader cannot repair the route", "7m", ONE_PAGE["RaftqDirectRouteEmpty"]),
     fires(
         *("RaftqDirectRouteEmpty", "although the leader changes meanwhile", "2m"),
@@ -610,6 +633,24 @@ def test_unready_leader_raises_one_critical_alert(series: dict[str, str], tmp_pa
 def test_empty_direct_route_raises_one_critical_alert(alert: str, tmp_path: Path) -> None:
     before = {'raftq_leaderless_seconds{pod="replaced"}': "0x19 stale"}
     check_query(tmp_path, ONE_PAGE[alert] | before, PAGES, "15m", {f'alertname="{alert}"': 1}, list(RULES.values()))
+
+
+@pytest.mark.parametrize(
+    ("alert", "series"),
+    [
+        (DROPPING, HEALTHY_LEADER | dropped("0x23 1+9x76", "no-leader")),
+        ("RaftqNoLeader", ONE_PAGE["RaftqNoLeader"] | dropped("0x23 1+9x76", "no-leader")),
+        ("RaftqNoLeaderEndpoint", UNREADY_LEADER | dropped("0x23 1+9x76", "unreachable")),
+    ],
+    ids=["leader is healthy", "no leader", "leader is unready"],
+)
+def test_dropped_clients_raise_one_critical_alert(alert: str, series: dict[str, str], tmp_path: Path) -> None:
+    before = {'raftq_leaderless_seconds{pod="replaced"}': "0x19 stale"}
+    check_query(tmp_path, series | before, PAGES, "15m", {f'alertname="{alert}"': 1}, list(RULES.values()))
+
+
+def test_proxy_alert_resolves_twelve_minutes_after_the_last_drop(tmp_path: Path) -> None:
+    check_query(tmp_path, dropped("0+1x40 40x60"), "ALERTS", "22m", {}, [RULES[DROPPING]])
 
 
 def test_held_label_does_not_hide_a_lost_quorum(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-# Lets the Prometheus Operator scrape the agents. List this component after the sidecar component.
+# Lets the Prometheus Operator scrape the agents and proxies. List this component after the sidecar component.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

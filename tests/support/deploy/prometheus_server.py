@@ -44,14 +44,19 @@ class PrometheusServer:
         ports: Mapping[str, int],
         rules: list[dict[str, Any]],
         labels: Mapping[str, str] = RELEASE,
+        *,
+        proxy_ports: Mapping[str, int] = {},
     ) -> None:
-        """`ports`: where it reaches the HTTP API of each pod."""
+        """`ports`: where it reaches the HTTP API of each pod. `proxy_ports`: where it reaches the proxies' metrics."""
         self._program = program
         self._folder = folder
         self._targets = len(ports)
         self._address = f"{HOST}:{free_ports(1)[0]}"
         self._http = ClientSession(f"http://{self._address}")
         targets = [{"targets": [f"{HOST}:{port}"], "labels": {**labels, "pod": pod}} for pod, port in ports.items()]
+        of_proxy = {name.replace("cluster", "proxy_cluster"): value for name, value in labels.items()}
+        for pod, port in proxy_ports.items():
+            targets.append({"targets": [f"{HOST}:{port}"], "labels": {**of_proxy, "pod": pod}})
         configuration = {
             "global": dict.fromkeys(("scrape_interval", "scrape_timeout", "evaluation_interval"), SCRAPE_INTERVAL),
             "scrape_configs": [{"job_name": "raftq/raftq", "static_configs": targets}],

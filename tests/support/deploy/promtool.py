@@ -15,6 +15,12 @@ def promtool(*words: str | Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def _in_release(series: str) -> str:
+    """Add the labels that the PodMonitor sets. A proxy has the label `proxy_cluster` instead of `cluster`."""
+    labels = 'namespace="raftq"' if "proxy_cluster=" in series else RELEASE_LABELS
+    return series.replace("{", f"{{{labels},", 1)
+
+
 def check_query(
     folder: Path,
     series: Mapping[str, str],
@@ -28,7 +34,7 @@ def check_query(
     `series` has a value every 15 s from time 0, in promtool's notation: `0x3 5+1x2` is 0 0 0 0 5 6 7. The labels of
     the Helm release are added to each series.
     """
-    inputs = [{"series": name.replace("{", f"{{{RELEASE_LABELS},", 1), "values": each} for name, each in series.items()]
+    inputs = [{"series": _in_release(name), "values": each} for name, each in series.items()]
     samples = [{"labels": f"{{{labels}}}", "value": value} for labels, value in expected.items()]
     check = {"eval_time": at, "expr": query, "exp_samples": samples}
     test = {"interval": "15s", "input_series": inputs, "promql_expr_test": [check]}

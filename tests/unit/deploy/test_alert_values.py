@@ -4,11 +4,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from deploy.monitoring.without_operator import scrape_config
 from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.promtool import check_query
 from tests.support.deploy.rendered_chart import Deployment, Object
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import PROMETHEUS
 
 FIRING = 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -82,3 +84,13 @@ def test_proxy_is_scraped_without_the_label_by_which_queries_select_members(
     [agent], [proxy] = (scraped(scrape_config(chart.one("PodMonitor"), index), [pod], tmp_path) for index in (0, 1))
     assert (agent["cluster"], proxy.get("cluster"), proxy["proxy_cluster"]) == ("raftq", None, "raftq")
     assert agent["job"] != proxy["job"]
+
+
+@PROMETHEUS.mark
+def test_configuration_for_a_plain_prometheus_scrapes_the_proxy(deployment: Deployment, tmp_path: Path) -> None:
+    chart = deployment.template(proxy={"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]})
+    pod = chart.pod() | {"status": {"phase": "Running", "podIP": "10.0.0.1"}}
+    pod["metadata"] = pod["metadata"] | {"name": "raftq-0", "namespace": "raftq"}
+    _, job = yaml.safe_load((REPOSITORY / "deploy/monitoring/prometheus.yaml").read_text())["scrape_configs"]
+    [target] = scraped(job, [pod], tmp_path)
+    assert target.items() >= {"__address__": "10.0.0.1:7481", "namespace": "raftq", "proxy_cluster": "raftq"}.items()

@@ -78,8 +78,9 @@ def test_pod_monitor_carries_the_given_settings(deployment: Deployment) -> None:
 def test_alerts_of_a_release_look_at_this_release_alone(deployment: Deployment) -> None:
     """Several Helm releases can share one Prometheus, and each has its own rules."""
     for rule in rules(deployment).values():
-        selected = "".join(rule["expr"].split()).count('{namespace="here",cluster="raftq"')
-        assert selected == len(re.findall(r"\braftq_\w+", rule["expr"])), rule["alert"]
+        for metric, rest in re.findall(r"\b(raftq_\w+)(?=(.*))", re.sub(r"{\s+", "{", rule["expr"])):
+            label = "proxy_cluster" if metric.startswith("raftq_proxy_") else "cluster"
+            assert rest.startswith(f'{{namespace="here",{label}="raftq"'), rule["alert"]
 
 
 @pytest.mark.parametrize("file", ALERTS, ids=lambda file: file.stem)
@@ -87,6 +88,7 @@ def test_alert_uses_metrics_that_exist_and_has_a_runbook(file: Path) -> None:
     rule = yaml.safe_load(file.read_text())
     assert rule["alert"] == file.stem
     series = {name for metric in METRICS.values() for name in metric.series}
+    series.update(re.findall(r"\braftq_proxy_\w+", (REPOSITORY / "docs/proxy.md").read_text()))
     assert {*re.findall(r"\braftq_\w+", rule["expr"])} <= series
     assert rule["labels"]["severity"] in ("critical", "warning", "info")
     assert rule["annotations"].keys() == {"summary", "description", "runbook_url"}

@@ -7,11 +7,13 @@ from pathlib import Path
 import kubernetes_validate
 import pytest
 
+from deploy.monitoring.without_operator import scrape_config
 from tests.support import processes
 from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch
+from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import Objects, Refused, parse
 from tests.support.paths import REPOSITORY
-from tests.support.prerequisites import HELM_3, KUBECTL
+from tests.support.prerequisites import HELM_3, KUBECTL, PROMETHEUS
 
 pytestmark = [KUBECTL.mark, pytest.mark.xdist_group("sidecar")]
 
@@ -128,6 +130,16 @@ def test_pod_with_the_proxy_is_valid_and_uses_the_chosen_image(tmp_path: Path) -
 def test_proxy_has_as_long_to_start_as_the_agent(tmp_path: Path) -> None:
     _, agent, proxy = render(tmp_path, kustomization=KUSTOMIZATION + proxy_patch()).pod()["spec"]["containers"]
     assert proxy["startupProbe"] == agent["startupProbe"] | {"httpGet": proxy["livenessProbe"]["httpGet"]}
+
+
+@PROMETHEUS.mark
+def test_proxy_is_scraped_with_the_label_that_its_alert_selects(tmp_path: Path) -> None:
+    monitored = KUSTOMIZATION.replace("[raftq-sidecar]", "[raftq-sidecar, raftq-sidecar/pod-monitor]")
+    objects = render(tmp_path, kustomization=monitored + proxy_patch())
+    pod = objects.pod() | {"status": {"phase": "Running", "podIP": "10.0.0.1"}}
+    pod["metadata"] = pod["metadata"] | {"name": "store-0", "namespace": "shop"}
+    [target] = scraped(scrape_config(objects.one("PodMonitor"), 1), [pod], tmp_path)
+    assert (target["__address__"], target["proxy_cluster"], target.get("cluster")) == ("10.0.0.1:7481", "store", None)
 
 
 @HELM_3.mark

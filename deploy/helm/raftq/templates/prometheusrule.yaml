@@ -3,6 +3,7 @@
 {{- with .Values.monitoring.prometheusRule -}}
 {{- if .enabled -}}
 {{- $release := printf "namespace=%q,cluster=%q" $.Release.Namespace (include "raftq.instance" $) -}}
+{{- $proxies := printf "namespace=%q,proxy_cluster=%q" $.Release.Namespace (include "raftq.instance" $) -}}
 {{- $excluded := .excludeRules | default list -}}
 {{- $statefulSet := printf "namespace=%q,statefulset=%q" $.Release.Namespace (include "raftq.name" $) -}}
 {{- $nofailover := list -}}
@@ -29,7 +30,7 @@ spec:
     - name: {{ printf "raftq/%s/%s" $.Release.Namespace (include "raftq.name" $) | quote }}
       rules:
         {{- range $path, $_ := $.Files.Glob "alerts/*.yaml" }}
-        {{- $rule := $.Files.Get $path | replace "$release" $release | replace "$statefulset" $statefulSet | replace "$nofailover" (join "|" $nofailover) | fromYaml }}
+        {{- $rule := $.Files.Get $path | replace "$release" $release | replace "$proxies" $proxies | replace "$statefulset" $statefulSet | replace "$nofailover" (join "|" $nofailover) | fromYaml }}
         {{- if $isStopped }}
         {{- /* A rule that tests for absent metrics does so in its last alternative. */}}
         {{- $_ := set $rule "expr" (splitList "or\nabsent(" $rule.expr | first) }}

@@ -1,0 +1,30 @@
+alert: RaftqProxyDroppingClients
+# Counts the minutes in which clients were dropped, not the clients. A failover may drop many clients at once, and a
+# lasting fault may drop only a few.
+#
+# A minute counts if a counter is above 0 and has changed. Unlike `increase`, this includes the first value of a new
+# series. `last_over_time` bridges failed scrapes, after which an old value would otherwise look new.
+#
+# A minute does not count if an alert for a missing leader was firing, so that an outage pages only once.
+expr: |
+  count_over_time(
+    (
+      count by (namespace, cluster, port, reason) (
+        label_replace(
+          last_over_time(raftq_proxy_failures_total{$proxies}[10m]) > 0
+            unless last_over_time(raftq_proxy_failures_total{$proxies}[10m])
+              == last_over_time(raftq_proxy_failures_total{$proxies}[10m] offset 1m),
+          "cluster", "$1", "proxy_cluster", "(.*)"
+        )
+      )
+      unless on (namespace, cluster)
+        last_over_time(ALERTS{alertname=~"RaftqNoLeader|RaftqNoLeaderEndpoint",alertstate="firing"}[2m])
+    )[15m:1m]
+  ) >= 5
+labels:
+  severity: critical
+annotations:
+  summary: The proxy of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} drops clients
+  description: In at least 5 of the last 15 minutes, a proxy closed new connections for the application's port
+    {{ $labels.port }} without forwarding them. The reason is {{ $labels.reason }}.
+  runbook_url: docs/runbooks/RaftqProxyDroppingClients.md
