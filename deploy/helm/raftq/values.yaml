@@ -122,7 +122,8 @@ proxy:
   # Additional command-line options of the proxy. For example, `["--close-after=2"]` gives connections to a former
   # leader 2 s to finish, instead of 1 s. That time must not exceed `drainSeconds`.
   extraArgs: []
-  # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply.
+  # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply. A CPU limit below 1
+  # slows down all clients.
   resources: {}
 
 # A leader Service is a Service with the label `raftq.io/leader-of`. The agents route it to one healthy pod of any

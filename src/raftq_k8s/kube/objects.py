@@ -149,6 +149,13 @@ class ContainerPort(msgspec.Struct, frozen=True, rename="camel"):
     protocol: str = "TCP"
 
 
+class ResourceRequirements(msgspec.Struct, frozen=True):
+    """A container's requests and limits. Each maps a resource, such as `cpu`, to a quantity, such as `100m`."""
+
+    requests: dict[str, str] = {}
+    limits: dict[str, str] = {}
+
+
 class Container(msgspec.Struct, frozen=True, rename="camel"):
     name: str
     restart_policy: str | None = None
@@ -158,6 +165,7 @@ class Container(msgspec.Struct, frozen=True, rename="camel"):
     env_from: tuple[EnvFromSource, ...] = ()
     volume_mounts: tuple[VolumeMount, ...] = ()
     ports: tuple[ContainerPort, ...] = ()
+    resources: ResourceRequirements = msgspec.field(default_factory=ResourceRequirements)
 
 
 class SecretVolumeSource(msgspec.Struct, frozen=True, rename="camel"):

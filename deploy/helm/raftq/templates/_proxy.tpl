@@ -72,6 +72,8 @@
         command: [sleep, {{ quote $drain }}]
       {{- end }}
   {{- with $proxy.resources | default .Values.resources }}
+  {{- /* Helm keeps a null for which the chart has no default, and Kubernetes would read it as a limit of 0. */}}
+  {{- if and .limits (kindIs "invalid" .limits.cpu) }}{{ $_ := unset .limits "cpu" }}{{ end }}
   resources:
     {{- toYaml . | nindent 4 }}
   {{- end }}

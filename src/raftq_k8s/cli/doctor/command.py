@@ -82,8 +82,8 @@ def doctor(
     loop stalls, routing to the leader, singletons, leader Services and Kubernetes
     Leases. In an agent's pod, it also checks the agent's settings, volume, DNS,
     peers, certificates and RBAC permissions. With a kubeconfig, it also explains
-    why pods do not start, and checks your Ingresses and HTTPRoutes, and whether a
-    Prometheus selects the PodMonitor and the PrometheusRule.
+    why pods do not start, and checks your Ingresses and HTTPRoutes, the proxy's CPU
+    limit, and whether a Prometheus selects the PodMonitor and the PrometheusRule.
     The exit code is 1 if any check reports an error.
     """
     try:

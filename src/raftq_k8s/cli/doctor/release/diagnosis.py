@@ -17,6 +17,7 @@ from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAITS, Issue, PodFinding, with_commands
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_missing_rules
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
+from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.kube.objects import Pod
 
@@ -26,8 +27,8 @@ _SIDECAR_GUIDE = "docs/own-statefulset.md"
 
 class Diagnosis(NamedTuple):
     findings: tuple[Finding, ...]
-    """The problems that were found. Empty if all pods are ready, no Helm operation has failed and no rule of a
-    NetworkPolicy is missing.
+    """The problems that were found. Empty if all pods are ready, no Helm operation has failed, no rule of a
+    NetworkPolicy is missing and no CPU limit slows down the proxy.
     """
     has_agents: bool
     """Whether at least one agent container is running."""
@@ -44,6 +45,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
     findings[:0] = (found for each in seen.releases for found in _check_policies(each, place))
+    findings += (found for each in seen.releases for found in _check_proxy(each, place))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
         findings.append(check_record(record, place, is_running=is_running))
@@ -122,6 +124,24 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
         else:
             found = f"{missing}. If your network plugin enforces these policies, new connections fail"
             yield Finding.warning("network", found, advice)
+
+
+def _check_proxy(release: ReleaseObjects, place: KubeContext) -> Iterator[Finding]:
+    if (proxy := find_limited_proxy(release.pods)) is None:
+        return
+    found = (
+        f"the {proxy.name} container of {release.name} has a CPU limit of {proxy.resources.limits['cpu']}. All of your "
+        "clients' traffic passes through the proxy, so the limit slows them down"
+    )
+    advice = "remove the limit, or set it to 1 if a ResourceQuota or LimitRange requires one"
+    if not release.is_sidecar:
+        advice += ". The proxy inherits the agent's resources unless you set the Helm value proxy.resources"
+    if _has_top_level_values(release):
+        # With --reuse-values, Helm would ignore the null and keep a limit that is already in proxy.resources.
+        options = f"--reset-then-reuse-values --set {','.join(values_without_cpu_limit(proxy))}"
+        command = place.helm(f"upgrade {release.helm_release} CHART {options}")
+        advice = with_commands(f"{advice}. {CHART_HINT}:", [command])
+    yield Finding.warning("cpu", found, advice)
 
 
 def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodFinding]:

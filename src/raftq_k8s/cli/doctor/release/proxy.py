@@ -1,0 +1,36 @@
+"""Finds a CPU limit that slows down the proxy.
+
+The limit is read from the pods, not from the Helm values, because a LimitRange can add one.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from raftq_k8s.cli.doctor.release.snapshot import AGENT
+from raftq_k8s.kube.objects import Container, Pod
+
+_METRICS_PORT = "proxy-metrics"
+"""Identifies the proxy, together with the agent's image. In a user's StatefulSet, the container can have any name."""
+
+
+def find_limited_proxy(pods: Iterable[Pod]) -> Container | None:
+    """Return a proxy container whose CPU limit is below one core, which is the most that a proxy uses."""
+    for pod in pods:
+        image = next((each.image for each in pod.spec.containers if each.name == AGENT), None)
+        for container in pod.spec.containers:
+            is_proxy = container.image == image and any(port.name == _METRICS_PORT for port in container.ports)
+            limit = container.resources.limits.get("cpu", "")  # the API server writes 0.5 as 500m
+            if is_proxy and limit.endswith("m") and float(limit[:-1]) < 1000:
+                return container
+    return None
+
+
+def values_without_cpu_limit(proxy: Container) -> Iterator[str]:
+    """Yield the Helm values that remove the proxy's CPU limit, in the syntax of `--set`.
+
+    They repeat the requests and the memory limit, because a proxy with any value in `proxy.resources` inherits nothing.
+    """
+    limits = proxy.resources.limits | {"cpu": "null"}
+    for kind, quantities in (("limits", limits), ("requests", proxy.resources.requests)):
+        for name in ("cpu", "memory", "ephemeral-storage"):
+            if name in quantities:
+                yield f"proxy.resources.{kind}.{name}={quantities[name]}"
