@@ -138,7 +138,7 @@ async def test_relabelled_leader_hands_over_and_says_why_if_it_cannot(cluster):
     cluster.api.relabel(first)
     await cluster.wait_blocked(first, "paused")
     problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
-    assert [problem["code"] for problem in problems] == ["leader-pod-not-selected", "no-leader-endpoint"]
+    assert [problem["code"] for problem in problems] == ["no-leader-endpoint"]
     await cluster.request(first, "/v1/pause", "DELETE")
     await until(lambda: cluster.api.labelled() - {first}, "the label on another pod")
     assert (await cluster.causes(first))[-1] == "pod-not-selected"

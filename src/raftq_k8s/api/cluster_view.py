@@ -154,13 +154,11 @@ class MemberView(msgspec.Struct, frozen=True):
     """Whether the member's application counts as healthy, as in `health.application_healthy` of `/v1/status`. `None`
     without the setting `application_health_check`, or if it is unknown.
     """
-    pod_selected: bool | None = None
-    """Whether the member's pod still matches the selector of its StatefulSet. `None` if that is unknown."""
 
     @property
     def is_unhealthy(self) -> bool:
-        """Whether the member's pod is known to be unready or not selected, or its application to be unhealthy."""
-        return False in (self.pod_ready, self.pod_selected, self.application_healthy)
+        """Whether the member's pod is not Ready or its application is unhealthy. It is false if both are unknown."""
+        return self.pod_ready is False or self.application_healthy is False
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -300,7 +298,6 @@ def _summarize_member(
         answered_s_ago=round(now - answer.at, 1) if answer else None,
         pod_ready=health.pod_ready,
         application_healthy=health.application_healthy,
-        pod_selected=health.pod_selected,
     )
 
 

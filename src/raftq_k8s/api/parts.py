@@ -56,14 +56,14 @@ class AgentParts(NamedTuple):
         """
         readiness = None if self.operator is None else self.operator.readiness
         pod = None if readiness is None else readiness.health(status.member)
+        is_ready = pod.ready if pod is not None and pod.selected else None
         blocked = None if self.handover is None else self.handover.blocked
-        is_unready_leader = status.role is RaftRole.LEADER and pod is not None and pod.selected and not pod.ready
+        is_unready_leader = status.role is RaftRole.LEADER and is_ready is False
         if is_unready_leader and self.handover is not None and not self.handover.follows_readiness:
             blocked = blocked or StayReason.DISABLED
         return HealthReport(
-            pod_ready=pod.ready if pod is not None and pod.selected else None,
+            pod_ready=is_ready,
             application_healthy=None if self.health_watch is None else self.health_watch.is_healthy,
             leader_endpoints=None if readiness is None else readiness.ready_leaders(),
             handover_blocked=blocked,
-            pod_selected=None if pod is None else pod.selected,
         )

@@ -11,7 +11,6 @@ import msgspec
 from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.raft.types import MemberId
 
-POD_NOT_SELECTED: Final = "leader-pod-not-selected"
 POD_NOT_READY: Final = "leader-pod-not-ready"
 APPLICATION_UNHEALTHY: Final = "leader-application-unhealthy"
 NO_ENDPOINT: Final = "no-leader-endpoint"
@@ -22,7 +21,7 @@ class HealthReport(msgspec.Struct, frozen=True):
 
     pod_ready: bool | None = None
     """Whether Kubernetes reports this pod as Ready. `None` outside of Kubernetes, until the pod has been read, while
-    the agent cannot reach the Kubernetes API, and if `pod_selected` is false.
+    the agent cannot reach the Kubernetes API, and if the pod does not match its StatefulSet's selector.
     """
     application_healthy: bool | None = None
     """Whether the application passes `application_health_check`. `None` without that setting.
@@ -38,17 +37,13 @@ class HealthReport(msgspec.Struct, frozen=True):
     """Why this agent remains the leader although it should hand over. `None` if no handover is blocked. The reasons are
     `disabled`, `paused`, `starting`, `no-successor`, `back-off`, `api-unavailable` and `transfer-failed`.
     """
-    pod_selected: bool | None = None
-    """Whether this pod still matches the selector of its StatefulSet. `None` if that is unknown."""
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):
     """A reason why traffic does not reach a healthy application on the leader."""
 
     code: str
-    """Kind of problem: `leader-pod-not-selected`, `leader-pod-not-ready`, `leader-application-unhealthy` or
-    `no-leader-endpoint`.
-    """
+    """Kind of problem: `leader-pod-not-ready`, `leader-application-unhealthy` or `no-leader-endpoint`."""
     message: str
     """Human-readable description of the problem."""
     handover_blocked: str | None = None
@@ -66,10 +61,6 @@ def find_routing_problems(
     """
     blocked = next((each for each in StayReason if each == health.handover_blocked), None)
     stays = "" if blocked is None else f" Leadership stays there because {blocked.description}."
-    if health.pod_selected is False:
-        message = f"The labels of the leader's pod {leader} do not match the selector of its StatefulSet.{stays}"
-        yield RoutingProblem(POD_NOT_SELECTED, message, health.handover_blocked)
-        stays = ""
     if health.pod_ready is False:
         yield RoutingProblem(POD_NOT_READY, f"The leader's pod {leader} is not ready.{stays}", health.handover_blocked)
         stays = ""

@@ -206,9 +206,7 @@ def _log(member: MemberView) -> str:
 _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "  member": lambda member: f"{_SYMBOLS.get(member.role, ' ')[0]} {member.name}",
     "role": lambda member: member.role,
-    "ready": lambda member: (
-        "not selected" if member.pod_selected is False else {True: "yes", False: "no", None: "-"}[member.pod_ready]
-    ),
+    "ready": lambda member: {True: "yes", False: "no", None: "-"}[member.pod_ready],
     "health check": lambda member: {True: "passing", False: "failing", None: "-"}[member.application_healthy],
     "lag": lambda member: "-" if member.lag is None else f"{member.lag:,}",
     "last seen": lambda member: format_milliseconds(member.last_seen_ms),

@@ -113,8 +113,6 @@ class HealthStatus(msgspec.Struct, frozen=True):
     """Names of the Ready pods with the leader label."""
     handover_blocked: str | None = None
     """Why this unhealthy leader has not transferred its leadership, for example `no-successor`."""
-    pod_selected: bool | None = None
-    """Whether the pod still matches the selector of its StatefulSet."""
 
 
 class AgentStatus(NodeStatus, frozen=True):

@@ -331,10 +331,15 @@ class PodOrdinals(msgspec.Struct, frozen=True):
     start: int = 0
 
 
+class LabelSelector(msgspec.Struct, frozen=True, rename="camel"):
+    match_labels: dict[str, str] = {}
+
+
 class StatefulSetSpec(msgspec.Struct, frozen=True):
     replicas: int | None = None
     """The desired number of pods."""
     ordinals: PodOrdinals = PodOrdinals()
+    selector: LabelSelector = LabelSelector()
 
 
 class StatefulSet(msgspec.Struct, frozen=True):

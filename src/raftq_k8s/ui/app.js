@@ -30,7 +30,6 @@ const CAUSES = {
 };
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {
-  "leader-pod-not-selected": "but the pod does not match the selector",
   "leader-pod-not-ready": "but the pod is not ready",
   "leader-application-unhealthy": "but its application is unhealthy",
   "no-leader-endpoint": "but Services have no endpoint",
@@ -206,7 +205,7 @@ function Member({ member, view }) {
   const isFailing = role === "leader" && routingProblems(view).length > 0;
   const tone = role === "leader" ? "bad" : "warn";
   const health = {
-    pod: member.pod_selected === false ? state(false, "", "not selected", tone) : state(member.pod_ready, "ready", "not ready", tone),
+    pod: state(member.pod_ready, "ready", "not ready", tone),
     app: state(member.application_healthy, "healthy", "unhealthy", tone),
   };
   return html`<li class=${`panel card ${role}${isFailing ? " failing" : ""}`}>

@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.api.routing_health import POD_NOT_SELECTED
 from raftq_k8s.cli.common.client_options import chosen_cluster, error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
@@ -277,12 +276,10 @@ def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
     )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:
         return Finding.error("label", f"an update of the leader label is still pending on {', '.join(pending)}", advice)
-    if any(each.code == POD_NOT_SELECTED for each in cluster.routing_problems):
-        advice = f"restore the labels of the pod {cluster.leader}"
-    elif label.labelled_leaders == 0 and cluster.leader is not None:
+    if label.labelled_leaders == 0 and cluster.leader is not None:
         advice = (
-            f"if the pod {cluster.leader} contains an application, the application may not have started. Read the "
-            "application's log, and request GET /v1/application from that pod's agent"
+            f"check that the pod {cluster.leader} has the labels of its StatefulSet's selector. If the agent starts an "
+            "application there, read the application's log, and request GET /v1/application from that agent"
         )
     if label.labelled_leaders is None:
         return Finding.ok("label", "the agent has not yet counted the pods that have the leader label")

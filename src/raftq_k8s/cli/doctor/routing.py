@@ -7,7 +7,7 @@ combines these sources so that the outage is reported only once.
 from collections.abc import Iterator, Sequence
 
 from raftq_k8s.api import routing_health
-from raftq_k8s.api.cluster_view import ClusterView, MemberView
+from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
@@ -86,9 +86,6 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
     problem = cluster.routing_problems[0]
     handover = _advise_handover(cluster, problem.handover_blocked, place)
     match problem.code:
-        case routing_health.POD_NOT_SELECTED:
-            advice = f"compare the labels of {leader} with those of the other pods, and restore the changed label:"
-            return "\n".join([with_commands(advice, [place.kubectl("get pods --show-labels")]), *handover])
         case routing_health.POD_NOT_READY:
             if is_diagnosed:
                 return "\n".join([f"fix the problem with {leader} that is reported above", *handover])
@@ -141,19 +138,11 @@ def _check_standbys(
     reported = [each for each in broken if each.name not in diagnosed]
     if not reported:
         return
-    states = [f"{each.name} {_describe_defect(each)}" for each in reported]
+    states = [f"{each.name} is {'not ready' if each.pod_ready is False else 'unhealthy'}" for each in reported]
     standbys = [each.name for each in followers if each.kind == "voter" and each not in broken]
     remaining = f"healthy standbys: {', '.join(standbys) or 'none'}"
     advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
         advice += "; also check the Helm value applicationHealthCheck"
     commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
-    if any(each.pod_selected is False for each in reported):
-        commands.append(place.kubectl("get pods --show-labels"))
     yield Finding.warning("standby", f"{', '.join(states)}; {remaining}", with_commands(advice, commands))
-
-
-def _describe_defect(member: MemberView) -> str:
-    if member.pod_selected is False:
-        return "has labels that do not match the selector of its StatefulSet"
-    return "is not ready" if member.pod_ready is False else "is unhealthy"

@@ -90,12 +90,20 @@ class ReleaseReader:
             msgspec.structs.replace(
                 release,
                 claims=tuple(each for each in claims if installation_of(each.metadata) == release.name),
+                unlisted_pods=await self._find_pods(release.missing_pods),
                 events=Events(events),
                 storage_classes=classes,
                 logs=await self._read_logs(release.pods),
             )
             for release in releases
         ]
+
+    async def _find_pods(self, names: list[str]) -> tuple[Pod, ...]:
+        found = []
+        for name in names:
+            with suppress(KubeNotFound, KubeForbidden):
+                found.append(await self._api.get(PODS, name))
+        return tuple(found)
 
     async def _read_network(self, release: str) -> Network | None:
         """Read the NetworkPolicies and what they apply to. Return `None` if the user lacks the permission."""

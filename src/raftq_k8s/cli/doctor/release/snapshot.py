@@ -37,6 +37,8 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """The name with which `--release` selects these objects."""
     statefulset: StatefulSet | None = None
     pods: tuple[Pod, ...] = ()
+    unlisted_pods: tuple[Pod, ...] = ()
+    """Those of `missing_pods` that exist, but lack the labels by which the pods are listed."""
     claims: tuple[PersistentVolumeClaim, ...] = ()
     events: Events = Events(())
     storage_classes: tuple[StorageClass, ...] | None = None
@@ -73,13 +75,21 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
         return [name for name in self.wanted_pods if name not in present]
 
     @property
+    def lost_labels(self) -> dict[str, str]:
+        """The labels of the StatefulSet's selector that pods lack, by pod name, as arguments for `kubectl label`."""
+        selector = self.statefulset.spec.selector.match_labels.items() if self.statefulset else set()
+        lost = {pod.metadata.name: selector - pod.metadata.labels.items() for pod in (*self.pods, *self.unlisted_pods)}
+        return {name: " ".join(sorted(map("=".join, labels))) for name, labels in lost.items() if labels}
+
+    @property
     def has_waiting_agent(self) -> bool:
         """Whether an agent is running but not ready."""
         return any(each.name == AGENT and each.state.running for pod in self.pods for each in pod.unready_containers)
 
     @property
     def is_ready(self) -> bool:
-        return bool(self.pods) and not self.missing_pods and all(pod.is_ready for pod in self.pods)
+        is_complete = bool(self.pods) and not self.missing_pods and not self.lost_labels
+        return is_complete and all(pod.is_ready for pod in self.pods)
 
 
 class ReleaseSnapshot(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,9 +3,11 @@
 import asyncio
 
 import msgspec
+import pytest
 
+from raftq_k8s.cli.doctor.release.diagnosis import _find_troubles
 from raftq_k8s.cli.doctor.release.reading import ReleaseReader
-from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.verbs import KubeApi
 from tests.support.cli.listed_neighbors import policy
 from tests.support.cli.stuck_objects import (
@@ -40,6 +42,10 @@ class StoredObjects(KubeApi):
         *_, parent, name = request.path.split("/")
         if parent == "secrets":
             found = {"metadata": metadata(name), "data": {"release": helm_record("failed", "no room")}}
+        elif parent == "pods":
+            found = self._kinds.get("unlisted", {}).get(name)
+            if found is None:
+                raise KubeNotFound(name)
         elif name in self._kinds:
             found = {"items": self._kinds[name] or None}
         else:
@@ -62,6 +68,20 @@ def test_healthy_release_costs_five_requests_and_needs_only_the_pods():
     api = StoredObjects(pods=[ready_pod(0)])
     seen = read(api)
     assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 5)
+
+
+@pytest.mark.parametrize("is_listed", [False, True], ids=["chart", "own StatefulSet"])
+def test_changed_selector_label_is_named_with_the_command_that_restores_it(is_listed):
+    selecting, debugged = statefulset(replicas=2), ready_pod(1)
+    selecting["spec"]["selector"] = {"matchLabels": {"app": "shop"}}
+    unchanged = ready_pod(0)
+    for each, value in ((unchanged, "shop"), (debugged, "debug")):
+        each["metadata"]["labels"] = {**each["metadata"]["labels"], "app": value}
+    pods = [unchanged, debugged] if is_listed else [unchanged]
+    seen = read(StoredObjects(statefulsets=[selecting], pods=pods, unlisted={"raftq-1": debugged}))
+    ((name, issue),) = _find_troubles(seen.releases[0])
+    assert (name, seen.releases[0].is_ready) == ("raftq-1", False)
+    assert "label pod POD app=shop --overwrite" in issue.advice
 
 
 def test_stuck_release_is_read_with_all_that_belongs_to_it():
