@@ -191,7 +191,7 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
         for name, lost in (relabelled := release.lost_labels).items():
             found = f"the pod lacks the label {lost} of its StatefulSet's selector, so it cannot serve as the leader"
             command = ANY_CLUSTER.kubectl(f"label pod POD {lost} --overwrite")
-            yield name, Issue("pods", found, f"restore the label: {command}", severity=Severity.WARNING)
+            yield name, Issue("pods", found, f"run {command} to restore it", severity=Severity.WARNING)
         for name in (name for name in release.missing_pods if name not in relabelled):
             trouble = check_creation(release.events.of(release.statefulset.metadata))
             if release.is_sidecar and trouble == check_creation(()):  # no Event shows a failure
