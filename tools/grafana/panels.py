@@ -21,7 +21,7 @@ from grafana_foundation_sdk.models import common, dashboard
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
 from raftq_k8s.agent.features import METRICS
-from raftq_k8s.cli.proxy.metrics import render_metrics
+from raftq_k8s.proxy.metrics import render_metrics
 
 SOURCE: Final = dashboard.DataSourceRef("prometheus", "$datasource")
 RULES_INSTALLED: Final = "raftq:alerts:installed"

@@ -6,7 +6,7 @@ command or group of commands. Larger commands and shared code are in folders:
 - `adopt/`: `raftq adopt`, which turns the program of an existing Deployment into a singleton.
 - `demo/`: `raftq demo`, and the local cluster of agents that it shares with the tests and benchmarks.
 - `doctor/`: `raftq doctor` and its checks. `doctor/release/` finds out why the pods of a Helm release are not ready.
-- `proxy/`: `raftq proxy`, which forwards TCP connections to the leader.
+- `proxy/`: `raftq proxy`, which starts the server in `raftq_k8s.proxy`.
 - `remote/`: reaches the agents from outside Kubernetes, through forwarded ports or the API server's proxy.
 - `common/`: options, output and other helpers that several commands share.
 

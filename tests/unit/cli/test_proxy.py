@@ -1,4 +1,4 @@
-"""The options and the output of `raftq proxy`. The folder `proxy` has the tests of its parts."""
+"""The options and the output of `raftq proxy`. `tests/unit/proxy` has the tests of its server."""
 
 import re
 import socket
@@ -8,7 +8,7 @@ import typer
 
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.proxy.command import parse_listen
-from raftq_k8s.cli.proxy.events import (
+from raftq_k8s.proxy.events import (
     ClientConnected,
     ClientDisconnected,
     LeaderChanged,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.agent.features import METRICS
-from raftq_k8s.cli.proxy.metrics import render_metrics
+from raftq_k8s.proxy.metrics import render_metrics
 from tests.support import processes
 from tests.support.documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
 

@@ -1,10 +1,1 @@
-"""`raftq proxy`: forwards TCP ports to the leader, on a client's machine or as a sidecar of the agents.
-
-- `command.py`: the options.
-- `process.py`: the start and the shutdown.
-- `leader_choice.py`: decides from the agents' reports who the leader is. It does no I/O.
-- `leader_watch.py`: collects these reports, and looks up the members' addresses.
-- `forwarder.py`: connects the clients of one port to the leader, and closes the connections to a former leader.
-- `relay.py`: copies bytes between two sockets.
-- `events.py`, `metrics.py`: the output, the metrics and the probes.
-"""
+"""The command `raftq proxy`. The server itself is in `raftq_k8s.proxy`."""

@@ -12,6 +12,7 @@ from raftq_k8s.cli.common import client_options
 from raftq_k8s.cli.common.client_options import AsJson, CaFile, Servers, TokenFile
 from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.proxy import process
+from raftq_k8s.proxy.server import ProxyOptions
 from raftq_k8s.transport.dialer import HostPort
 
 _DEFAULT_LISTEN = "127.0.0.1:7490"
@@ -95,7 +96,7 @@ def proxy(
         raise typer.BadParameter("--wait and --close-after must be numbers from 0 to 3600")
     client_options.make_client(server, token_file, ca_file=ca_file)  # validates these options and RAFTQ_TOKEN
     access, remote = client_options.find_access(server, ca_file), client_options.chosen_cluster()
-    options = process.ProxyOptions(
+    options = ProxyOptions(
         ports=list(zip(addresses, port, strict=True)),
         metrics=None if metrics_listen is None else parse_listen(metrics_listen, "--metrics-listen"),
         wait_s=wait,

@@ -13,9 +13,8 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import NamedTuple
 
-from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
-from raftq_k8s.cli.proxy.relay import RelayEnd
+from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
+from raftq_k8s.proxy.relay import RelayEnd
 from raftq_k8s.transport.dialer import HostPort
 
 _CONNECT_TIMEOUT_S = 2.0
@@ -69,6 +68,7 @@ class Forwarder:
         close_after_s: float,
         count: ConnectionCount,
         report: Report,
+        doctor: str,
         locate: Callable[[str, int], tuple[str, int]] = HostPort,
     ) -> None:
         """Prepare to forward to the leader's `port`.
@@ -85,6 +85,7 @@ class Forwarder:
         self._close_after_s = close_after_s
         self._count = count
         self._report = report
+        self._doctor = doctor
         self._locate = locate
         self._loop = asyncio.get_running_loop()
         self._retrying = asyncio.Semaphore(_MAX_RETRYING)
@@ -192,7 +193,7 @@ class Forwarder:
         self.dropped[reason] += 1
         if self._loop.time() >= self._next_warning.get(reason, -math.inf):
             self._next_warning[reason] = self._loop.time() + _WARNING_INTERVAL_S
-            advice = _ADVICE[reason].format(limit=self._count.limit, doctor=selected().raftq("doctor"))
+            advice = _ADVICE[reason].format(limit=self._count.limit, doctor=self._doctor)
             log.warning("dropped a connection for port %d (%d so far): %s", self.port, self.dropped[reason], advice)
 
 

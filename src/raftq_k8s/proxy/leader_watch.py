@@ -17,12 +17,12 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from raftq_k8s.cli.proxy.events import LeaderUnknown, Report
-from raftq_k8s.cli.proxy.forwarder import Destination
-from raftq_k8s.cli.proxy.leader_choice import LeaderChoice, ListedMember
 from raftq_k8s.client import ClientError, Unreachable, errors, http
 from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S, parse_problem
+from raftq_k8s.proxy.events import LeaderUnknown, Report
+from raftq_k8s.proxy.forwarder import Destination
+from raftq_k8s.proxy.leader_choice import LeaderChoice, ListedMember
 from raftq_k8s.util.control_loop import ControlLoop
 
 POLL_INTERVAL_S = 1.0

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
-from raftq_k8s.cli.proxy.forwarder import DropReason, Forwarder
+from raftq_k8s.proxy.forwarder import DropReason, Forwarder
 
 _REQUEST_TIMEOUT_S = 5.0
 

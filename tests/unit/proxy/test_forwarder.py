@@ -12,10 +12,10 @@ import pytest
 import uvloop
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftq_k8s.cli.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged
-from raftq_k8s.cli.proxy.forwarder import ConnectionCount, Destination, DropReason, Forwarder, ProxyClient
-from raftq_k8s.cli.proxy.metrics import render_metrics
-from raftq_k8s.cli.proxy.relay import CHUNK_BYTES
+from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged
+from raftq_k8s.proxy.forwarder import ConnectionCount, Destination, DropReason, Forwarder, ProxyClient
+from raftq_k8s.proxy.metrics import render_metrics
+from raftq_k8s.proxy.relay import CHUNK_BYTES
 from tests.support import timeouts
 from tests.support.waiting import until
 
@@ -31,7 +31,7 @@ class Scene(ExitStack):
         for host in (A, B):
             await self.start_application(host)
         self.count = ConnectionCount(limit)
-        self.forwarder = Forwarder(self.port, wait_s, close_after_s, self.count, self.events.append)
+        self.forwarder = Forwarder(self.port, wait_s, close_after_s, self.count, self.events.append, "raftq doctor")
         self.lead = self.forwarder.set_destination
         self.server = await asyncio.get_running_loop().create_server(self._accept, "127.0.0.1", 0)
         self.callback(self.server.close)
@@ -249,6 +249,6 @@ async def test_connections_use_keep_alive(scene):
 
 def test_manual_lists_every_metric():
     names = [line.split()[2] for line in render_metrics([]).splitlines() if line.startswith("# TYPE")]
-    manual = (Path(__file__).parents[4] / "docs/proxy.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/proxy.md").read_text()
     assert names
     assert [name for name in names if f"| `{name}" not in manual] == []

@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from raftq_k8s.cli.proxy.leader_choice import FORGET_TERM_S, LeaderChoice, ListedMember
+from raftq_k8s.proxy.leader_choice import FORGET_TERM_S, LeaderChoice, ListedMember
 
 LOCAL, A, B, C = "http://local", "a:1", "b:1", "c:1"
 

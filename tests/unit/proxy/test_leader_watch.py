@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from raftq_k8s.cli.proxy import leader_watch
-from raftq_k8s.cli.proxy.forwarder import Destination
 from raftq_k8s.client.http import HttpTransport
+from raftq_k8s.proxy import leader_watch
+from raftq_k8s.proxy.forwarder import Destination
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -1,0 +1,144 @@
+"""Starts and stops the proxy. It never blocks on its own output, so it keeps forwarding even if nobody reads it."""
+
+import asyncio
+import contextlib
+import errno
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from aiohttp.abc import AbstractResolver
+
+from raftq_k8s.client.http import HttpTransport
+from raftq_k8s.client.tls import ServerTrust
+from raftq_k8s.proxy import metrics
+from raftq_k8s.proxy.events import Listening, log_event, print_event
+from raftq_k8s.proxy.forwarder import ConnectionCount, Destination, Forwarder, ProxyClient
+from raftq_k8s.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
+from raftq_k8s.run.agent_address import current_token
+from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
+
+if sys.platform != "win32":
+    import uvloop
+
+MAX_CONNECTIONS = 4096
+_SPARE_FILES = 128
+"""Number of file descriptors that are reserved for the agents, the listeners and the probes."""
+_DRAIN_CHECK_S = 0.05
+
+
+class ProxyOptions(msgspec.Struct, frozen=True):
+    """The validated options. They appear in the process list, so a token in RAFTQ_TOKEN is not among them."""
+
+    ports: list[tuple[HostPort, int]]
+    metrics: HostPort | None
+    wait_s: float
+    close_after_s: float | None
+    follows_held_label: bool
+    json: bool
+    servers: list[str]
+    token_file: str | None
+    ca_file: str | None
+    ca_pem: str | None
+    server_name: str | None
+
+
+class CannotListen(Exception):
+    pass
+
+
+def run_loop(main: Coroutine[Any, Any, None]) -> None:
+    """Run a coroutine on the event loop that the proxy needs on this system."""
+    if sys.platform == "win32":
+        asyncio.run(main)
+    else:
+        uvloop.run(main)
+
+
+async def serve(
+    options: ProxyOptions,
+    doctor: str,
+    resolver: AbstractResolver | None = None,
+    locate: Callable[[str, int], tuple[str, int]] | None = None,
+) -> None:
+    """Forward until SIGTERM or SIGINT. Raises `CannotListen`, or `BrokenPipeError` if standard output is closed.
+
+    `doctor` is the command that the log suggests when there is no leader. If pods are reached through the Kubernetes
+    API, `resolver` and `locate` return the local address for a pod's port.
+    """
+    stop, unread = asyncio.Event(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    if sys.platform != "win32":
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, stop.set)
+
+    def end_unread() -> None:
+        with contextlib.suppress(RuntimeError):  # the event loop is already closed
+            loop.call_soon_threadsafe(unread.set)
+
+    nonblocking_output.install_stdout(end_unread)
+    raise_open_file_limit()
+    limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
+    count, close_after_s = ConnectionCount(limit), options.close_after_s or 0.0
+    report = print_event if options.json else log_event
+    token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
+    trust = ServerTrust(
+        options.servers, ca_file=options.ca_file, ca_pem=options.ca_pem, server_name=options.server_name
+    )
+    forwarders = {
+        port: Forwarder(port, options.wait_s, close_after_s, count, report, doctor, locate or HostPort)
+        for _, port in options.ports
+    }
+
+    def publish(destination: Destination | None) -> None:
+        for forwarder in forwarders.values():
+            forwarder.set_destination(destination)
+
+    async def drain_after_signal() -> None:
+        await stop.wait()
+        listeners.close()
+        deadline = loop.time() + close_after_s
+        while count.open and loop.time() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_DRAIN_CHECK_S)
+
+    with contextlib.ExitStack() as listeners:
+        for address, port in options.ports:
+            start = partial(loop.create_server, partial(ProxyClient, forwarders[port]), backlog=MAX_CONNECTIONS)
+            report(Listening(*await _listen(start, address, listeners), port))
+        if options.metrics is not None:
+            respond = partial(metrics.respond, list(forwarders.values()))
+            await _listen(partial(asyncio.start_server, respond), options.metrics, listeners)
+        async with HttpTransport(LastValidToken(token or None), resolver, trust) as transport:
+            watch = LeaderWatch(
+                transport,
+                options.servers,
+                report,
+                needs_confirmation=options.close_after_s is not None,
+                follows_held_label=options.follows_held_label,
+                by_name=resolver is not None,
+            )
+            await run_until_first_ends(watch.run(publish), drain_after_signal(), unread.wait())
+    for forwarder in forwarders.values():
+        forwarder.close()
+    if unread.is_set():
+        raise BrokenPipeError
+
+
+async def _listen(
+    start: Callable[[str | None, int], Awaitable[asyncio.Server]], address: HostPort, listeners: contextlib.ExitStack
+) -> HostPort:
+    """Start a server that `listeners` will close, and return its address. Raises `CannotListen` if that fails."""
+    try:
+        server = await start(address.host or None, address.port)
+    except OSError as error:
+        reason = "address already in use" if error.errno == errno.EADDRINUSE else error.strerror or error
+        raise CannotListen(f"cannot listen on {address.host}:{address.port}: {reason}") from None
+    listeners.callback(server.close)
+    return HostPort(*server.sockets[0].getsockname()[:2])
