@@ -4,7 +4,8 @@
 2. That leader is confirmed while some agent's latest report names it and is recent. An agent that knows no leader
    withdraws only its own confirmation, even in a higher term, because it may be cut off from a healthy cluster.
 3. A lower term wins only after `FORGET_TERM_S` without a confirmation. An agent that wakes up from a freeze therefore
-   cannot bring back a former leader, but a reinstalled cluster, whose terms start again, is followed.
+   cannot bring back a former leader, but a reinstalled cluster, whose terms start again, is followed. An agent
+   announces a leader only once, so a report that came too early is kept until that agent reports again or is lost.
 4. Only the agents given with `--server` define the members. Any other agent may name only one of these members, because
    the address of a deleted pod can pass to an agent of another cluster.
 5. A former leader that holds its label counts as the leader of the term in which it led. Its report never replaces a
@@ -41,6 +42,8 @@ class LeaderChoice:
         self.term = 0
         self._term_expires = -math.inf
         self._confirmations: dict[str, float] = {}
+        self._outranked: dict[str, tuple[str | None, int]] = {}
+        """The latest report of each agent whose term was too low."""
         self._pod_ips: dict[str, dict[str | None, str]] = {}
 
     def is_confirmed(self, now: float) -> bool:
@@ -55,7 +58,9 @@ class LeaderChoice:
         """Record that `agent` is in `term`, and follows `leader` or knows no leader."""
         self._keep_term(now)
         if term < self.term and now < self._term_expires:
+            self._outranked[agent] = leader, term
             return
+        self._outranked.pop(agent, None)
         if leader is None or not (agent in self._servers or leader in self.members.values()):
             self._confirmations.pop(agent, None)
             return
@@ -63,6 +68,11 @@ class LeaderChoice:
             self.leader, self.term, self._confirmations = leader, term, {}
         self._confirmations[agent] = now
         self._keep_term(now)
+
+    def reconsider(self, now: float) -> None:
+        """Accept the reports of a lower term if the higher term has expired. Call this regularly."""
+        for agent, (leader, term) in [*self._outranked.items()]:
+            self.leader_reported(agent, leader, term, now)
 
     def holder_reported(self, agent: str, holder: str | None, term: int, now: float) -> None:
         """Record that `holder` led in `term`, and that `agent` has confirmed its label with the Kubernetes API."""
@@ -80,6 +90,7 @@ class LeaderChoice:
         """Discard the reports of an agent that no longer responds."""
         self._keep_term(now)
         self._confirmations.pop(agent, None)
+        self._outranked.pop(agent, None)
         self._pod_ips.pop(agent, None)
 
     def _keep_term(self, now: float) -> None:

@@ -3,6 +3,8 @@
 Each agent's event stream announces a new leader without delay. A frozen agent's stream is merely silent, so a proxy
 that needs confirmations also polls `/v1/members`. The responses name the other agents to follow, and the IP addresses
 of their pods, which are correct even while a DNS cache still has the address of a replaced pod.
+
+An agent's silence is measured in `RunningTime`, so that the proxy never takes its own delay for a lost leader.
 """
 
 import asyncio
@@ -13,7 +15,7 @@ import socket
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing
 from time import monotonic
-from typing import Any, TypeAlias
+from typing import Any, NoReturn, TypeAlias, TypeVar
 
 import msgspec
 
@@ -23,14 +25,18 @@ from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S, parse_problem
 from raftq_k8s.proxy.events import LeaderUnknown, Report
 from raftq_k8s.proxy.forwarder import Destination
 from raftq_k8s.proxy.leader_choice import LeaderChoice, ListedMember
+from raftq_k8s.proxy.running_time import TICK_S, RunningTime
 from raftq_k8s.util.control_loop import ControlLoop
 
 POLL_INTERVAL_S = 1.0
 POLL_TIMEOUT_S = 2.0
 RETRY_DELAY_S = 0.5
 LOOKUP_INTERVAL_S = 5.0
+_POLL_BACKSTOP_S = 3600.0
+"""The transport's own timeout, which is on the wall clock and therefore must not decide."""
 _WARNING_INTERVAL_S = 2.0
 
+_T = TypeVar("_T")
 _Job: TypeAlias = tuple[Callable[[str], Coroutine[Any, Any, None]], str]
 """A method that runs in the background, and the agent for which it runs."""
 
@@ -95,12 +101,14 @@ class LeaderWatch:
         self._errors: dict[str, str] = {}
         self._changed = ControlLoop(log)
         self._next_warning = -math.inf
+        self._time = RunningTime(monotonic())
 
     async def run(self, publish: Callable[[Destination | None], None]) -> None:
         """Call `publish` whenever the destination may have changed. This runs until it is cancelled."""
         tasks: dict[_Job, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
+                self._choice.reconsider(self._now())
                 jobs = self._jobs()
                 for job in tasks.keys() - jobs:
                     tasks.pop(job).cancel()
@@ -108,8 +116,11 @@ class LeaderWatch:
                     tasks[work, agent] = group.create_task(work(agent))
                 publish(self._destination())
                 self._warn_if_unconfirmed()
-                await self._changed.wait(POLL_INTERVAL_S)
+                await self._changed.wait(TICK_S)
                 self._changed.dequeue()
+
+    def _now(self) -> float:
+        return self._time.read(monotonic())
 
     def _jobs(self) -> set[_Job]:
         members = self._choice.members.values()
@@ -121,12 +132,12 @@ class LeaderWatch:
 
     def _destination(self) -> Destination | None:
         leader = self._choice.leader
-        if leader is None or (self._needs_confirmation and not self._choice.is_confirmed(monotonic())):
+        if leader is None or (self._needs_confirmation and not self._choice.is_confirmed(self._now())):
             return None
         return Destination(_host_of(leader), self._addresses(leader))
 
     def _warn_if_unconfirmed(self) -> None:
-        now = monotonic()
+        now = self._now()
         causes = [self._errors[each] for each in self._servers if each in self._errors]
         is_lost = len(causes) == len(self._servers) or (self._needs_confirmation and self._choice.leader)
         if is_lost and not self._choice.is_confirmed(now) and now >= self._next_warning:
@@ -144,7 +155,7 @@ class LeaderWatch:
         loop, has_failed = asyncio.get_running_loop(), False
         try:
             while True:
-                term, due = self._choice.term, monotonic() + LOOKUP_INTERVAL_S
+                term, due = self._choice.term, self._now() + LOOKUP_INTERVAL_S
                 try:
                     host = self._choice.pod_ip(member) or _host_of(member)
                     found = await loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
@@ -158,7 +169,7 @@ class LeaderWatch:
                         self._resolved.pop(member, None)  # the pod is gone, and another pod may get its address
                 while True:
                     await asyncio.sleep(RETRY_DELAY_S)
-                    if has_failed or member in self._errors or term != self._choice.term or monotonic() >= due:
+                    if has_failed or member in self._errors or term != self._choice.term or self._now() >= due:
                         break
         finally:
             self._resolved.pop(member, None)
@@ -180,7 +191,7 @@ class LeaderWatch:
                     log.warning("cannot follow an agent: %s; retrying", error)
                 self._errors[agent] = str(error)
             finally:
-                self._choice.agent_lost(agent, monotonic())
+                self._choice.agent_lost(agent, self._now())
                 self._changed.enqueue()
             await asyncio.sleep(RETRY_DELAY_S)
 
@@ -212,19 +223,26 @@ class LeaderWatch:
             await self._poll(agent, url, announced)
 
     async def _poll(self, agent: str, url: str, announced: ControlLoop) -> None:
-        response = await self._transport.send(url, http.HttpRequest("GET", "/v1/members"), POLL_TIMEOUT_S)
+        request = self._transport.send(url, http.HttpRequest("GET", "/v1/members"), _POLL_BACKSTOP_S)
+        response = await run_until_first_ends(request, self._time_out(url))
         polled = decode(_body_of(response), _PolledMembers)
         self._choice.members_reported(agent, polled.members)
         if not announced.is_queued:  # otherwise the response may be older than the event
             addresses: dict[str | None, str | None] = {each.name: each.http_address for each in polled.members}
             self._leader_reported(agent, addresses.get(polled.leader), polled.term)
             if self._follows_held_label and (holder := polled.label_holder):
-                self._choice.holder_reported(agent, addresses.get(holder.name), holder.term, monotonic())
+                self._choice.holder_reported(agent, addresses.get(holder.name), holder.term, self._now())
+
+    async def _time_out(self, url: str) -> NoReturn:
+        deadline = self._now() + POLL_TIMEOUT_S
+        while (left_s := deadline - self._now()) > 0:  # noqa: ASYNC110
+            await asyncio.sleep(max(left_s, 0.01))
+        raise Unreachable(f"{url} did not respond within {POLL_TIMEOUT_S:g} s")
 
     def _leader_reported(self, agent: str, leader: str | None, term: int) -> None:
         if self._errors.pop(agent, None):
             log.info("following the agent %s", agent)
-        self._choice.leader_reported(agent, leader, term, monotonic())
+        self._choice.leader_reported(agent, leader, term, self._now())
         self._changed.enqueue()
 
 
@@ -240,13 +258,12 @@ def _body_of(response: http.HttpResponse) -> bytes:
     return response.body
 
 
-async def run_until_first_ends(*work: Coroutine[Any, Any, object]) -> None:
-    """Run coroutines until one of them returns or raises. Cancel the others, and pass on the exception, if any."""
+async def run_until_first_ends(*work: Coroutine[Any, Any, _T]) -> _T:
+    """Run coroutines until one of them returns or raises. Cancel the others, and pass on its result or exception."""
     tasks = [asyncio.create_task(each) for each in work]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
+        return [task.result() for task in done][0]  # noqa: RUF015 - an exception takes precedence
     finally:
         for task in tasks:
             task.cancel()

@@ -1,5 +1,6 @@
 """The rules by which the proxy chooses a leader from the reports of several agents."""
 
+import math
 from itertools import permutations
 
 import pytest
@@ -42,6 +43,25 @@ def test_lower_term_wins_only_long_after_the_last_confirmation(choice):
     assert choice.leader == A
     choice.leader_reported(B, B, 1, now=2 + FORGET_TERM_S)
     assert choice.leader == B
+
+
+def test_single_announcement_of_a_recreated_cluster_wins_when_the_old_term_expires():
+    choice = LeaderChoice([LOCAL], max_age_s=math.inf)
+    choice.leader_reported(LOCAL, A, 5, now=0)
+    choice.agent_lost(LOCAL, now=10)
+    choice.leader_reported(LOCAL, B, 1, now=11)
+    choice.reconsider(9.9 + FORGET_TERM_S)
+    assert choice.leader == A
+    choice.reconsider(10 + FORGET_TERM_S)
+    assert choice.leader == B
+
+
+@pytest.mark.parametrize("correct", [lambda it: it.agent_lost(C, now=2), lambda it: it.leader_reported(C, None, 6, 2)])
+def test_outdated_report_of_a_lower_term_never_wins(choice, correct):
+    choice.leader_reported(C, B, 4, now=1)
+    correct(choice)
+    choice.reconsider(10 * FORGET_TERM_S)
+    assert choice.leader == A
 
 
 def test_holder_is_confirmed_for_as_long_as_it_reports_its_label(choice):

@@ -3,13 +3,14 @@
 import asyncio
 import json
 import socket
+import time
 from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 
 from raftq_k8s.client.http import HttpTransport
-from raftq_k8s.proxy import leader_watch
+from raftq_k8s.proxy import leader_choice, leader_watch, running_time
 from raftq_k8s.proxy.forwarder import Destination
 from tests.support.waiting import until
 
@@ -29,8 +30,8 @@ async def world(monkeypatch, tmp_path, follows_held_label):
     world = SimpleNamespace(leader="a", term=1, pod_ips={}, dns={"a": A, "b": B}, frozen=set(), failed_lookups=0)
     world.destination, world.events, world.token, world.token_file, port = None, [], "first", tmp_path / "token", 0
     world.token_file.write_text(world.token)
-    world.dns_error, world.holder = socket.EAI_AGAIN, None
-    for name in ("POLL_INTERVAL_S", "RETRY_DELAY_S", "LOOKUP_INTERVAL_S"):
+    world.dns_error, world.holder, world.stall_s, world.published = socket.EAI_AGAIN, None, 0, []
+    for name in ("POLL_INTERVAL_S", "RETRY_DELAY_S", "LOOKUP_INTERVAL_S", "TICK_S"):
         monkeypatch.setattr(leader_watch, name, 0.02)
     monkeypatch.setattr(leader_watch, "POLL_TIMEOUT_S", 0.5)
 
@@ -39,6 +40,8 @@ async def world(monkeypatch, tmp_path, follows_held_label):
             return web.Response(status=401)
         if request.url.host in world.frozen or request.path != "/v1/members":
             await asyncio.Event().wait()
+        stall_s, world.stall_s = world.stall_s, 0
+        time.sleep(stall_s)  # noqa: ASYNC251 - the proxy shares this event loop
         members = [{"name": each, "http_address": f"{each}:{port}", "pod_ip": world.pod_ips.get(each)} for each in "ab"]
         body = {"term": world.term, "leader": world.leader, "members": members, "label_holder": world.holder}
         return web.Response(text=json.dumps(body))
@@ -48,6 +51,10 @@ async def world(monkeypatch, tmp_path, follows_held_label):
             world.failed_lookups += 1
             raise socket.gaierror(world.dns_error, "lookup failed")
         return [(0, 0, 0, "", (world.dns.get(host, host), 0))]
+
+    def publish(destination):
+        world.destination = destination
+        world.published.append(destination)
 
     runner = web.ServerRunner(web.Server(respond, handler_cancellation=True))
     await runner.setup()
@@ -63,7 +70,7 @@ async def world(monkeypatch, tmp_path, follows_held_label):
             needs_confirmation=True,
             follows_held_label=follows_held_label,
         )
-        running = asyncio.create_task(watch.run(lambda found: setattr(world, "destination", found)))
+        running = asyncio.create_task(watch.run(publish))
         await forwards_to(world, "a", A)
         yield world
         assert running.cancel()
@@ -100,6 +107,41 @@ async def test_leader_is_unknown_while_all_agents_are_frozen(world):
     await until(lambda: world.destination is None and world.events)
     world.frozen = {A}
     await forwards_to(world, "a", A)
+
+
+async def test_leader_stays_confirmed_while_the_proxy_itself_is_stalled(world, monkeypatch):
+    monkeypatch.setattr(running_time, "MAX_STEP_S", 0.005)
+    world.published.clear()
+    world.stall_s = 1.5 * leader_watch.POLL_TIMEOUT_S
+    await until(lambda: not world.stall_s)
+    world.leader, world.term = "b", 2
+    await forwards_to(world, "b", B)
+    assert None not in world.published
+
+
+async def test_recreated_cluster_is_followed_without_polling(monkeypatch):
+    monkeypatch.setattr(leader_watch, "RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr(leader_choice, "FORGET_TERM_S", 0.5)
+    announcements, published = [{"term": 5, "address": f"{A}:1"}, {"term": 1, "address": f"{B}:1"}], []
+
+    async def announce_once(request):
+        stream = web.StreamResponse()
+        await stream.prepare(request)
+        await stream.write(f"event: leader\ndata: {json.dumps(announcements.pop(0))}\n\n".encode())
+        if not announcements:
+            await asyncio.Event().wait()
+        return stream
+
+    runner = web.ServerRunner(web.Server(announce_once, handler_cancellation=True))
+    await runner.setup()
+    await web.TCPSite(runner, A, 0).start()
+    async with HttpTransport() as http:
+        watch = leader_watch.LeaderWatch(
+            http, [f"http://{A}:{runner.addresses[0][1]}"], print, needs_confirmation=False
+        )
+        following = until(lambda: Destination(B, (B,)) in published, "the new cluster's leader")
+        await leader_watch.run_until_first_ends(watch.run(published.append), following)
+    await runner.cleanup()
 
 
 @pytest.mark.parametrize("source", ["pod_ips", "dns"])
