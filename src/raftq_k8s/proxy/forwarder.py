@@ -7,22 +7,26 @@ second time, so no byte is sent twice.
 import asyncio
 import logging
 import math
-from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
+import socket
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterator, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
+from raftq_k8s.proxy import sockets
+from raftq_k8s.proxy.dialer import NoLocalPort, dial, is_connected
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
-from raftq_k8s.proxy.relay import RelayEnd
+from raftq_k8s.proxy.poller import READABLE, Poller
+from raftq_k8s.proxy.relay import Relay
+from raftq_k8s.proxy.slots import ConnectionSlots
 from raftq_k8s.transport.dialer import HostPort
 
 _CONNECT_TIMEOUT_S = 2.0
 _CONNECT_WITHOUT_WAIT_S = 1.0
 """Seconds allowed for connecting to a known leader with `--wait 0`."""
 _RETRY_DELAY_S = 0.1
-_MAX_RETRYING = 16
-"""Number of waiting clients that retry at once. The others queue, so that the proxy has time to notice a new leader."""
+_CLIENTS_PER_TURN = 16
+"""Number of clients that are accepted or retried at once, so that the proxy has time to notice a new leader."""
 _WARNING_INTERVAL_S = 10.0
 
 log = logging.getLogger(__name__)
@@ -41,6 +45,7 @@ class DropReason(StrEnum):
     NO_LEADER = "no-leader"
     UNREACHABLE = "unreachable"
     LIMIT = "limit"
+    NO_PORTS = "no-ports"
 
 
 _ADVICE = {
@@ -48,30 +53,40 @@ _ADVICE = {
     DropReason.UNREACHABLE: "the leader did not accept it in time; check that the application listens on the leader's "
     "address, and that no firewall or NetworkPolicy blocks the port",
     DropReason.LIMIT: "the proxy has reached its limit of {limit} connections; make the clients open fewer connections",
+    DropReason.NO_PORTS: "the proxy has run out of local ports; make the clients reuse their connections, or check the "
+    "sysctls net.ipv4.ip_local_port_range and net.ipv4.tcp_timestamps",
 }
 
 
-class ConnectionCount:
-    """The numbers of client connections on all ports together."""
+class _WaitingClient:
+    """A client that has not reached a leader yet."""
 
-    def __init__(self, limit: int) -> None:
-        self.limit = limit
-        self.open = 0
-        self.forwarded = 0
+    __slots__ = ("expiry", "handshake", "lacks_port", "socket")
+
+    def __init__(self, client: socket.socket) -> None:
+        self.socket = client
+        self.expiry: asyncio.TimerHandle | None = None
+        self.handshake: tuple[socket.socket, asyncio.TimerHandle] | None = None
+        """The socket that is connecting to the leader, and its timeout."""
+        self.lacks_port = False
+        """Whether the last attempt failed because there was no local port."""
 
 
 class Forwarder:
     def __init__(
         self,
         port: int,
+        *,
         wait_s: float,
         close_after_s: float,
-        count: ConnectionCount,
+        slots: ConnectionSlots,
+        poller: Poller,
+        own_ports: Sequence[int],
         report: Report,
         doctor: str,
         locate: Callable[[str, int], tuple[str, int]] = HostPort,
     ) -> None:
-        """Prepare to forward to the leader's `port`.
+        """Prepare to forward to the leader's `port`, from the local ports `own_ports`.
 
         A new client waits up to `wait_s` for a leader. A connection to a former leader stays open for `close_after_s`.
         `locate` returns the address at which this machine reaches a port of the leader.
@@ -83,133 +98,209 @@ class Forwarder:
         self.dropped: Counter[DropReason] = Counter()
         self._wait_s = wait_s
         self._close_after_s = close_after_s
-        self._count = count
+        self._slots = slots
+        self._poller = poller
+        self._own_ports = own_ports
         self._report = report
         self._doctor = doctor
         self._locate = locate
         self._loop = asyncio.get_running_loop()
-        self._retrying = asyncio.Semaphore(_MAX_RETRYING)
-        self._waiting: dict[ProxyClient, asyncio.Task[None]] = {}
-        self._forwarded: dict[ProxyClient, tuple[str, RelayEnd]] = {}
+        self._listeners: list[socket.socket] = []
+        self._waiting: dict[_WaitingClient, None] = {}
+        """The waiting clients, oldest first."""
+        self._queue: OrderedDict[_WaitingClient, None] = OrderedDict()
+        """The waiting clients without a handshake, in the order in which they retry."""
+        self._retry_timer: asyncio.TimerHandle | None = None
+        self._hosts: dict[Relay, str] = {}
         self._closing: dict[str, asyncio.TimerHandle] = {}
         """For each former leader's host, the timer that closes its connections."""
         self._next_warning: dict[DropReason, float] = {}
 
     @property
     def connections(self) -> int:
-        return len(self._waiting) + len(self._forwarded)
+        return len(self._waiting) + len(self._hosts)
+
+    def listen(self, address: HostPort) -> HostPort:
+        """Accept clients at `address`, and return it with the actual port. Raises `OSError`."""
+        listeners = sockets.listen(address)
+        self._listeners += listeners
+        for listener in listeners:
+            self._watch_listener(listener)
+        return HostPort(*listeners[0].getsockname()[:2])
+
+    def stop_listening(self) -> None:
+        while self._listeners:
+            listener = self._listeners.pop()
+            self._poller.forget(listener.fileno())
+            listener.close()
 
     def set_destination(self, destination: Destination | None) -> None:
         """Forward new and waiting clients to `destination`. With `None`, make them wait."""
         previous, self.destination = self.destination, destination
         if destination == previous:
             return
-        for client, attempt in self._waiting.items():
-            attempt.cancel()
-            self._waiting[client] = self._loop.create_task(self._connect(client))
-        if previous and destination and previous.host == destination.host:
-            return
-        if previous:
-            self._closing[previous.host] = self._loop.call_later(self._close_after_s, self._close_host, previous.host)
-        if destination:
-            if timer := self._closing.pop(destination.host, None):
-                timer.cancel()
-            ended = sum(host != destination.host for host, _ in self._forwarded.values())
-            self._report(LeaderChanged(destination.host, self.port, ended))
+        if not (previous and destination and previous.host == destination.host):
+            if previous:
+                timer = self._loop.call_later(self._close_after_s, self._close_host, previous.host)
+                self._closing[previous.host] = timer
+            if destination:
+                if closing := self._closing.pop(destination.host, None):
+                    closing.cancel()
+                ended = sum(host != destination.host for host in self._hosts.values())
+                self._report(LeaderChanged(destination.host, self.port, ended))
+        for client in self._waiting:
+            client.lacks_port = False
+            if leader := self._end_handshake(client):
+                leader.close()
+        self._queue = OrderedDict(self._waiting)
+        self._retry()
 
     def close(self) -> None:
-        """Close all connections immediately."""
-        for end in (*self._waiting, *self._forwarded, *(leader for _, leader in self._forwarded.values())):
-            end.transport.abort()
+        """Close the listeners and all connections immediately."""
+        self.stop_listening()
+        for client in [*self._waiting]:
+            self._dismiss(client)
+        for relay in [*self._hosts]:
+            relay.cut(resets_client=False)
 
-    def accept(self, client: "ProxyClient") -> None:
+    def _watch_listener(self, listener: socket.socket) -> None:
+        if listener in self._listeners:
+            self._poller.watch(listener.fileno(), READABLE, lambda _: self._accept(listener))
+
+    def _accept(self, listener: socket.socket) -> None:
+        for _ in range(_CLIENTS_PER_TURN):
+            try:
+                client = sockets.accept(listener)
+            except (BlockingIOError, ConnectionError):
+                return
+            except OSError:  # out of files or memory: the clients wait in the listener's backlog
+                self._poller.watch(listener.fileno(), 0, lambda _: None)
+                self._loop.call_later(_RETRY_DELAY_S, self._watch_listener, listener)
+                return
+            self._admit(client)
+
+    def _admit(self, connection: socket.socket) -> None:
         self.accepted += 1
-        if self._count.open >= self._count.limit:
-            self._drop(client, DropReason.LIMIT)
-        elif not self._wait_s and self.destination is None:
-            self._drop(client, DropReason.NO_LEADER)
-        else:
-            self._count.open += 1
-            client.on_lost = lambda: self._end_lost(client)
-            client.deadline = self._loop.time() + (self._wait_s or _CONNECT_WITHOUT_WAIT_S)
-            self._waiting[client] = self._loop.create_task(self._connect(client))
-
-    async def _connect(self, client: "ProxyClient") -> None:
-        """Connect a client to the current destination. The task is replaced if the destination changes."""
-        host, addresses = self.destination or ("", ())
-        try:
-            async with asyncio.timeout_at(client.deadline):
-                if (leader := await self._dial(addresses)) is None:
-                    async with self._retrying:
-                        while (leader := await self._dial(addresses)) is None:  # noqa: ASYNC110
-                            await asyncio.sleep(_RETRY_DELAY_S)
-        except TimeoutError:
-            self._drop(client, DropReason.UNREACHABLE if host else DropReason.NO_LEADER)
+        if not self._wait_s and self.destination is None:
+            sockets.close_orderly(connection)
+            self._count_drop(DropReason.NO_LEADER)
             return
-        if client.transport.is_closing():
-            leader.transport.abort()
-        else:
-            self._forward(client, host, leader)
+        if not self._slots.make_room():
+            sockets.close_orderly(connection)
+            self._count_drop(DropReason.LIMIT)
+            return
+        client = _WaitingClient(connection)
+        self._waiting[client] = None
+        self._slots.waiting += 1
+        self._connect(client)
+        if client in self._waiting:
+            client.expiry = self._loop.call_later(self._wait_s or _CONNECT_WITHOUT_WAIT_S, self._expire, client)
+            self._poller.watch(connection.fileno(), 0, lambda _: self._dismiss_if_reset(client))
 
-    async def _dial(self, addresses: tuple[str, ...]) -> RelayEnd | None:
+    def _connect(self, client: _WaitingClient, addresses: Iterator[str] | None = None) -> None:
+        """Try the destination's addresses, or the remaining `addresses`. If all fail, queue the client for a retry."""
+        addresses = addresses or iter(self.destination.addresses if self.destination else ())
         for address in addresses:
-            with suppress(OSError):  # includes TimeoutError
-                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-                    _, leader = await self._loop.create_connection(RelayEnd, *self._locate(address, self.port))
-                if not leader.transport.is_closing():
-                    return leader
-        return None
-
-    def _forward(self, client: "ProxyClient", host: str, leader: RelayEnd) -> None:
-        del self._waiting[client]
-        self._forwarded[client] = host, leader
-        self._count.forwarded += 1
-        self._report(ClientConnected(self._count.forwarded))
-        client.open_ends += 1
-        leader.on_lost = client.on_lost
-        client.join(leader)
-
-    def _end_lost(self, client: "ProxyClient") -> None:
-        client.open_ends -= 1
-        if client.open_ends:
+            try:
+                leader = dial(self._locate(address, self.port), self._own_ports)
+            except OSError as error:
+                client.lacks_port = isinstance(error, NoLocalPort)
+                continue
+            client.lacks_port = False
+            if is_connected(leader):
+                self._forward(client, leader)
+            else:
+                timeout = self._loop.call_later(_CONNECT_TIMEOUT_S, self._check_handshake, client, addresses, False)
+                client.handshake = leader, timeout
+                self._loop.add_writer(leader.fileno(), self._check_handshake, client, addresses, True)
             return
-        self._count.open -= 1
-        if self._forwarded.pop(client, None):
-            self._count.forwarded -= 1
-            self._report(ClientDisconnected(self._count.forwarded))
+        self._queue[client] = None
+        self._retry_later()
+
+    def _check_handshake(self, client: _WaitingClient, addresses: Iterator[str], is_writable: bool) -> None:
+        if (leader := self._end_handshake(client)) is None:
+            return
+        # After a timeout, ask the kernel, because it may be the proxy that was late.
+        if is_connected(leader) or (is_writable and not leader.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
+            self._forward(client, leader)
         else:
-            self._waiting.pop(client).cancel()
+            leader.close()
+            self._connect(client, addresses)
+
+    def _end_handshake(self, client: _WaitingClient) -> socket.socket | None:
+        if client.handshake is None:
+            return None
+        (leader, timeout), client.handshake = client.handshake, None
+        timeout.cancel()
+        self._loop.remove_writer(leader.fileno())
+        return leader
+
+    def _retry_later(self) -> None:
+        if self._queue and self.destination and self._retry_timer is None:
+            self._retry_timer = self._loop.call_later(_RETRY_DELAY_S, self._retry)
+
+    def _retry(self) -> None:
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
+        for _ in range(min(len(self._queue), _CLIENTS_PER_TURN)):
+            self._retry_next()
+        self._retry_later()
+
+    def _retry_next(self) -> None:
+        if self._queue and self.destination:
+            self._connect(self._queue.popitem(last=False)[0])
+
+    def _forward(self, client: _WaitingClient, leader: socket.socket) -> None:
+        assert self.destination is not None  # a change of the destination ends all handshakes
+        self._stop_waiting(client)
+        relay = Relay(client.socket, leader, self._poller, self._slots.large_buffers, self._relay_changed)
+        self._hosts[relay] = self.destination.host
+        self._slots.relays.add(relay)
+        self._report(ClientConnected(len(self._slots.relays)))
+        if self._queue:  # the leader accepts connections, so the next client need not wait for the timer
+            self._loop.call_soon(self._retry_next)
+
+    def _relay_changed(self, relay: Relay) -> None:
+        self._slots.update(relay)
+        if relay.is_closed:
+            del self._hosts[relay]
+            self._report(ClientDisconnected(len(self._slots.relays)))
+
+    def _stop_waiting(self, client: _WaitingClient) -> None:
+        del self._waiting[client]
+        self._queue.pop(client, None)
+        self._slots.waiting -= 1
+        if client.expiry is not None:
+            client.expiry.cancel()
+
+    def _dismiss(self, client: _WaitingClient) -> None:
+        self._stop_waiting(client)
+        if leader := self._end_handshake(client):
+            leader.close()
+        self._poller.forget(client.socket.fileno())
+        sockets.close_orderly(client.socket)
+
+    def _dismiss_if_reset(self, client: _WaitingClient) -> None:
+        if client.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            self._dismiss(client)
+
+    def _expire(self, client: _WaitingClient) -> None:
+        self._dismiss(client)
+        if self.destination is None:
+            self._count_drop(DropReason.NO_LEADER)
+        else:
+            self._count_drop(DropReason.NO_PORTS if client.lacks_port else DropReason.UNREACHABLE)
 
     def _close_host(self, former: str) -> None:
         del self._closing[former]
-        for client, (host, leader) in self._forwarded.items():
-            if host == former:
-                self.closed_by_change += 1
-                leader.reset()
-                client.transport.abort()
+        for relay in [relay for relay, host in self._hosts.items() if host == former]:
+            self.closed_by_change += 1
+            relay.cut(resets_client=False)
 
-    def _drop(self, client: "ProxyClient", reason: DropReason) -> None:
-        client.transport.abort()
+    def _count_drop(self, reason: DropReason) -> None:
         self.dropped[reason] += 1
         if self._loop.time() >= self._next_warning.get(reason, -math.inf):
             self._next_warning[reason] = self._loop.time() + _WARNING_INTERVAL_S
-            advice = _ADVICE[reason].format(limit=self._count.limit, doctor=self._doctor)
+            advice = _ADVICE[reason].format(limit=self._slots.limit, doctor=self._doctor)
             log.warning("dropped a connection for port %d (%d so far): %s", self.port, self.dropped[reason], advice)
-
-
-class ProxyClient(RelayEnd):
-    """A connection that the proxy has accepted."""
-
-    __slots__ = ("_forwarder", "deadline", "open_ends")
-
-    def __init__(self, forwarder: Forwarder) -> None:
-        super().__init__()
-        self._forwarder = forwarder
-        self.deadline = 0.0
-        """When the client stops waiting for a leader, on the event loop's clock."""
-        self.open_ends = 1
-        """Number of open sockets: this one, and later also the one to the leader."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        self._forwarder.accept(self)

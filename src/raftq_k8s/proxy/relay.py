@@ -1,102 +1,230 @@
-"""Copies bytes between two TCP connections, with half-close, back-pressure and keep-alive.
+"""Copies bytes between a client and the leader, and passes on the end of each stream as it happened.
 
-One side is read only while the kernel accepts everything that is written to the other side. The process therefore holds
-at most one chunk for each direction.
+1. A socket is read only while the other accepts everything, so a slow receiver slows down its sender.
+2. The end of a stream, whether a half-close or a reset, is passed on after all bytes before it have been sent. Only a
+   client's reset does not wait for an application that is not reading, because the application is working for nobody.
+3. If a socket fails, what it has already received is still forwarded. Bytes for it are discarded.
 """
 
 import asyncio
+import errno
 import socket
-import struct
 import sys
 from collections.abc import Callable
-from contextlib import suppress
-from typing import cast
 
-CHUNK_BYTES = 32 << 10
-_HELD_BYTES = 4 << 10
-"""Size of the one read before `join`. It is small, because thousands of clients may wait for a leader."""
+from raftq_k8s.proxy import sockets
+from raftq_k8s.proxy.buffers import LARGE, SEND_FLAGS, SMALL, LargeBuffers, has_unsent_bytes
+from raftq_k8s.proxy.idle_rules import Phase
+from raftq_k8s.proxy.poller import FAILED, READABLE, WRITABLE, Poller
 
-_BUFFER = memoryview(bytearray(CHUNK_BYTES))
-"""The receive buffer of all connections. Its content is copied before the event loop reads again."""
-_KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
-    (socket.IPPROTO_TCP, getattr(socket, name), value)
-    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
-    if hasattr(socket, name)
-]
-_NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+RESET_DELAY_S = 0.1
+"""Time for a client to read an early response. Most clients give up when a write fails, even if a response waits."""
+CHUNKS_PER_EVENT = 4
+
+_BUFFER = memoryview(bytearray(LARGE.chunk_bytes))
+"""The receive buffer of all connections. Its content is sent or copied before the next read."""
+_ORDERLY = (0, errno.EPIPE) if sys.platform == "linux" else (0,)
+"""The errors with which a received stream is complete. Linux reports EPIPE for a reset that follows a half-close."""
 
 
-class RelayEnd(asyncio.BufferedProtocol):
-    """One TCP connection. It holds back what it receives until `join` is called."""
+class _End:
+    """The state of one of the two sockets."""
 
-    __slots__ = ("_has_eof", "_held", "_other", "on_lost", "transport")
+    __slots__ = (
+        "chunk_bytes",
+        "error",
+        "events",
+        "held",
+        "is_complete",
+        "is_drained",
+        "is_full",
+        "is_shut_down",
+        "socket",
+    )
 
-    def __init__(self) -> None:
-        self.on_lost: Callable[[], None] | None = None
-        self._other: RelayEnd | None = None
-        self._held = b""
-        self._has_eof = False
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket = connection
+        self.chunk_bytes = SMALL.chunk_bytes
+        self.held = b""
+        """The bytes that the socket has not accepted yet."""
+        self.events = -1
+        """The events for which the poller watches the socket."""
+        self.error = 0
+        """The first error. The kernel reports it only once, and then pretends that the stream has ended normally."""
+        self.is_drained = False
+        """Whether nothing more can be read."""
+        self.is_complete = False
+        """Whether the received stream ended with a half-close."""
+        self.is_full = False
+        """Whether bytes, or the end of the stream, wait for the socket to become writable."""
+        self.is_shut_down = False
 
-    def join(self, other: "RelayEnd") -> None:
-        """Start copying in both directions."""
-        self._other, other._other = other, self
-        for source, sink in (self, other), (other, self):
-            if source._held and not (source.transport.is_closing() or sink.transport.is_closing()):
-                source.transport.resume_reading()
-                sink.transport.write(source._held)
-                source._held = b""
-            if source._has_eof:
-                source.eof_received()
+    def fail(self, error: int | None) -> None:
+        self.error = self.error or error or errno.ECONNRESET
+        self.held, self.is_full = b"", False
 
-    def reset(self) -> None:
-        """Close the connection and discard unsent data, which the kernel could otherwise deliver much later."""
-        if not self.transport.is_closing():
-            with suppress(OSError):
-                self.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
-        self.transport.abort()
+    def send(self, data: bytes | memoryview) -> bool:
+        """Send `data`, and hold what the socket does not accept. Return whether it has accepted everything."""
+        try:
+            sent = self.socket.send(data, SEND_FLAGS)
+        except BlockingIOError:
+            sent = 0
+        except OSError as error:
+            self.fail(error.errno)
+            return False
+        if sent == len(data):
+            return True
+        self.held, self.is_full = bytes(data[sent:]), True
+        return False
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)
-        self.transport.set_write_buffer_limits(0)
-        with suppress(OSError):  # the peer may already have reset the connection
-            set_option = transport.get_extra_info("socket").setsockopt
-            for option in _KEEP_ALIVE:
-                set_option(*option)
 
-    def get_buffer(self, sizehint: int) -> memoryview:
-        return _BUFFER if self._other else _BUFFER[:_HELD_BYTES]
+class Relay:
+    """One forwarded connection. It owns both sockets."""
 
-    def buffer_updated(self, nbytes: int) -> None:
-        if (other := self._other) is None:
-            self._held += _BUFFER[:nbytes]
-            if self._held:
-                self.transport.pause_reading()
-        elif not other.transport.is_closing():
-            other.transport.write(_BUFFER[:nbytes].tobytes())
+    __slots__ = (
+        "_client",
+        "_large_buffers",
+        "_leader",
+        "_on_change",
+        "_poller",
+        "_reset_timer",
+        "is_closed",
+        "silent_s",
+    )
 
-    def eof_received(self) -> bool:
-        self._has_eof = True
-        if (other := self._other) is not None and not other.transport.is_closing():
-            if other._has_eof:
-                other.transport.close()
-            else:
-                with suppress(OSError):
-                    other.transport.write_eof()
+    def __init__(
+        self,
+        client: socket.socket,
+        leader: socket.socket,
+        poller: Poller,
+        large_buffers: LargeBuffers,
+        on_change: Callable[["Relay"], None],
+    ) -> None:
+        """Start copying. `on_change` is called when the leader's half-close is passed on, and when the relay closes."""
+        self._client, self._leader = _End(client), _End(leader)
+        self._poller = poller
+        self._large_buffers = large_buffers
+        self._on_change = on_change
+        self._reset_timer: asyncio.TimerHandle | None = None
+        self.is_closed = False
+        self.silent_s: float | None = None
+        """How long nothing has been forwarded. The owner counts this time, and any progress sets it to `None`."""
+        self._watch()
+
+    @property
+    def phase(self) -> Phase:
+        if self._client.is_shut_down:
+            return Phase.LEADER_CLOSED
+        if self._leader.error:
+            return Phase.LEADER_FAILED
+        if self._client.is_full:
+            return Phase.CLIENT_STALLED
+        return Phase.CLIENT_CLOSED if self._client.is_drained else Phase.OPEN
+
+    def cut(self, *, resets_client: bool) -> None:
+        """Close both sockets now. The leader gets a reset, so that it cannot take a truncated request as complete."""
+        self._close(sockets.reset if resets_client else sockets.close_orderly, sockets.reset)
+
+    def _client_ready(self, events: int) -> None:
+        if events != READABLE:
+            self._handle(self._client, self._leader, events)
+        elif not self._copy(self._client, self._leader):
+            self._settle()
+
+    def _leader_ready(self, events: int) -> None:
+        if events != READABLE:
+            self._handle(self._leader, self._client, events)
+        elif not self._copy(self._leader, self._client):
+            self._settle()
+
+    def _handle(self, end: _End, other: _End, events: int) -> None:
+        if events & FAILED and (error := end.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
+            end.fail(error)
+        if events & WRITABLE:
+            held, end.held, end.is_full, self.silent_s = end.held, b"", False, None
+            if held and end.send(held):
+                self._copy(other, end)
+        if events & READABLE:
+            self._copy(end, other)
+        self._settle()
+
+    def _copy(self, source: _End, sink: _End) -> bool:
+        """Forward a few chunks. Return `False` if the state of a socket has changed."""
+        if source.is_drained or sink.is_full:
+            return False
+        for _ in range(CHUNKS_PER_EVENT):
+            try:
+                size = source.socket.recv_into(_BUFFER, source.chunk_bytes)
+            except BlockingIOError:
+                break
+            except OSError as error:
+                source.fail(error.errno)
+                size = 0
+            if not size:
+                source.is_drained, source.is_complete, self.silent_s = True, source.error in _ORDERLY, None
+                return False
+            if not sink.error:
+                self.silent_s = None
+                if not sink.send(_BUFFER[:size]):
+                    return False
+            if size < source.chunk_bytes:
+                break
+            if size < LARGE.chunk_bytes and self._large_buffers.grant(source.socket):
+                source.chunk_bytes = LARGE.chunk_bytes
         return True
 
-    def pause_writing(self) -> None:
-        if self._other is not None and not self._other.transport.is_closing():
-            self._other.transport.pause_reading()
+    def _settle(self) -> None:
+        """Pass on the ends of streams, and then close the relay or wait for the next event."""
+        client, leader = self._client, self._leader
+        was_shut_down = client.is_shut_down
+        request_has_ended, response_has_ended = _pass_on_end(client, leader), _pass_on_end(leader, client)
+        if client.is_shut_down and leader.is_shut_down:
+            self._close(socket.socket.close, socket.socket.close)
+        elif client.error and (request_has_ended or leader.is_full):
+            self.cut(resets_client=True)
+        else:
+            if leader.error and response_has_ended and self._reset_timer is None:
+                loop = asyncio.get_running_loop()
+                self._reset_timer = loop.call_later(RESET_DELAY_S, lambda: self.cut(resets_client=True))
+            self._watch()
+            if client.is_shut_down and not was_shut_down:
+                self._on_change(self)
 
-    def resume_writing(self) -> None:
-        if self._other is not None and not self._other.transport.is_closing():
-            self._other.transport.resume_reading()
+    def _watch(self) -> None:
+        client, leader = self._client, self._leader
+        for end, other, handler in (client, leader, self._client_ready), (leader, client, self._leader_ready):
+            events = (0 if end.is_drained or other.is_full else READABLE) | (WRITABLE if end.is_full else 0)
+            if events != end.events:
+                end.events = events
+                self._poller.watch(end.socket.fileno(), events, handler)
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        if self._other is not None and exc is not None:
-            self._other.reset()  # an orderly close would make a truncated stream look complete
-        elif self._other is not None:
-            self._other.transport.close()
-        if self.on_lost is not None:
-            self.on_lost()
-        self._other = self.on_lost = None  # free the connection without the garbage collector
+    def _close(
+        self, close_client: Callable[[socket.socket], None], close_leader: Callable[[socket.socket], None]
+    ) -> None:
+        self.is_closed = True
+        if self._reset_timer is not None:
+            self._reset_timer.cancel()
+        for end, close in (self._leader, close_leader), (self._client, close_client):
+            self._poller.forget(end.socket.fileno())
+            close(end.socket)
+            if end.chunk_bytes == LARGE.chunk_bytes:
+                self._large_buffers.release()
+        self._on_change(self)
+
+
+def _pass_on_end(source: _End, sink: _End) -> bool:
+    """Return whether `sink` has sent everything that it will get from `source`. If so, pass on a half-close."""
+    if sink.error or sink.is_shut_down:
+        return True
+    if not source.is_drained or sink.is_full:
+        return False
+    if has_unsent_bytes(sink.socket):
+        sink.is_full = True
+        return False
+    if source.is_complete:
+        try:
+            sink.socket.shutdown(socket.SHUT_WR)
+            sink.is_shut_down = True
+        except OSError as error:
+            sink.fail(sink.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) or error.errno)
+    return True

@@ -6,10 +6,9 @@ import errno
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import msgspec
 from aiohttp.abc import AbstractResolver
@@ -17,16 +16,16 @@ from aiohttp.abc import AbstractResolver
 from raftq_k8s.client.http import HttpTransport
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.proxy import metrics
+from raftq_k8s.proxy.dialer import source_ports
 from raftq_k8s.proxy.events import Listening, log_event, print_event
-from raftq_k8s.proxy.forwarder import ConnectionCount, Destination, Forwarder, ProxyClient
+from raftq_k8s.proxy.forwarder import Destination, Forwarder
 from raftq_k8s.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
+from raftq_k8s.proxy.poller import SystemPoller
+from raftq_k8s.proxy.slots import ConnectionSlots
 from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.util import nonblocking_output
 from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
-
-if sys.platform != "win32":
-    import uvloop
 
 MAX_CONNECTIONS = 4096
 _SPARE_FILES = 128
@@ -54,14 +53,6 @@ class CannotListen(Exception):
     pass
 
 
-def run_loop(main: Coroutine[Any, Any, None]) -> None:
-    """Run a coroutine on the event loop that the proxy needs on this system."""
-    if sys.platform == "win32":
-        asyncio.run(main)
-    else:
-        uvloop.run(main)
-
-
 async def serve(
     options: ProxyOptions,
     doctor: str,
@@ -86,14 +77,25 @@ async def serve(
     nonblocking_output.install_stdout(end_unread)
     raise_open_file_limit()
     limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
-    count, close_after_s = ConnectionCount(limit), options.close_after_s or 0.0
+    slots, close_after_s = ConnectionSlots(limit), options.close_after_s or 0.0
     report = print_event if options.json else log_event
     token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
     trust = ServerTrust(
         options.servers, ca_file=options.ca_file, ca_pem=options.ca_pem, server_name=options.server_name
     )
+    poller, own_ports = SystemPoller(), source_ports()
     forwarders = {
-        port: Forwarder(port, options.wait_s, close_after_s, count, report, doctor, locate or HostPort)
+        port: Forwarder(
+            port,
+            wait_s=options.wait_s,
+            close_after_s=close_after_s,
+            slots=slots,
+            poller=poller,
+            own_ports=own_ports,
+            report=report,
+            doctor=doctor,
+            locate=locate or HostPort,
+        )
         for _, port in options.ports
     }
 
@@ -105,16 +107,21 @@ async def serve(
         await stop.wait()
         listeners.close()
         deadline = loop.time() + close_after_s
-        while count.open and loop.time() < deadline:  # noqa: ASYNC110
+        while slots.open and loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_DRAIN_CHECK_S)
 
-    with contextlib.ExitStack() as listeners:
+    with contextlib.closing(poller), contextlib.ExitStack() as connections, contextlib.ExitStack() as listeners:
         for address, port in options.ports:
-            start = partial(loop.create_server, partial(ProxyClient, forwarders[port]), backlog=MAX_CONNECTIONS)
-            report(Listening(*await _listen(start, address, listeners), port))
+            connections.callback(forwarders[port].close)
+            listeners.callback(forwarders[port].stop_listening)
+            with _explaining_failure(address):
+                bound = forwarders[port].listen(address)
+            report(Listening(*bound, port))
         if options.metrics is not None:
             respond = partial(metrics.respond, list(forwarders.values()))
-            await _listen(partial(asyncio.start_server, respond), options.metrics, listeners)
+            with _explaining_failure(options.metrics):
+                server = await asyncio.start_server(respond, options.metrics.host or None, options.metrics.port)
+            listeners.callback(server.close)
         async with HttpTransport(LastValidToken(token or None), resolver, trust) as transport:
             watch = LeaderWatch(
                 transport,
@@ -124,21 +131,16 @@ async def serve(
                 follows_held_label=options.follows_held_label,
                 by_name=resolver is not None,
             )
-            await run_until_first_ends(watch.run(publish), drain_after_signal(), unread.wait())
-    for forwarder in forwarders.values():
-        forwarder.close()
+            await run_until_first_ends(watch.run(publish), slots.keep_sweeping(), drain_after_signal(), unread.wait())
     if unread.is_set():
         raise BrokenPipeError
 
 
-async def _listen(
-    start: Callable[[str | None, int], Awaitable[asyncio.Server]], address: HostPort, listeners: contextlib.ExitStack
-) -> HostPort:
-    """Start a server that `listeners` will close, and return its address. Raises `CannotListen` if that fails."""
+@contextlib.contextmanager
+def _explaining_failure(address: HostPort) -> Iterator[None]:
+    """Turn a failure to listen on `address` into `CannotListen`."""
     try:
-        server = await start(address.host or None, address.port)
+        yield
     except OSError as error:
         reason = "address already in use" if error.errno == errno.EADDRINUSE else error.strerror or error
         raise CannotListen(f"cannot listen on {address.host}:{address.port}: {reason}") from None
-    listeners.callback(server.close)
-    return HostPort(*server.sockets[0].getsockname()[:2])

@@ -1,125 +1,23 @@
-"""Forwarding with real sockets, on uvloop and on the event loop of asyncio, which Windows uses."""
+"""How clients reach the leader, and what happens to them when it changes."""
 
 import asyncio
+import errno
 import random
 import socket
-import struct
-from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
 
 import pytest
-import uvloop
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftq_k8s.proxy import forwarder, sockets
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged
-from raftq_k8s.proxy.forwarder import ConnectionCount, Destination, DropReason, Forwarder, ProxyClient
+from raftq_k8s.proxy.forwarder import Destination, DropReason
 from raftq_k8s.proxy.metrics import render_metrics
-from raftq_k8s.proxy.relay import CHUNK_BYTES
-from tests.support import timeouts
+from raftq_k8s.proxy.poller import SOCKETS_PER_TURN
+from tests.support.proxy_scene import DOWN, NEVER_S, SYSTEMS, A, B, play, read_to_end, reset, rest, scenario
 from tests.support.waiting import until
 
-A, B, DOWN = (Destination(name, (f"127.0.0.{number}",)) for number, name in enumerate("abc", start=11))
-NEVER_S = 3600
-
-
-class Scene(ExitStack):
-    """A forwarder, and applications on the hosts A and B. The test plays both ends of each connection."""
-
-    async def start(self, wait_s=NEVER_S, close_after_s=0, limit=10):
-        self.port, self.events, self.clients, self.arrivals = 0, [], [], {}
-        for host in (A, B):
-            await self.start_application(host)
-        self.count = ConnectionCount(limit)
-        self.forwarder = Forwarder(self.port, wait_s, close_after_s, self.count, self.events.append, "raftq doctor")
-        self.lead = self.forwarder.set_destination
-        self.server = await asyncio.get_running_loop().create_server(self._accept, "127.0.0.1", 0)
-        self.callback(self.server.close)
-        self.callback(self.forwarder.close)
-
-    def _accept(self):
-        self.clients.append(ProxyClient(self.forwarder))
-        return self.clients[-1]
-
-    async def start_application(self, host):
-        self.arrivals[host] = asyncio.Queue()
-        server = await asyncio.start_server(partial(self._arrive, host), host.addresses[0], self.port)
-        self.port = server.sockets[0].getsockname()[1]
-        self.callback(server.close)
-
-    def _arrive(self, host, reader, writer):
-        self.callback(writer.close)
-        self.arrivals[host].put_nowait((reader, writer))
-
-    async def connect(self):
-        before = self.forwarder.accepted
-        reader, writer = await asyncio.open_connection(*self.server.sockets[0].getsockname())
-        self.callback(writer.close)
-        await until(lambda: self.forwarder.accepted > before)
-        return reader, writer
-
-    async def connect_to(self, host):
-        """Make `host` the leader. Return the reader and the writer of a new client, and those of the application."""
-        self.lead(host)
-        before = self.count.forwarded
-        ends = *await self.connect(), *await self.arrivals[host].get()
-        await until(lambda: self.count.forwarded > before)
-        return ends
-
-
-def scenario(**options):
-    def decorate(steps):
-        async def play():
-            errors = []
-            asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
-            async with asyncio.timeout(timeouts.CONDITION_S):
-                with Scene() as scene:
-                    await scene.start(**options)
-                    await steps(scene)
-                await until(lambda: scene.count.open == scene.count.forwarded == 0)
-            assert errors == []
-
-        @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-        def test(run):
-            run(play())
-
-        return test
-
-    return decorate
-
-
-async def rest(reader):
-    with suppress(ConnectionError):
-        return await reader.read()
-    return b""
-
-
-@scenario()
-async def test_either_side_can_answer_after_a_half_close(scene):
-    data = random.Random(0).randbytes(300_000)
-    for first in (0, 2):
-        ends = await scene.connect_to(A)
-        for writer, reader in (ends[first + 1], ends[2 - first]), (ends[3 - first], ends[first]):
-            writer.write(data)
-            writer.write_eof()
-            assert await reader.read() == data
-        await until(lambda: scene.count.open == 0)
-
-
-@scenario()
-async def test_client_that_stops_reading_holds_one_chunk_and_loses_nothing(scene):
-    reader, _, _, application = await scene.connect_to(A)
-    chunk, sent = random.Random(0).randbytes(1_000_003), 0
-    while application.transport.get_write_buffer_size() < 2 * len(chunk):
-        application.write(chunk)
-        sent += 1
-        for _ in range(100):
-            await asyncio.sleep(0)
-        assert scene.clients[0].transport.get_write_buffer_size() <= CHUNK_BYTES
-    application.close()
-    for _ in range(sent):
-        assert await reader.readexactly(len(chunk)) == chunk
-    assert await reader.read() == b""
+BUSY = 5 * SOCKETS_PER_TURN
 
 
 @scenario()
@@ -169,7 +67,7 @@ async def test_unanswered_request_is_not_repeated_when_the_leader_changes(scene)
     assert await rest(reader) == b""
     with pytest.raises(ConnectionResetError):
         await application.read()
-    await until(lambda: scene.count.open == 0)
+    await until(lambda: scene.slots.open == 0)
     assert (scene.arrivals[B].qsize(), scene.forwarder.closed_by_change) == (0, 1)
     assert scene.events == [
         LeaderChanged("a", scene.port, ended=0),
@@ -179,13 +77,45 @@ async def test_unanswered_request_is_not_repeated_when_the_leader_changes(scene)
     ]
 
 
-@scenario()
-async def test_reset_is_passed_on_as_a_reset(scene):
-    reader, _, _, application = await scene.connect_to(A)
-    application.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    application.transport.abort()
-    with pytest.raises(ConnectionResetError):
-        await reader.read()
+@scenario(["linux"], limit=BUSY)
+async def test_change_of_leader_does_not_wait_behind_copying(scene):
+    connections = [await scene.connect_sockets() for _ in range(BUSY)]
+    for _, application in connections:
+        application.send(b"x")
+    scene.lead(B)
+    await until(lambda: scene.forwarder.closed_by_change == BUSY)
+    forwarded = [(await read_to_end(client))[0] for client, _ in connections].count(b"x")
+    assert forwarded <= 3 * SOCKETS_PER_TURN
+
+
+@scenario(["linux"])
+async def test_waiting_client_that_resets_frees_its_slot(scene):
+    client = socket.create_connection(scene.entry)
+    await until(lambda: scene.slots.open == 1)
+    reset(client)
+    await until(lambda: scene.slots.open == 0)
+
+
+@pytest.mark.parametrize("system", SYSTEMS)
+def test_leader_on_another_host_is_reached_when_the_handshake_completes(system, monkeypatch):
+    monkeypatch.setattr(forwarder, "is_connected", lambda _: False)
+
+    async def steps(scene):
+        scene.lead(Destination("a", DOWN.addresses + A.addresses))
+        reader, _ = await scene.connect()
+        (await scene.arrivals[A].get())[1].write(b"a")
+        assert await reader.read(1) == b"a"
+
+    play(steps, system)
+
+
+def test_clients_wait_in_the_backlog_while_the_proxy_is_out_of_files(monkeypatch):
+    def fail_once(_):
+        monkeypatch.undo()
+        raise OSError(errno.EMFILE, "too many open files")
+
+    monkeypatch.setattr(sockets, "accept", fail_once)
+    play(lambda scene: scene.connect_to(A))
 
 
 @scenario(close_after_s=NEVER_S)
@@ -217,7 +147,7 @@ async def test_clients_that_wait_in_vain_are_counted_by_reason(scene):
         each for family in text_string_to_metric_families(render_metrics([scene.forwarder])) for each in family.samples
     ]
     failures = {each.labels["reason"]: each.value for each in samples if each.name == "raftq_proxy_failures_total"}
-    assert failures == {"no-leader": 1, "unreachable": 2, "limit": 0}
+    assert failures == {"no-leader": 1, "unreachable": 2, "limit": 0, "no-ports": 0}
 
 
 @scenario(wait_s=0)
@@ -230,21 +160,14 @@ async def test_without_waiting_only_a_known_leader_is_reached_at_any_of_its_addr
 
 
 def test_limit_drops_further_clients_and_is_logged_once(caplog):
-    @scenario(limit=1)
     async def exceed(scene):
         await scene.connect_to(A)
         for _ in range(2):
             assert await rest((await scene.connect())[0]) == b""
         assert (scene.forwarder.dropped, scene.forwarder.connections) == ({DropReason.LIMIT: 2}, 1)
 
-    exceed(uvloop.run)
+    play(exceed, limit=1)
     assert [each.levelname for each in caplog.records] == ["WARNING"]
-
-
-@scenario()
-async def test_connections_use_keep_alive(scene):
-    await scene.connect_to(A)
-    assert scene.clients[0].transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
 def test_manual_lists_every_metric():

@@ -4,6 +4,7 @@ A sidecar runs this module as a program, with `ProxyOptions` in JSON as the argu
 imports may import typer or rich.
 """
 
+import asyncio
 import contextlib
 import logging
 import sys
@@ -12,7 +13,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.proxy.server import CannotListen, ProxyOptions, run_loop, serve
+from raftq_k8s.proxy.poller import new_event_loop
+from raftq_k8s.proxy.server import CannotListen, ProxyOptions, serve
 from raftq_k8s.util import nonblocking_output
 
 if TYPE_CHECKING:
@@ -24,8 +26,9 @@ def run_proxy(options: ProxyOptions, remote: "RemoteCluster | None" = None) -> i
     nonblocking_output.install()
     logging.basicConfig(format="%(asctime)s %(levelname)-7s %(message)s", level=logging.INFO, stream=sys.stderr)
     try:
-        with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C on Windows
-            run_loop(serve(options, selected().raftq("doctor"), remote, remote.local_address if remote else None))
+        # On Windows, Ctrl-C raises KeyboardInterrupt.
+        with contextlib.suppress(KeyboardInterrupt), asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(serve(options, selected().raftq("doctor"), remote, remote.local_address if remote else None))
     except (CannotListen, BrokenPipeError) as error:
         from raftq_k8s.cli.common.output import Exit, broken_pipe_exit_code, fail
 

@@ -1,0 +1,74 @@
+"""Opens and closes the proxy's sockets. Options that a system lacks are left out."""
+
+import errno
+import socket
+import struct
+import sys
+from contextlib import ExitStack, suppress
+
+from raftq_k8s.proxy import buffers
+from raftq_k8s.transport.dialer import HostPort
+
+_BACKLOG = 4096
+_NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+_OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
+    (socket.IPPROTO_TCP, getattr(socket, name), value)
+    for name, value in (("TCP_NODELAY", 1), ("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+    if hasattr(socket, name)
+]
+_OPTIONS += buffers.SMALL_OPTIONS
+
+
+def configure(connection: socket.socket) -> None:
+    """Make a socket non-blocking, and set the options that this system has. Call this before the TCP handshake."""
+    connection.setblocking(False)
+    for option in _OPTIONS:
+        try:  # noqa: SIM105 - `suppress` would cost more than the call
+            connection.setsockopt(*option)
+        except OSError:
+            pass
+
+
+def listen(address: HostPort) -> list[socket.socket]:
+    """Listen on each IP address of a host, or on all addresses if the host is empty. Raises `OSError`."""
+    found = socket.getaddrinfo(address.host or None, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    listeners: list[socket.socket] = []
+    unavailable = OSError(errno.EADDRNOTAVAIL, "the host has no address")
+    with ExitStack() as opened:
+        for family, _, _, _, local in dict.fromkeys(found):
+            try:
+                listeners.append(opened.enter_context(socket.create_server(local, family=family, backlog=_BACKLOG)))
+            except OSError as error:
+                if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # as when IPv6 is turned off
+                    raise
+                unavailable = error
+            else:
+                configure(listeners[-1])
+        if not listeners:
+            raise unavailable
+        opened.pop_all()
+    return listeners
+
+
+def accept(listener: socket.socket) -> socket.socket:
+    """Return the next client of a socket from `listen`. Raises `BlockingIOError` if there is none."""
+    client, _ = listener.accept()
+    if sys.platform == "linux":
+        client.setblocking(False)  # it has inherited the listener's options
+    else:
+        configure(client)
+    return client
+
+
+def close_orderly(connection: socket.socket) -> None:
+    """Close a connection so that the peer sees the end of the stream. Unread bytes would cause a reset instead."""
+    with suppress(OSError):
+        connection.recv(buffers.LARGE.receive_bytes)
+    connection.close()
+
+
+def reset(connection: socket.socket) -> None:
+    """Close a connection and discard unsent bytes, which the kernel could otherwise deliver much later."""
+    with suppress(OSError):
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+    connection.close()
