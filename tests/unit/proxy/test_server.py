@@ -1,0 +1,43 @@
+"""The server connects the proxy's parts. `tests/integration/test_proxied_leader.py` runs it as a process."""
+
+import asyncio
+from contextlib import closing
+
+from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
+from raftq_k8s.proxy import idle_rules, server, slots
+from raftq_k8s.proxy.events import ClientDisconnected
+from raftq_k8s.proxy.forwarder import Destination
+from raftq_k8s.proxy.leader_watch import LeaderWatch, run_until_first_ends
+from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.util import nonblocking_output
+from tests.support.waiting import until
+
+
+async def test_server_connects_from_its_own_ports_and_ends_abandoned_connections(monkeypatch):
+    entry, own_port = free_ports(2)
+    arrivals = asyncio.Queue()
+
+    async def lead_here(_, publish):
+        publish(Destination(HOST, (HOST,)))
+        await asyncio.Event().wait()
+
+    async def half_close_in_the_application():
+        await until(lambda: events, "the listener")
+        _, client = await asyncio.open_connection(HOST, entry)
+        _, writer = await arrivals.get()
+        with closing(client), closing(writer):
+            assert writer.get_extra_info("peername")[1] == own_port
+            writer.write_eof()
+            await until(lambda: ClientDisconnected(0) in events)
+
+    monkeypatch.setattr(LeaderWatch, "run", lead_here)
+    monkeypatch.setattr(server, "source_ports", lambda: [own_port])
+    monkeypatch.setattr(server, "log_event", (events := []).append)
+    monkeypatch.setattr(idle_rules, "ABANDONED_S", 0.01)
+    monkeypatch.setattr(slots, "_SWEEP_INTERVAL_S", 0.01)
+    monkeypatch.setattr(nonblocking_output, "install_stdout", lambda _: None)
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
+    with closing(await asyncio.start_server(lambda *ends: arrivals.put_nowait(ends), HOST, 0)) as application:
+        ports = [(HostPort(HOST, entry), application.sockets[0].getsockname()[1])]
+        options = server.ProxyOptions(ports, None, 60, None, False, False, [], None, None, None, None)
+        await run_until_first_ends(server.serve(options, "raftq doctor"), half_close_in_the_application())
