@@ -42,19 +42,20 @@ if sys.platform == "linux":
     SEND_FLAGS = int(socket.MSG_EOR)
     """Keeps Linux from appending to an unsent chunk, which it does regardless of TCP_NOTSENT_LOWAT."""
 
-    def has_unsent_bytes(connection: socket.socket) -> bool:
+    def has_unsent_bytes(connection: socket.SocketType) -> bool:
         """Return whether written bytes still wait for the peer. The socket becomes writable when they have left."""
         try:
-            return any(fcntl.ioctl(connection.fileno(), _SIOCOUTQNSD, bytes(4)))
+            fcntl.ioctl(connection.fileno(), _SIOCOUTQNSD, count := bytearray(4))
         except OSError:
             return False
+        return any(count)
 
 else:
     SMALL_OPTIONS: list[tuple[int, int, int]] = []
     _LARGE_OPTIONS: list[tuple[int, int, int]] = []
     SEND_FLAGS = 0
 
-    def has_unsent_bytes(connection: socket.socket) -> bool:
+    def has_unsent_bytes(connection: socket.SocketType) -> bool:
         return False
 
 
@@ -64,7 +65,7 @@ class LargeBuffers:
     def __init__(self, count: int = MAX_LARGE) -> None:
         self.available = count
 
-    def grant(self, source: socket.socket) -> bool:
+    def grant(self, source: socket.SocketType) -> bool:
         """Enlarge the receive buffer of `source`. Return `False` if no large buffer is available."""
         if not self.available:
             return False

@@ -41,7 +41,7 @@ def source_ports(sysctls: Path = _SYSCTLS) -> Sequence[int]:
     return [port for port in range(first + 1, last + 1, 4) if not any(port in span for span in spans)]
 
 
-def dial(address: tuple[str, int], own_ports: Sequence[int]) -> socket.socket:
+def dial(address: tuple[str, int], own_ports: Sequence[int]) -> socket.SocketType:
     """Start to connect to an IP address, from one of `own_ports` if possible. Raises `NoLocalPort` or `OSError`."""
     for _ in range(_OWN_PORT_TRIES if own_ports else 0):
         if (port := random.choice(own_ports)) != address[1]:  # otherwise the socket could connect to itself
@@ -52,8 +52,8 @@ def dial(address: tuple[str, int], own_ports: Sequence[int]) -> socket.socket:
     return _dial_from(None, address)
 
 
-def _dial_from(port: int | None, address: tuple[str, int]) -> socket.socket:
-    leader = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
+def _dial_from(port: int | None, address: tuple[str, int]) -> socket.SocketType:
+    leader = socket.SocketType(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
     try:
         if port is not None:
             leader.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -70,7 +70,7 @@ def _dial_from(port: int | None, address: tuple[str, int]) -> socket.socket:
     return leader
 
 
-def is_connected(leader: socket.socket) -> bool:
+def is_connected(leader: socket.SocketType) -> bool:
     """Return whether the handshake is known to be complete. Within a pod, it is as soon as `dial` returns."""
     try:
         leader.getpeername()

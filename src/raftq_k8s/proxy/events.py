@@ -47,6 +47,8 @@ Report: TypeAlias = Callable[[ProxyEvent], None]
 def log_event(event: ProxyEvent) -> None:
     """Log an event as text. Individual client connections are not logged."""
     match event:
+        case ClientConnected() | ClientDisconnected():
+            pass
         case Listening(host, port, to_port):
             log.info("forwarding %s:%d to port %d of the leader", host, port, to_port)
         case LeaderChanged(host, port, 0):
@@ -55,8 +57,6 @@ def log_event(event: ProxyEvent) -> None:
             log.info("the leader is now %s:%d; closing %d connection(s) to the previous leader", host, port, ended)
         case LeaderUnknown(reason):
             log.warning("cannot get the current leader from the agents: %s; retrying", reason)
-        case ClientConnected() | ClientDisconnected():
-            pass
 
 
 def print_event(event: ProxyEvent) -> None:

@@ -63,10 +63,10 @@ class _WaitingClient:
 
     __slots__ = ("expiry", "handshake", "lacks_port", "socket")
 
-    def __init__(self, client: socket.socket) -> None:
+    def __init__(self, client: socket.SocketType) -> None:
         self.socket = client
         self.expiry: asyncio.TimerHandle | None = None
-        self.handshake: tuple[socket.socket, asyncio.TimerHandle] | None = None
+        self.handshake: tuple[socket.SocketType, asyncio.TimerHandle] | None = None
         """The socket that is connecting to the leader, and its timeout."""
         self.lacks_port = False
         """Whether the last attempt failed because there was no local port."""
@@ -179,7 +179,7 @@ class Forwarder:
                 return
             self._admit(client)
 
-    def _admit(self, connection: socket.socket) -> None:
+    def _admit(self, connection: socket.SocketType) -> None:
         self.accepted += 1
         if not self._wait_s and self.destination is None:
             sockets.close_orderly(connection)
@@ -227,7 +227,7 @@ class Forwarder:
             leader.close()
             self._connect(client, addresses)
 
-    def _end_handshake(self, client: _WaitingClient) -> socket.socket | None:
+    def _end_handshake(self, client: _WaitingClient) -> socket.SocketType | None:
         if client.handshake is None:
             return None
         (leader, timeout), client.handshake = client.handshake, None
@@ -251,7 +251,7 @@ class Forwarder:
         if self._queue and self.destination:
             self._connect(self._queue.popitem(last=False)[0])
 
-    def _forward(self, client: _WaitingClient, leader: socket.socket) -> None:
+    def _forward(self, client: _WaitingClient, leader: socket.SocketType) -> None:
         assert self.destination is not None  # a change of the destination ends all handshakes
         self._stop_waiting(client)
         relay = Relay(client.socket, leader, self._poller, self._slots.large_buffers, self._relay_changed)

@@ -42,7 +42,7 @@ class _End:
         "socket",
     )
 
-    def __init__(self, connection: socket.socket) -> None:
+    def __init__(self, connection: socket.SocketType) -> None:
         self.socket = connection
         self.chunk_bytes = SMALL.chunk_bytes
         self.held = b""
@@ -94,8 +94,8 @@ class Relay:
 
     def __init__(
         self,
-        client: socket.socket,
-        leader: socket.socket,
+        client: socket.SocketType,
+        leader: socket.SocketType,
         poller: Poller,
         large_buffers: LargeBuffers,
         on_change: Callable[["Relay"], None],
@@ -179,7 +179,7 @@ class Relay:
         was_shut_down = client.is_shut_down
         request_has_ended, response_has_ended = _pass_on_end(client, leader), _pass_on_end(leader, client)
         if client.is_shut_down and leader.is_shut_down:
-            self._close(socket.socket.close, socket.socket.close)
+            self._close(socket.SocketType.close, socket.SocketType.close)
         elif client.error and (request_has_ended or leader.is_full):
             self.cut(resets_client=True)
         else:
@@ -199,7 +199,7 @@ class Relay:
                 self._poller.watch(end.socket.fileno(), events, handler)
 
     def _close(
-        self, close_client: Callable[[socket.socket], None], close_leader: Callable[[socket.socket], None]
+        self, close_client: Callable[[socket.SocketType], None], close_leader: Callable[[socket.SocketType], None]
     ) -> None:
         self.is_closed = True
         if self._reset_timer is not None:

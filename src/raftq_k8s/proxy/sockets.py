@@ -1,4 +1,7 @@
-"""Opens and closes the proxy's sockets. Options that a system lacks are left out."""
+"""Opens and closes the proxy's sockets. Options that a system lacks are left out.
+
+Connections are of the type `socket.SocketType`, because its subclass `socket.socket` is slower to create and to close.
+"""
 
 import errno
 import socket
@@ -19,7 +22,7 @@ _OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
 _OPTIONS += buffers.SMALL_OPTIONS
 
 
-def configure(connection: socket.socket) -> None:
+def configure(connection: socket.SocketType) -> None:
     """Make a socket non-blocking, and set the options that this system has. Call this before the TCP handshake."""
     connection.setblocking(False)
     for option in _OPTIONS:
@@ -50,9 +53,10 @@ def listen(address: HostPort) -> list[socket.socket]:
     return listeners
 
 
-def accept(listener: socket.socket) -> socket.socket:
+def accept(listener: socket.socket) -> socket.SocketType:
     """Return the next client of a socket from `listen`. Raises `BlockingIOError` if there is none."""
-    client, _ = listener.accept()
+    descriptor, _ = listener._accept()  # type: ignore[attr-defined]  # `accept` would create a `socket.socket`
+    client = socket.SocketType(listener.family, socket.SOCK_STREAM, 0, descriptor)
     if sys.platform == "linux":
         client.setblocking(False)  # it has inherited the listener's options
     else:
@@ -60,14 +64,14 @@ def accept(listener: socket.socket) -> socket.socket:
     return client
 
 
-def close_orderly(connection: socket.socket) -> None:
+def close_orderly(connection: socket.SocketType) -> None:
     """Close a connection so that the peer sees the end of the stream. Unread bytes would cause a reset instead."""
     with suppress(OSError):
         connection.recv(buffers.LARGE.receive_bytes)
     connection.close()
 
 
-def reset(connection: socket.socket) -> None:
+def reset(connection: socket.SocketType) -> None:
     """Close a connection and discard unsent bytes, which the kernel could otherwise deliver much later."""
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)

@@ -1,6 +1,7 @@
 """The choice of local ports. `tests/integration/test_proxy_ports.py` uses them up."""
 
 import socket
+from contextlib import closing
 
 import pytest
 
@@ -16,7 +17,7 @@ def application():
 
 def source_port_seen_by(application, own_ports):
     """Connect and close first, which leaves the port in TIME-WAIT."""
-    with dial(application.getsockname(), own_ports) as leader:
+    with closing(dial(application.getsockname(), own_ports)) as leader:
         accepted, (_, port) = application.accept()
         with accepted:
             leader.shutdown(socket.SHUT_WR)
@@ -38,7 +39,7 @@ def test_kernel_chooses_the_port_if_the_own_ports_are_taken(application):
 
 def test_socket_never_connects_to_itself():
     (port,) = free_ports(1)
-    with dial(("127.0.0.1", port), [port]) as leader:
+    with closing(dial(("127.0.0.1", port), [port])) as leader:
         assert leader.getsockname()[1] != port
 
 
