@@ -5,7 +5,7 @@ connection therefore holds at most its receive buffer, one chunk in the process,
 Bytes in flight are not limited, so a distant client downloads at full speed. A receiver that stops reading has none.
 
 Buffers that fit 4,096 times are too small for fast transfers. Each direction starts with small buffers, and a limited
-number of busy ones get large buffers. They keep them until they close, because TCP cannot take back a receive window.
+number of busy ones get large buffers. They keep them until they close, because TCP cannot retract a receive window.
 """
 
 import socket

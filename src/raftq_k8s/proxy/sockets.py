@@ -40,13 +40,20 @@ def listen(address: HostPort) -> list[socket.socket]:
     with ExitStack() as opened:
         for family, _, _, _, local in dict.fromkeys(found):
             try:
-                listeners.append(opened.enter_context(socket.create_server(local, family=family, backlog=_BACKLOG)))
+                listener = opened.enter_context(socket.socket(family))
+                configure(listener)
+                if sys.platform != "win32":  # where the option would let two programs share the port
+                    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                if family == socket.AF_INET6:
+                    listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                listener.bind(local)
             except OSError as error:
                 if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # as when IPv6 is turned off
                     raise
                 unavailable = error
             else:
-                configure(listeners[-1])
+                listener.listen(_BACKLOG)
+                listeners.append(listener)
         if not listeners:
             raise unavailable
         opened.pop_all()

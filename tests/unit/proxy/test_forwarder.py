@@ -10,10 +10,13 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftq_k8s.proxy import forwarder, sockets
+from raftq_k8s.proxy.dialer import source_ports
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged
 from raftq_k8s.proxy.forwarder import Destination, DropReason
 from raftq_k8s.proxy.metrics import render_metrics
 from raftq_k8s.proxy.poller import SOCKETS_PER_TURN
+from raftq_k8s.transport.dialer import HostPort
+from tests.support.prerequisites import IPV6
 from tests.support.proxy_scene import DOWN, NEVER_S, SYSTEMS, A, B, play, read_to_end, reset, rest, scenario
 from tests.support.waiting import until
 
@@ -168,6 +171,17 @@ def test_limit_drops_further_clients_and_is_logged_once(caplog):
 
     play(exceed, limit=1)
     assert [each.levelname for each in caplog.records] == ["WARNING"]
+
+
+@IPV6.mark
+def test_clients_and_leaders_may_use_ipv6():
+    leader = Destination("a", ("::1",))
+
+    async def steps(scene):
+        scene.entry = scene.forwarder.listen(HostPort("::1", 0))
+        await scene.connect_to(leader)
+
+    play(steps, hosts=[leader], own_ports=source_ports())
 
 
 def test_manual_lists_every_metric():

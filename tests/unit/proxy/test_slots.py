@@ -72,14 +72,12 @@ async def test_half_closed_connections_are_replaced_first_then_stalled_ones_and_
     half_closed[0].shutdown(socket.SHUT_WR)
     closed[1].close()
     phases = [Phase.LEADER_CLOSED, Phase.CLIENT_CLOSED, Phase.CLIENT_STALLED, Phase.OPEN]
-    await scene.reaches(*phases)
-    scene.stay_silent(ABANDONED_S - 1)
     for _ in range(3):
+        await scene.reaches(*phases)
+        scene.stay_silent(ABANDONED_S)
+        assert scene.slots.make_room()
         await scene.connect_sockets()
         phases = [*phases[1:], Phase.OPEN]
-        await scene.reaches(*phases)
-        if phases[0] is Phase.CLIENT_STALLED:
-            scene.stay_silent(NEVER_S)
     assert (await read_to_end(half_closed[0]), (await read_to_end(stalled[0]))[1]) == ((b"", True), True)
     scene.stay_silent(NEVER_S)
     await rest((await scene.connect())[0])
