@@ -1,47 +1,58 @@
-"""Measures the request rate of `raftq proxy` beside HAProxy, and the proxy's memory. Everything runs on loopback.
+"""Measures the request rate of `raftq proxy` beside HAProxy, and how the proxy behaves at its limits.
 
-Run `python -m benchmarks.proxy_speed`. It takes about two minutes, and needs Debian's packages haproxy, redis-server
-and redis-tools. The proxy has the options of the sidecar, and follows three real agents.
+Run `python -m benchmarks.proxy_speed`. It takes about five minutes, and needs user namespaces and Debian's packages
+haproxy, iproute2, redis-server and redis-tools. The proxy has the options of the sidecar, and follows three agents.
+Everything runs in a new network namespace, on addresses outside of 127.0.0.0/8, because Linux reuses the ports of
+loopback addresses sooner than those of a pod.
 
-Goals: at least half of the request rate of HAProxy on one thread, and at most 45 MiB when idle.
+Goals: 60% of the rate of HAProxy on one thread with a new connection for each request, and 85% otherwise. No failure
+among 1,500 new connections a second. At most 45 MiB when idle, and less than the chart's 512 MiB with stalled clients.
 """
 
 import argparse
 import asyncio
 import csv
 import os
-import resource
 import shutil
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import cycle, islice
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 import msgspec
+import uvloop
 
-from benchmarks.agents import running_agents
-from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
+from benchmarks.proxy_limits import ShortConnections, StalledMemory, open_short_connections, rss_mib, stall_clients
+from raftq_k8s.cli.demo.local_cluster import LocalCluster, free_ports
+from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from raftq_k8s.util.open_files import raise_open_file_limit
 
+HOST = "192.0.2.1"
+ENTRY_HOSTS = [f"192.0.2.{number}" for number in range(2, 255)]
+"""The addresses to which the clients connect. Each has its own supply of the clients' ports."""
+PARTS = "speed", "short", "stalled"
+SHORT_PER_SECOND, SHORT_SECONDS = 1500, 150
 CLIENTS = 50
-MANY_CONNECTIONS = 4000
 TIMEOUT_S = 120
 SETTLE_S = 3.0
 WORKLOADS = {
     "GET": (200_000, ["GET", "small"]),
     "GET, pipelines of 16": (1_000_000, ["-P", "16", "GET", "small"]),
     "GET of 100 kB": (10_000, ["GET", "large"]),
-    "GET on a new connection": (4_000, ["-k", "0", "GET", "small"]),
+    "GET on a new connection": (10_000, ["-k", "0", "GET", "small"]),
 }
 """The number of requests in each round, and the arguments of redis-benchmark."""
 
 _PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin"
+_IN_NAMESPACE = "RAFTQ_BENCHMARK_NAMESPACE"
+_PREPARE_NAMESPACE = f'ip link set lo up && ip address add {HOST}/24 dev lo && exec "$@"'
 _HAPROXY_CONFIG = """\
 global
     nbthread 1
@@ -51,9 +62,12 @@ listen redis
     timeout connect 10s
     timeout client 1m
     timeout server 1m
-    bind {host}:{port}
-    server redis {host}:{redis}
+    bind :{port}
+    balance roundrobin
+{servers}
 """
+_HAPROXY_SERVERS = 16
+"""Number of addresses at which HAProxy reaches Redis. With only one, it would run out of local ports."""
 
 
 class Listener(NamedTuple):
@@ -75,32 +89,47 @@ class RouteSpeed(msgspec.Struct):
 
 
 class ProxyResults(msgspec.Struct):
-    speeds: list[RouteSpeed]
-    share_of_haproxy: dict[str, float]
-    rss_mib: dict[str, float]
+    idle_rss_mib: float
+    speeds: list[RouteSpeed] = []
+    share_of_haproxy: dict[str, float] = {}
+    short: ShortConnections | None = None
+    stalled: list[StalledMemory] = []
 
 
-def measure(agent_url: str, rounds: int, scale: float) -> ProxyResults:
-    redis, haproxy, proxy, metrics = free_ports(4)
+def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float) -> ProxyResults:
+    redis, haproxy, proxy, metrics, bulk, bulk_entry = free_ports(6)
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder, ExitStack() as stack:
         config = Path(folder, "haproxy.cfg")
-        config.write_text(_HAPROXY_CONFIG.format(host=HOST, port=haproxy, redis=redis))
+        servers = "\n".join(f"    server {host} {host}:{redis}" for host in ENTRY_HOSTS[-_HAPROXY_SERVERS:])
+        config.write_text(_HAPROXY_CONFIG.format(port=haproxy, servers=servers))
         sidecar = [sys.executable, "-m", "raftq_k8s.cli.main", "proxy", f"--server={agent_url}", "--close-after=1"]
-        sidecar += [f"--listen={HOST}:{proxy}", f"--port={redis}", f"--metrics-listen={HOST}:{metrics}"]
+        sidecar += [f"--listen=:{proxy}", f"--port={redis}", f"--listen=:{bulk_entry}", f"--port={bulk}"]
+        server = ["redis-server", "--port", str(redis), "--protected-mode", "no", "--save", "", "--dir", folder]
         commands = {
-            "direct": (redis, ["redis-server", "--bind", HOST, "--port", str(redis), "--save", "", "--dir", folder]),
+            "direct": (redis, server),
             "HAProxy": (haproxy, ["haproxy", "-db", "-f", str(config)]),
-            "raftq": (proxy, sidecar),
+            "raftq": (proxy, [*sidecar, f"--metrics-listen=:{metrics}"]),
         }
         routes = {name: stack.enter_context(_serving(*command)) for name, command in commands.items()}
         for key, size in ("small", 3), ("large", 100_000):
             _output("redis-cli", "-h", HOST, "-p", redis, "SET", key, "x" * size)
-        memory = {"idle": _settled_rss_mib(routes["raftq"])}
-        speeds = [each for workload in WORKLOADS for each in _compare(workload, routes, rounds, scale)]
-        memory.update(_memory_under_load(routes["raftq"]))
-    rates = {(each.workload, each.route): each.per_second for each in speeds}
-    shares = {each: round(rates[each, "raftq"] / rates[each, "HAProxy"], 2) for each in WORKLOADS}
-    return ProxyResults(speeds, shares, memory)
+        time.sleep(SETTLE_S)
+        pid = routes["raftq"].pid
+        results = ProxyResults(rss_mib(pid))
+        if "speed" in parts:
+            results.speeds = [each for workload in WORKLOADS for each in _compare(workload, routes, rounds, scale)]
+            rates = {(each.workload, each.route): each.per_second for each in results.speeds}
+            results.share_of_haproxy = {
+                each: round(rates[each, "raftq"] / rates[each, "HAProxy"], 2) for each in WORKLOADS
+            }
+        if "short" in parts:
+            before, seconds = _cpu_s(pid), round(SHORT_SECONDS * scale)
+            results.short = uvloop.run(open_short_connections(ENTRY_HOSTS, proxy, SHORT_PER_SECOND, seconds))
+            results.short.cpu_us = round(1e6 * (_cpu_s(pid) - before) / (SHORT_PER_SECOND * seconds), 1)
+        if "stalled" in parts:
+            with socket.create_server((HOST, bulk)) as application:
+                results.stalled = stall_clients(application, (HOST, bulk_entry), pid, MAX_CONNECTIONS)
+    return results
 
 
 def _compare(workload: str, routes: dict[str, Listener], rounds: int, scale: float) -> Iterator[RouteSpeed]:
@@ -108,11 +137,11 @@ def _compare(workload: str, routes: dict[str, Listener], rounds: int, scale: flo
     requests, arguments = WORKLOADS[workload]
     requests = max(CLIENTS, round(requests * scale))
     samples: dict[str, list[list[float]]] = {name: [] for name in routes}
-    for _ in range(rounds):
+    for host in islice(cycle(ENTRY_HOSTS), rounds):
         for name, (port, pid) in routes.items():
             before = _cpu_s(pid)
             text = _output(
-                "redis-benchmark", "-h", HOST, "-p", port, "-c", CLIENTS, "-n", requests, "--csv", *arguments
+                "redis-benchmark", "-h", host, "-p", port, "-c", CLIENTS, "-n", requests, "--csv", *arguments
             )
             (row,) = csv.DictReader(text.splitlines()[-2:])
             figures = [float(row[column]) for column in ("rps", "p50_latency_ms", "p99_latency_ms")]
@@ -120,17 +149,6 @@ def _compare(workload: str, routes: dict[str, Listener], rounds: int, scale: flo
     for name, rows in samples.items():
         rate, p50, p99, cpu = (round(median(column), 2) for column in zip(*rows, strict=True))
         yield RouteSpeed(workload, name, rate, p50, p99, cpu, [each[0] for each in rows])
-
-
-def _memory_under_load(proxy: Listener) -> Iterator[tuple[str, float]]:
-    yield "after the requests", _settled_rss_mib(proxy)
-    with _connected(proxy.port) as client:
-        client.sendall(b"GET large\r\n" * 2000)
-        yield "a client does not read 200 MB", _settled_rss_mib(proxy)
-    with ExitStack() as clients:
-        for _ in range(MANY_CONNECTIONS):
-            clients.enter_context(_connected(proxy.port))
-        yield f"{MANY_CONNECTIONS:,} connections", _settled_rss_mib(proxy)
 
 
 @contextmanager
@@ -169,41 +187,55 @@ def _cpu_s(pid: int) -> float:
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
-def _settled_rss_mib(process: Listener) -> float:
-    time.sleep(SETTLE_S)
-    pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
-    return round(pages * resource.getpagesize() / 2**20, 1)
+async def _measure_with_agents(parts: Sequence[str], rounds: int, scale: float) -> ProxyResults:
+    with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
+        cluster = LocalCluster(Path(folder), arguments=("--profile", "steady", "--http-host", "0.0.0.0"))
+        for agent in cluster.agents:
+            agent.arguments += ["--advertise-http", f"{HOST}:{agent.http_port}"]
+        async with cluster:
+            await cluster.all_ready()
+            return await asyncio.to_thread(measure, cluster.agents[0].url, parts, rounds, scale)
 
 
-async def _measure_with_agents(rounds: int, scale: float) -> ProxyResults:
-    async with running_agents("steady") as cluster:
-        return await asyncio.to_thread(measure, cluster.agents[0].url, rounds, scale)
+def _restart_in_namespace() -> None:
+    command = ["unshare", "--map-root-user", "--net", "sh", "-c", _PREPARE_NAMESPACE, "sh", sys.executable]
+    command += sys.orig_argv[1:]
+    os.execvpe(command[0], command, {**os.environ, "PATH": _PATH, _IN_NAMESPACE: "1"})
 
 
 def _print_tables(results: ProxyResults) -> None:
-    print(f"{'workload':26}{'route':9}{'requests/s':>11}{'p50 ms':>9}{'p99 ms':>9}{'CPU us':>9}{'of HAProxy':>12}")
+    if results.speeds:
+        print(f"{'workload':26}{'route':9}{'requests/s':>11}{'p50 ms':>9}{'p99 ms':>9}{'CPU us':>9}{'of HAProxy':>12}")
     for each in results.speeds:
         share = f"{results.share_of_haproxy[each.workload]:12.0%}" if each.route == "raftq" else ""
         figures = f"{each.per_second:11,.0f}{each.p50_ms:9.2f}{each.p99_ms:9.2f}{each.cpu_us:9.1f}"
         print(f"{each.workload:26}{each.route:9}{figures}{share}")
-    print("\nresident memory of the proxy")
-    for situation, mib in results.rss_mib.items():
-        print(f"{situation:35}{mib:7.1f} MiB")
+    if short := results.short:
+        print(
+            f"\n{short.per_second:,} new connections a second for {short.seconds} s: {short.served:,} served, ", end=""
+        )
+        print(f"{short.failed:,} failed, slowest {short.slowest_ms} ms, {short.cpu_us} us of CPU time each")
+    print(f"\n{'memory of the proxy in MiB':48}{'process':>9}{'sockets':>9}\n{'idle':48}{results.idle_rss_mib:9.1f}")
+    for memory in results.stalled:
+        print(f"{memory.situation:48}{memory.process_mib:9.1f}{memory.sockets_mib:9.1f}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.proxy_speed", description=__doc__)
+    parser.add_argument("--only", choices=PARTS, action="append", help="run only this part (repeatable)")
     parser.add_argument("--rounds", type=int, default=5, help="rounds of each workload on each route (default: 5)")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests (default: 1)")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     options = parser.parse_args()
     if options.rounds < 1 or not 0.01 <= options.scale <= 10:
         parser.error("--rounds must be at least 1, and --scale must be from 0.01 to 10")
-    for program in ("haproxy", "redis-server", "redis-benchmark", "redis-cli"):
+    for program in ("haproxy", "ip", "ss", "redis-server", "redis-benchmark", "redis-cli"):
         if shutil.which(program, path=_PATH) is None:
-            parser.error(f"{program} is missing: run apt-get install haproxy redis-server redis-tools")
+            parser.error(f"{program} is missing: run apt-get install haproxy iproute2 redis-server redis-tools")
+    if _IN_NAMESPACE not in os.environ:
+        _restart_in_namespace()
     raise_open_file_limit()
-    results = asyncio.run(_measure_with_agents(options.rounds, options.scale))
+    results = asyncio.run(_measure_with_agents(options.only or PARTS, options.rounds, options.scale))
     if options.json:
         print(msgspec.json.encode(results).decode())
     else:
