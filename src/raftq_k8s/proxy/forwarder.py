@@ -69,7 +69,7 @@ class _WaitingClient:
         self.handshake: tuple[socket.SocketType, asyncio.TimerHandle] | None = None
         """The socket that is connecting to the leader, and its timeout."""
         self.lacks_port = False
-        """Whether the last attempt failed because there was no local port."""
+        """Whether the last attempt found no local port for any of the addresses."""
 
 
 class Forwarder:
@@ -161,7 +161,7 @@ class Forwarder:
         for client in [*self._waiting]:
             self._dismiss(client)
         for relay in [*self._hosts]:
-            relay.cut(resets_client=False)
+            relay.cut(resets_client=relay.has_more_response)
 
     def _watch_listener(self, listener: socket.socket) -> None:
         if listener in self._listeners:
@@ -199,12 +199,14 @@ class Forwarder:
 
     def _connect(self, client: _WaitingClient, addresses: Iterator[str] | None = None) -> None:
         """Try the destination's addresses, or the remaining `addresses`. If all fail, queue the client for a retry."""
-        addresses = addresses or iter(self.destination.addresses if self.destination else ())
+        if addresses is None:
+            known = self.destination.addresses if self.destination else ()
+            addresses, client.lacks_port = iter(known), bool(known)
         for address in addresses:
             try:
                 leader = dial(self._locate(address, self.port), self._own_ports)
             except OSError as error:
-                client.lacks_port = isinstance(error, NoLocalPort)
+                client.lacks_port &= isinstance(error, NoLocalPort)  # an unusable IPv6 address gives the same error
                 continue
             client.lacks_port = False
             if is_connected(leader):
@@ -296,7 +298,7 @@ class Forwarder:
         del self._closing[former]
         for relay in [relay for relay, host in self._hosts.items() if host == former]:
             self.closed_by_change += 1
-            relay.cut(resets_client=False)
+            relay.cut(resets_client=relay.has_more_response)
 
     def _count_drop(self, reason: DropReason) -> None:
         self.dropped[reason] += 1

@@ -203,7 +203,9 @@ class LeaderWatch:
 
     async def _read_stream(self, agent: str, url: str, announced: ControlLoop) -> None:
         decoder, request = http.EventStreamDecoder(), http.HttpRequest("GET", "/v1/leader/events")
-        async with aclosing(self._transport.stream(url, request, STREAM_IDLE_TIMEOUT_S)) as stream:
+        # The polls notice a silent agent on a clock that omits the proxy's own delays.
+        idle_timeout_s = _POLL_BACKSTOP_S if self._needs_confirmation else STREAM_IDLE_TIMEOUT_S
+        async with aclosing(self._transport.stream(url, request, idle_timeout_s)) as stream:
             async for part in stream:
                 for event in decoder.feed(part if isinstance(part, bytes) else _body_of(part)):
                     if event.name == "leader":

@@ -2,7 +2,8 @@
 
 1. A socket is read only while the other accepts everything, so a slow receiver slows down its sender.
 2. The end of a stream, whether a half-close or a reset, is passed on after all bytes before it have been sent. Only a
-   client's reset does not wait for an application that is not reading, because the application is working for nobody.
+   client's reset does not wait for bytes that the application has yet to take, because
+   the application is working for nobody.
 3. If a socket fails, what it has already received is still forwarded. Bytes for it are discarded.
 """
 
@@ -13,7 +14,7 @@ import sys
 from collections.abc import Callable
 
 from raftq_k8s.proxy import sockets
-from raftq_k8s.proxy.buffers import LARGE, SEND_FLAGS, SMALL, LargeBuffers, has_unsent_bytes
+from raftq_k8s.proxy.buffers import BUSY_BYTES, LARGE, SEND_FLAGS, SMALL, LargeBuffers, has_unsent_bytes
 from raftq_k8s.proxy.idle_rules import Phase
 from raftq_k8s.proxy.poller import FAILED, READABLE, WRITABLE, Poller
 
@@ -31,7 +32,8 @@ class _End:
     """The state of one of the two sockets."""
 
     __slots__ = (
-        "chunk_bytes",
+        "buffers",
+        "carried_bytes",
         "error",
         "events",
         "held",
@@ -44,7 +46,9 @@ class _End:
 
     def __init__(self, connection: socket.SocketType) -> None:
         self.socket = connection
-        self.chunk_bytes = SMALL.chunk_bytes
+        self.buffers = SMALL
+        self.carried_bytes = 0
+        """The bytes that were received with small buffers since the last sweep."""
         self.held = b""
         """The bytes that the socket has not accepted yet."""
         self.events = -1
@@ -121,6 +125,21 @@ class Relay:
             return Phase.CLIENT_STALLED
         return Phase.CLIENT_CLOSED if self._client.is_drained else Phase.OPEN
 
+    @property
+    def has_more_response(self) -> bool:
+        """Whether the leader has sent bytes or a reset that the client would lose if the relay closed now."""
+        if self._client.held or (self._leader.error and not self._leader.is_complete):
+            return True
+        try:
+            return bool(self._leader.socket.recv(1, socket.MSG_PEEK))
+        except BlockingIOError:
+            return False
+        except OSError:
+            return not self._leader.is_complete
+
+    def forget_carried_bytes(self) -> None:
+        self._client.carried_bytes = self._leader.carried_bytes = 0
+
     def cut(self, *, resets_client: bool) -> None:
         """Close both sockets now. The leader gets a reset, so that it cannot take a truncated request as complete."""
         self._close(sockets.reset if resets_client else sockets.close_orderly, sockets.reset)
@@ -153,8 +172,9 @@ class Relay:
         if source.is_drained or sink.is_full:
             return False
         for _ in range(CHUNKS_PER_EVENT):
+            chunk_bytes = source.buffers.chunk_bytes
             try:
-                size = source.socket.recv_into(_BUFFER, source.chunk_bytes)
+                size = source.socket.recv_into(_BUFFER, chunk_bytes)
             except BlockingIOError:
                 break
             except OSError as error:
@@ -163,14 +183,16 @@ class Relay:
             if not size:
                 source.is_drained, source.is_complete, self.silent_s = True, source.error in _ORDERLY, None
                 return False
+            if source.buffers is SMALL:
+                source.carried_bytes += size
+                if source.carried_bytes >= BUSY_BYTES:
+                    source.buffers, source.carried_bytes = self._large_buffers.grant(source.socket), 0
             if not sink.error:
                 self.silent_s = None
                 if not sink.send(_BUFFER[:size]):
                     return False
-            if size < source.chunk_bytes:
+            if size < chunk_bytes:
                 break
-            if size < LARGE.chunk_bytes and self._large_buffers.grant(source.socket):
-                source.chunk_bytes = LARGE.chunk_bytes
         return True
 
     def _settle(self) -> None:
@@ -185,7 +207,9 @@ class Relay:
         else:
             if leader.error and response_has_ended and self._reset_timer is None:
                 loop = asyncio.get_running_loop()
-                self._reset_timer = loop.call_later(RESET_DELAY_S, lambda: self.cut(resets_client=True))
+                self._reset_timer = loop.call_later(
+                    RESET_DELAY_S, lambda: self.cut(resets_client=not client.is_shut_down)
+                )
             self._watch()
             if client.is_shut_down and not was_shut_down:
                 self._on_change(self)
@@ -207,8 +231,8 @@ class Relay:
         for end, close in (self._leader, close_leader), (self._client, close_client):
             self._poller.forget(end.socket.fileno())
             close(end.socket)
-            if end.chunk_bytes == LARGE.chunk_bytes:
-                self._large_buffers.release()
+            if end.buffers is not SMALL:
+                self._large_buffers.release(end.buffers)
         self._on_change(self)
 
 

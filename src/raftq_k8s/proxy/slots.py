@@ -51,6 +51,7 @@ class ConnectionSlots:
         """Count `elapsed_s` as silence for the relays that have been silent since the last call. Apply the rules."""
         replaceable = []
         for relay in [*self.relays]:
+            relay.forget_carried_bytes()
             silent_s = relay.silent_s = 0.0 if relay.silent_s is None else relay.silent_s + elapsed_s
             if is_abandoned(phase := relay.phase, silent_s):
                 _give_up(relay)

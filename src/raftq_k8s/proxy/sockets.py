@@ -19,7 +19,7 @@ _OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
     for name, value in (("TCP_NODELAY", 1), ("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
     if hasattr(socket, name)
 ]
-_OPTIONS += buffers.SMALL_OPTIONS
+_OPTIONS += buffers.HANDSHAKE_OPTIONS
 
 
 def configure(connection: socket.SocketType) -> None:
@@ -66,6 +66,7 @@ def accept(listener: socket.socket) -> socket.SocketType:
     client = socket.SocketType(listener.family, socket.SOCK_STREAM, 0, descriptor)
     if sys.platform == "linux":
         client.setblocking(False)  # it has inherited the listener's options
+        buffers.keep_small(client)
     else:
         configure(client)
     return client

@@ -10,14 +10,14 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftq_k8s.proxy import forwarder, sockets
-from raftq_k8s.proxy.dialer import source_ports
+from raftq_k8s.proxy.dialer import NoLocalPort, source_ports
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged
 from raftq_k8s.proxy.forwarder import Destination, DropReason
 from raftq_k8s.proxy.metrics import render_metrics
 from raftq_k8s.proxy.poller import SOCKETS_PER_TURN
 from raftq_k8s.transport.dialer import HostPort
 from tests.support.prerequisites import IPV6
-from tests.support.proxy_scene import DOWN, NEVER_S, SYSTEMS, A, B, play, read_to_end, reset, rest, scenario
+from tests.support.proxy_scene import DOWN, NEVER_S, SYSTEMS, A, B, fill, play, read_to_end, reset, rest, scenario
 from tests.support.waiting import until
 
 BUSY = 5 * SOCKETS_PER_TURN
@@ -139,6 +139,42 @@ async def test_connection_is_closed_unless_its_leader_is_confirmed_again(scene):
     assert await reader.read(1) == b"a"
     scene.lead(None)
     assert await rest(reader) == b""
+
+
+@pytest.mark.parametrize("ending", [None, socket.socket.close, reset], ids=["goes on", "complete", "reset"])
+def test_response_that_a_change_of_leader_cuts_short_ends_with_a_reset(ending):
+    async def steps(scene):
+        client, application = await scene.connect_sockets()
+        await fill(application)
+        if ending is not None:
+            ending(application)
+        scene.lead(B)
+        await until(lambda: not scene.slots.relays)
+        _, was_reset = await read_to_end(client)
+        assert was_reset
+
+    play(steps)
+
+
+@scenario()
+async def test_idle_connection_to_a_former_leader_ends_without_a_reset(scene):
+    client, _ = await scene.connect_sockets()
+    scene.lead(B)
+    assert await read_to_end(client) == (b"", False)
+
+
+def test_unusable_second_address_is_not_taken_for_a_lack_of_ports(monkeypatch):
+    def dial(address, own_ports):
+        raise NoLocalPort if ":" in address[0] else ConnectionRefusedError
+
+    async def steps(scene):
+        scene.lead(Destination("dual-stack", ("127.0.0.1", "::1")))
+        await scene.connect()
+        await until(lambda: scene.forwarder.dropped)
+        assert scene.forwarder.dropped == {DropReason.UNREACHABLE: 1}
+
+    monkeypatch.setattr(forwarder, "dial", dial)
+    play(steps, wait_s=0.01)
 
 
 @scenario(wait_s=0.01)
