@@ -129,8 +129,9 @@ async def test_routing_problem_of_a_later_release_is_text(cluster, page):
     await expect(page.locator(".summary .good")).to_have_count(0)
 
 
-async def test_transfers_show_the_same_causes_as_the_command_line(cluster, page):
-    causes = {"later-cause": "later-cause"} | {each.value: each.description for each in TransferCause}
+@pytest.mark.parametrize("half", [0, 1])  # the page lists only the last 8 changes
+async def test_transfers_show_the_same_causes_as_the_command_line(cluster, page, half):
+    causes = {"later-cause": "later-cause"} | {each.value: each.description for each in [*TransferCause][half::2]}
     failovers = [change(900 + n, "raftq-0", "raftq-1", n) | {"cause": cause} for n, cause in enumerate(causes)]
     await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers, last_failover=failovers[-1])
     newest_first = list(reversed(causes.values()))
