@@ -221,7 +221,8 @@ def test_events_are_counted_in_whole_numbers(shows, counter, events):
     ],
 )
 def test_panel_shows_a_growing_metric(shows, dashboard, title, query, metric, shown):
-    series = {f'raftq_{metric}{{proxy_cluster="raftq",pod="a",reason="b",hook="c",outcome="failed"}}': "0+30x40"}
+    of_proxy = 'proxy_cluster="raftq",' if metric.startswith("proxy_") else ""
+    series = {f'raftq_{metric}{{{of_proxy}pod="a",reason="b",hook="c",outcome="failed"}}': "0+30x40"}
     shows(series, panel(title, dashboard)["targets"][query], shown)
 
 
