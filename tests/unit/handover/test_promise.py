@@ -205,7 +205,7 @@ def can_serve(pod):
     [
         range(50),
         pytest.param(range(50, 1000), marks=pytest.mark.slow),
-        pytest.param(range(1000, 20_000), marks=pytest.mark.long),
+        *(pytest.param(range(first, first + 4750), marks=pytest.mark.long) for first in range(1000, 20_000, 4750)),
     ],
     ids=str,
 )
