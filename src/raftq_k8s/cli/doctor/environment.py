@@ -167,8 +167,8 @@ async def check_dns(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -
                 Finding.error("DNS", str(error), "check your NetworkPolicies, /etc/resolv.conf and the cluster's DNS")
             ]
         advice = (
-            f"check that these pods exist, and that the Service {settings.service} is headless and sets "
-            f"publishNotReadyAddresses{'' if current else _IGNORE_REMOVED}"
+            f"check that these pods exist and have the labels that the Service {settings.service} selects, and that "
+            f"the Service is headless and sets publishNotReadyAddresses{'' if current else _IGNORE_REMOVED}"
         )
     if missing:
         return [Finding.error("DNS", f"DNS returned no address for {', '.join(missing)}", advice)]
