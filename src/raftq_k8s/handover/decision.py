@@ -20,10 +20,11 @@ Rules:
     breaking within `SETTLED_S` of their election, only the first of them hands over immediately. The wait doubles with
     each further one, up to `MAX_BACK_OFF_S`. It is reset if `SETTLED_S` passes after the wait without such a handover.
     A member whose pod then breaks as a follower too withdraws its handovers, because leading was not the reason.
- 5. *No back-off if leading cannot be the reason.* That is so if the leader is drained, has lost the API, does not match
-    the selector, or has worked for `SETTLED_S`. It is also so if the leader was already broken at its election and the
-    successor is fit. An application cannot cause a cycle of those, because the successor works at its own election. A
-    leader with only a lesser cause can afford to wait for the back-off, but does not lengthen it.
+ 5. *No back-off if leading cannot be the reason.* That is so if the leader is drained, or has worked for `SETTLED_S`.
+    It is also so if the leader has lost the API or does not match the selector, unless the successor's volume is full,
+    and if the leader was already broken at its election and the successor is fit. An application cannot cause a cycle
+    of those, because the successor works at its own election. A leader with only a lesser cause can afford to wait for
+    the back-off, but does not lengthen it.
  6. *Back to the holder.* If the previous leader still holds the label and is fit, an unready leader hands over to it at
     once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/hold.py`).
 
