@@ -45,12 +45,18 @@ class Scene:
 
 @pytest.fixture
 def scene(monkeypatch):
+    others = set(threading.enumerate())
     made = Scene()
     monkeypatch.setattr(network_probe, "attempt", made.attempt)
     yield made
     made.watch.end()
     for each in made.results.values():
         each.put(None)
+    # A thread that outlived its test could begin its attempt in the next test's scene, and take a result from it.
+    for thread in set(threading.enumerate()) - others:
+        if thread.name in made.results:
+            thread.join(CONDITION_S)
+            assert not thread.is_alive()
 
 
 def test_program_without_probes_is_ready_at_once(scene):
