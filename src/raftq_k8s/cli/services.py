@@ -162,7 +162,7 @@ def create(
             f"{selected().in_namespace(agents or '').raftq('services')}"
         )
     else:
-        from raftq_k8s.cli.common.yaml_text import as_yaml
+        from raftq_k8s.kube.yaml_text import as_yaml
 
         text = as_yaml(created)
     print_result(json, created, text)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.plan import Advice, Step
-from raftq_k8s.cli.common.yaml_text import as_yaml
+from raftq_k8s.kube.yaml_text import as_yaml
 
 _PAUSED_REPLICAS: Final = "autoscaling.keda.sh/paused-replicas"
 _API_VERSIONS: Final = {"Deployment": "apps/v1", "ScaledObject": "keda.sh/v1alpha1"}

@@ -35,7 +35,6 @@ from raftq_k8s.cli.adopt.verify import (
 from raftq_k8s.cli.common.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext, selected
 from raftq_k8s.cli.common.workload_namespace import resolve_namespace
-from raftq_k8s.cli.common.yaml_text import as_yaml
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
@@ -43,6 +42,7 @@ from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.kube.resources import DEPLOYMENTS
+from raftq_k8s.kube.yaml_text import as_yaml
 
 _Plan = TypeVar("_Plan")
 

@@ -6,7 +6,7 @@ import json
 import pytest
 import yaml
 
-from raftq_k8s.cli.common.yaml_text import as_yaml
+from raftq_k8s.kube.yaml_text import as_yaml
 from tests.support import processes
 from tests.support.prerequisites import KUBECTL
 
