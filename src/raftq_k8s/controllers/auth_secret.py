@@ -39,6 +39,7 @@ from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNo
 from raftq_k8s.kube.resources import POD_METADATA, SECRETS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.storage.integrity import EARLIER_WATERMARK_FILE
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
@@ -74,6 +75,12 @@ class AuthTimings(msgspec.Struct, frozen=True):
     """Seconds that a starting agent waits for other members to restore an emptied Secret.
 
     After that, it generates new values. The other members may need 90 seconds to see the change in their mounts.
+    """
+    joint_start: float = 30.0
+    """Replaces `write_back` if this agent has a database, but no pod shows that a cluster is running.
+
+    All pods are then starting, and those that have a copy restore the Secret as their first step. The wait is short,
+    because the next pod of an ordered StatefulSet does not start before this one.
     """
     check: float = 60.0
     """Seconds between attempts to restore credentials that are missing from the mounted Secret.
@@ -134,11 +141,8 @@ class AuthSecret(Reconciler):
         self._is_check_requested = False
         self._saved: Values | None = None
         """The values on the volume, or `None` before the first reconciliation."""
-        self._may_generate_at = float("inf")
-        """The event loop time at which this agent stops waiting for other members to refill the Secret.
-
-        After it, this agent generates new values.
-        """
+        self._started_at = float("inf")
+        """The event loop time at which `obtain` was called. The wait for other members counts from then."""
 
     async def obtain(self) -> None:
         """Get the credentials from the Secret `NAME-auth`, and save a copy on the volume. Retry until that succeeds.
@@ -146,7 +150,7 @@ class AuthSecret(Reconciler):
         An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if the volume cannot be written.
         """
         check_access(self._data)
-        self._may_generate_at = loop_time() + self._timings.write_back
+        self._started_at = loop_time()
         while True:
             values = self._mounted()
             requested_s = 0.0
@@ -219,10 +223,7 @@ class AuthSecret(Reconciler):
                 return values
             copied = await asyncio.to_thread(self._copied)
             unknown = missing - copied.keys()
-            may_generate = (
-                not unknown & _ALWAYS or loop_time() >= self._may_generate_at or self._is_legacy_volume(copied)
-            )
-            if not may_generate and await self._cluster_exists():
+            if unknown & _ALWAYS and await self._must_wait_for_others():
                 raise ValuesKnownElsewhere(" and ".join(sorted(unknown)))
             added = {key: copied.get(key) or _generate() for key in sorted(missing)}
             state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
@@ -232,18 +233,27 @@ class AuthSecret(Reconciler):
             except KubeConflict:
                 log.debug("Secret %s was changed by another writer (will read it again)", self._name)
 
+    async def _must_wait_for_others(self) -> bool:
+        """Return whether another member may still restore a value of which this agent has no copy."""
+        waited_s = loop_time() - self._started_at
+        if waited_s >= self._timings.write_back or self._is_legacy_volume():
+            return False
+        if waited_s < self._timings.joint_start and (self._data / DATABASE_FILE).exists():
+            return True
+        return await self._cluster_exists()
+
     async def _cluster_exists(self) -> bool:
         return any(
             CLUSTER_ANNOTATION in pod.annotations
             for pod in await self._client.list(POD_METADATA, labels=self._pods.selector)
         )
 
-    def _is_legacy_volume(self, copied: Values) -> bool:
+    def _is_legacy_volume(self) -> bool:
         """Return whether this member's volume comes from a raftq version that did not have the Secret `NAME-auth` yet.
 
-        Such a volume has a database but no copy of the Secret. Later versions always write the copy first.
+        Only that version wrote volume format 1. Later versions rename its watermark file when they open the volume.
         """
-        return not copied and (self._data / DATABASE_FILE).exists()
+        return (self._data / EARLIER_WATERMARK_FILE).exists()
 
     def _mounted(self) -> Values:
         return _read({key: self._mount / key for key in self._copies})

@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
+import tarfile
 from base64 import b64decode
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from raftq_k8s.controllers.auth_secret import COPIES, AuthSecret, AuthTimings
@@ -18,10 +20,11 @@ from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
 from tests.support.kube.overload import Overload
+from tests.support.paths import REPOSITORY
 
 NAME = "raftq-auth"
 LONG = 3600.0
-FAST = AuthTimings(retry=0.005, poll=0.005, write_back=LONG, check=0.01, rare_check=0.02)
+FAST = AuthTimings(retry=0.005, poll=0.005, write_back=LONG, joint_start=LONG, check=0.01, rare_check=0.02)
 
 
 class Member:
@@ -161,9 +164,39 @@ async def test_values_are_generated_if_nobody_writes_them_back_in_time(api: Fake
 async def test_member_that_is_older_than_the_secret_waits_for_nobody(api: FakeKubeApi, member: Member) -> None:
     """After an upgrade from the first 0.1.0 release, which had no such Secret."""
     api.create("raftq-1", term=7)
-    (member.data / DATABASE_FILE).touch()
-    assert await member.obtain() == written(api)
+    with tarfile.open(REPOSITORY / "tests/compatibility/stored/volume-8fbebe1.tar.xz") as volume:
+        for file in filter(tarfile.TarInfo.isfile, volume):
+            (member.data / Path(file.name).name).write_bytes(volume.extractfile(file).read())
+    assert await asyncio.wait_for(member.obtain(), timeouts.CONDITION_S) == written(api)
     assert written(api).keys() == {"secret", "token"}
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["others run", "all pods restart"])
+async def test_database_without_copies_leaves_an_emptied_secret_to_members_with_copies(
+    api: FakeKubeApi, members: list[Member], is_running: bool
+) -> None:
+    if is_running:
+        api.create("raftq-1", term=7)
+    without, old, _ = members
+    (without.data / DATABASE_FILE).touch()
+    old.copy(secret="s", token="t")
+    task = asyncio.create_task(without.obtain())
+    await api.until(lambda: len(api.requests) > 4 or task.done())
+    assert written(api) == {}
+    await old.obtain()
+    assert await task == {"secret": "s", "token": "t"}
+
+
+async def test_short_wait_applies_only_if_no_cluster_is_running(api: FakeKubeApi, tmp_path: Path) -> None:
+    api.create("raftq-1", term=7)
+    member = Member(api, tmp_path, msgspec.structs.replace(FAST, joint_start=0.0))
+    (member.data / DATABASE_FILE).touch()
+    task = asyncio.create_task(member.obtain())
+    await api.until(lambda: len(api.requests) > 4 or task.done())
+    assert written(api) == {}
+    api.delete("raftq-1")
+    assert await asyncio.wait_for(task, timeouts.CONDITION_S) == written(api)
+    await member.client.close()
 
 
 async def test_replaced_values_are_copied_while_the_agent_runs(api: FakeKubeApi, member: Member) -> None:
