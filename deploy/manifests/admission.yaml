@@ -110,7 +110,9 @@ spec:
       expression: >-
         has(request.userInfo.extra) && 'authentication.kubernetes.io/pod-name' in request.userInfo.extra &&
         request.userInfo.extra['authentication.kubernetes.io/pod-name'].exists(pod, pod.contains('-') &&
-          request.name == pod.substring(0, pod.lastIndexOf('-')) + '-auth')
+          (request.name == pod.substring(0, pod.lastIndexOf('-')) + '-auth' ||
+            has(oldObject.metadata.labels) && 'raftq.io/sidecar' in oldObject.metadata.labels &&
+            oldObject.metadata.labels['raftq.io/sidecar'] == pod.substring(0, pod.lastIndexOf('-'))))
   validations:
     - message: a raftq agent may only add missing values to its Secret, not change existing ones or make it immutable
       expression: >-

@@ -201,6 +201,27 @@ async def test_changes_need_the_token_that_the_first_agent_wrote_to_the_secret(c
         await agent.close()
 
 
+async def test_agent_moves_its_copies_off_the_volume_and_into_a_secret_of_another_name(config, api, tmp_path):
+    api.create_secret("other")
+    (memory := tmp_path / "memory").mkdir()
+    (mount := tmp_path / "mount").mkdir()
+    for key in ("secret", "token"):
+        (tmp_path / f"raftq.{key}").write_text(f"the old value of {key}")
+    files = {"token_file": str(memory / "raftq.token"), "peer_secret_file": str(memory / "raftq.secret")}
+    moved = {"auth_secret": str(mount), "auth_secret_name": "other", "auth_copies": str(memory)}
+    resolved = resolve(msgspec.structs.replace(config, **moved, **files))
+    await operator_setup.obtain_auth_secret(resolved)
+    for key, value in api.secrets["other"]["data"].items():
+        (mount / key).write_bytes(b64decode(value))
+    agent = Agent(resolved)
+    try:
+        await agent.start(MemberLogFilter(POD))
+        await api.until(lambda: not any((tmp_path / f"raftq.{key}").exists() for key in ("secret", "token")))
+        assert (memory / "raftq.token").read_text() == "the old value of token"
+    finally:
+        await agent.close()
+
+
 async def test_agent_starts_with_the_admin_and_metrics_tokens_that_it_has_just_generated(config, api, tmp_path):
     api.create_secret("raftq-auth")
     files = {

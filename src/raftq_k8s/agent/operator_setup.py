@@ -30,20 +30,30 @@ def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> Ope
         bridge=None if has_application else resolved.bridge,
         label_hold_s=0.0 if has_application else hold_s,
         auth_secret=Path(config.auth_secret) if config.auth_secret else None,
+        auth_secret_name=config.auth_secret_name or None,
+        auth_copies=Path(config.auth_copies or config.data),
         token_files=_token_files(resolved),
     )
 
 
 async def obtain_auth_secret(resolved: ResolvedConfig) -> None:
-    """Copy the credentials in the Secret `NAME-auth` to the volume. If the Secret is empty, fill it first.
+    """Copy the credentials in the Secret `NAME-auth` to files. If the Secret is empty, fill it first.
 
-    Call this before creating an `Agent`. It retries until the volume has a copy. Raise `ConfigError` outside of a pod,
-    and `VolumeUnusable` if the volume cannot be written.
+    Call this before creating an `Agent`. It retries until there is a copy. Raise `ConfigError` outside of a pod, and
+    `VolumeUnusable` if the data directory or the directory of the copies cannot be written.
     """
-    mount, data = Path(resolved.config.auth_secret), Path(resolved.config.data)
+    config = resolved.config
     client = create_client(resolved)
     try:
-        await AuthSecret(client, _pod_set(resolved), mount, data, token_files=_token_files(resolved)).obtain()
+        await AuthSecret(
+            client,
+            _pod_set(resolved),
+            Path(config.auth_secret),
+            Path(config.data),
+            name=config.auth_secret_name or None,
+            copies=Path(config.auth_copies or config.data),
+            token_files=_token_files(resolved),
+        ).obtain()
     finally:
         await client.close()
 

@@ -1,9 +1,11 @@
 """Checks that the settings are consistent, and derives values from them, before anything on disk is changed."""
 
 import ipaddress
+import os
 import re
 import socket
 from collections.abc import Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -89,6 +91,7 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
     _check_cluster(config, peers)
     _check_formats(config)
     _check_security(config)
+    _check_auth_secret(config)
     _check_http_tls(config)
     members = _initial_members(config, name_prefix, peers)
     if peers and name not in peers:
@@ -133,7 +136,15 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
 _NAME = re.compile(r"(?P<prefix>[a-z0-9A-Z]([-a-z0-9A-Z.]*[a-z0-9A-Z])?)-(?P<ordinal>0|[1-9][0-9]{0,4})")
 _DNS_LABEL = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 _LABEL_KEY = rf"((?=.{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{{0,61}}[A-Za-z0-9])?"
+_OBJECT_NAME = r"(?=.{1,253}$)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 _HOST = "[A-Za-z0-9_]([-A-Za-z0-9_.]{0,251}[A-Za-z0-9_.])?"
+_AUTH_COPIES = {
+    "peer_secret_file": "raftq.secret",
+    "token_file": "raftq.token",
+    "admin_token_file": "raftq.admin-token",
+    "metrics_token_file": "raftq.metrics-token",
+}
+"""Maps each setting that can use a generated credential to the name of its file in the directory `auth_copies`."""
 
 
 def _check_cluster(config: AgentConfig, peers: Mapping[MemberId, HostPort]) -> None:
@@ -162,6 +173,7 @@ def _check_formats(config: AgentConfig) -> None:
         ("service", config.service, f"({_DNS_LABEL})?", "Service name"),
         ("namespace", config.namespace, f"({_DNS_LABEL})?", "namespace name"),
         ("cluster_domain", config.cluster_domain, rf"({_DNS_LABEL}(\.{_DNS_LABEL})*)?", "DNS domain"),
+        ("auth_secret_name", config.auth_secret_name, f"({_OBJECT_NAME})?", "Secret name"),
         ("label_key", config.label_key, _LABEL_KEY, "label key"),
         ("direct_route", config.direct_route, f"({_DNS_LABEL})?", "Service name"),
     ):
@@ -185,6 +197,22 @@ def _check_security(config: AgentConfig) -> None:
             "auth_reads is on but auth_writes is off, so clients without the API token could write data that they "
             "cannot read: set auth_writes to on, or auth_reads to off"
         )
+
+
+def _check_auth_secret(config: AgentConfig) -> None:
+    for setting in ("auth_secret_name", "auth_copies"):
+        if getattr(config, setting) and not config.auth_secret:
+            raise ConfigError(
+                f"{setting} requires auth_secret: set auth_secret to the directory in which the Secret is mounted, or "
+                f"remove {setting}"
+            )
+    if config.auth_copies and os.path.realpath(config.auth_copies) != os.path.realpath(config.data):
+        for setting, file in _AUTH_COPIES.items():
+            if os.path.realpath(getattr(config, setting)) == os.path.realpath(Path(config.data, file)):
+                raise ConfigError(
+                    f"{setting} names a copy in the data directory, which the agent deletes because auth_copies is "
+                    f"set: set {setting} to {Path(config.auth_copies, file)}"
+                )
 
 
 def _check_http_tls(config: AgentConfig) -> None:

@@ -328,9 +328,24 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _doc(
             "directory in which the Secret NAME-auth is mounted. If that Secret is empty, the agents fill it with a "
             "generated shared secret and API token. Each agent copies these two values to the files raftq.secret and "
-            "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them. To "
-            "have an admin token generated too, set admin_token_file to the file raftq.admin-token in the data "
-            "directory. For a metrics token, set metrics_token_file to the file raftq.metrics-token in that directory"
+            "raftq.token in auth_copies. Set peer_secret_file and token_file to those files to use them. To have an "
+            "admin token generated too, set admin_token_file to the file raftq.admin-token in auth_copies. For a "
+            "metrics token, set metrics_token_file to the file raftq.metrics-token in that directory"
+        ),
+    ] = ""
+    auth_secret_name: Annotated[
+        str,
+        _doc(
+            "name of the Secret that is mounted at auth_secret (default: NAME-auth, where NAME is the member name "
+            "without its ordinal). Use the same value on all members"
+        ),
+    ] = ""
+    auth_copies: Annotated[
+        str,
+        _doc(
+            "directory for the agent's copies of the credentials in auth_secret (default: the data directory). If "
+            "others can read the volume, use a memory-backed emptyDir. The agent then deletes earlier copies from the "
+            "data directory once the Secret holds their values"
         ),
     ] = ""
     http_tls_cert: Annotated[

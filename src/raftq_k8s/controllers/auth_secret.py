@@ -13,6 +13,10 @@ empties the Secret, an agent restores the values from its copy. If a cluster alr
 waits for that to happen. It does not wait if it lacks only the admin token or the metrics token: a member restores all
 values in one write, so these tokens are missing on their own when they have just been enabled.
 
+With the setting `auth_copies`, the copies are in another directory, which may end with the pod. Copies that an earlier
+pod left on the volume still count, until the Kubernetes API has shown a complete Secret (`_retire_old_copies`). A
+complete Secret always takes precedence over any copy, so members cannot keep different values for long.
+
 The Secret is also mounted in the pod. The kubelet updates the mount within a minute or two, which is too slow for the
 first start but needs no requests from the agents. The agents therefore query the Kubernetes API only while a value is
 missing from the mount, and when the leader finds the bootstrap ConfigMap empty: Helm replaces the Secret just before
@@ -52,7 +56,7 @@ COPIES: Final = {
     "admin-token": "raftq.admin-token",
     "metrics-token": "raftq.metrics-token",
 }
-"""Maps each key of the Secret to the name of the file on the volume that holds a copy of its value."""
+"""Maps each key of the Secret to the name of the file that holds a copy of its value."""
 _ALWAYS: Final = frozenset({"secret", "token"})
 """The keys that every installation has. Each other key is generated and copied only if a setting uses its copy."""
 
@@ -97,7 +101,15 @@ class ValuesKnownElsewhere(Exception):
 def setup(context: Context) -> None:
     settings = context.settings
     if (mount := settings.auth_secret) is not None:
-        secret = AuthSecret(context.client, settings.pods, mount, settings.data, token_files=settings.token_files)
+        secret = AuthSecret(
+            context.client,
+            settings.pods,
+            mount,
+            settings.data,
+            name=settings.auth_secret_name,
+            copies=settings.auth_copies,
+            token_files=settings.token_files,
+        )
         context.manager.add("auth-secret", secret)
         context.manager.get(BootstrapController).subscribe_to_missing_record(secret.request_check)
 
@@ -113,22 +125,26 @@ class AuthSecret(Reconciler):
         data: Path,
         timings: AuthTimings = AuthTimings(),  # noqa: B008 (it is frozen)
         *,
+        name: str | None = None,
+        copies: Path | None = None,
         token_files: Iterable[Path] = (),
     ) -> None:
-        """Prepare to copy the Secret from its mount directory `mount` to the data directory `data`.
+        """Prepare to copy the Secret from its mount directory `mount` to the directory `copies`.
 
-        The mount directory need not contain any files yet. `token_files` are the files from which the agent reads its
-        admin and metrics tokens.
+        `name` defaults to `NAME-auth`, and `copies` to the data directory `data`. The mount directory need not contain
+        any files yet. `token_files` are the files from which the agent reads its admin and metrics tokens.
         """
         super().__init__(log, RetryDelays.between(timings.poll, timings.poll))
         used = {os.path.realpath(file) for file in token_files}
-        self._copies = {
-            key: data / file for key, file in COPIES.items() if key in _ALWAYS or os.path.realpath(data / file) in used
-        }
+        self._directory = copies or data
+        files = {key: self._directory / file for key, file in COPIES.items()}
+        self._copies = {key: file for key, file in files.items() if key in _ALWAYS or os.path.realpath(file) in used}
         """The keys of the Secret that this agent needs, each with the path of its copy."""
+        self._old_copies = {} if _is_same(self._directory, data) else {key: data / COPIES[key] for key in COPIES}
+        """The places on the volume where an earlier pod may have left copies. Empty once those are retired."""
         self._client = client
         self._pods = pods
-        self._name = object_names.auth_secret(pods.statefulset)
+        self._name = name or object_names.auth_secret(pods.statefulset)
         self._mount = mount
         self._data = data
         self._timings = timings
@@ -140,16 +156,17 @@ class AuthSecret(Reconciler):
         self._next_attempt_at = 0.0
         self._is_check_requested = False
         self._saved: Values | None = None
-        """The values on the volume, or `None` before the first reconciliation."""
+        """The values in the copies, or `None` before the first reconciliation."""
         self._started_at = float("inf")
         """The event loop time at which `obtain` was called. The wait for other members counts from then."""
 
     async def obtain(self) -> None:
-        """Get the credentials from the Secret `NAME-auth`, and save a copy on the volume. Retry until that succeeds.
+        """Get the credentials from the Secret `NAME-auth`, and save a copy. Retry until that succeeds.
 
-        An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if the volume cannot be written.
+        An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if a directory cannot be written.
         """
         check_access(self._data)
+        check_access(self._directory)
         self._started_at = loop_time()
         while True:
             values = self._mounted()
@@ -174,7 +191,7 @@ class AuthSecret(Reconciler):
 
     async def reconcile(self) -> Result:
         if self._saved is None:
-            self._saved = await asyncio.to_thread(self._copied)
+            self._saved = await asyncio.to_thread(_read, self._copies)
             self._next_attempt_at = loop_time() + self._timings.check
         is_requested, self._is_check_requested = self._is_check_requested, False
         try:
@@ -184,9 +201,9 @@ class AuthSecret(Reconciler):
                 if values != self._saved:
                     await asyncio.to_thread(self._save, values)
                     self._saved = values
+                await self._retire_old_copies()
                 self._attempts.resolved(
-                    f"Secret {self._name} now contains all required credentials, and the agent has saved a copy on "
-                    "its volume"
+                    f"Secret {self._name} now contains all required credentials, and the agent has saved a copy"
                 )
         except (ValuesKnownElsewhere, VolumeUnusable) as error:
             self._report(error)
@@ -233,6 +250,43 @@ class AuthSecret(Reconciler):
             except KubeConflict:
                 log.debug("Secret %s was changed by another writer (will read it again)", self._name)
 
+    async def _retire_old_copies(self) -> None:
+        """Remove the copies from the volume if they belong elsewhere. Raises `KubeError` or `VolumeUnusable`.
+
+        This reads the Secret from the Kubernetes API, because the mount may still show values that the Secret has lost.
+        """
+        if not self._old_copies:
+            return
+        if old := await asyncio.to_thread(_read, self._old_copies):
+            current = _without_empty((await self._client.get(SECRETS, self._name)).data or {})
+            if not self._is_complete(current):
+                return
+            for key, value in old.items():
+                await asyncio.to_thread(self._retire, self._old_copies[key], is_held(value, current.get(key, b"")))
+        self._old_copies = {}
+
+    def _retire(self, file: Path, is_in_secret: bool) -> None:
+        """Delete an old copy. If it may be the only copy of its value, rename it instead.
+
+        Under its old name, it could bring a revoked value back into an emptied Secret.
+        """
+        try:
+            file.with_name(f"{file.name}.new").unlink(missing_ok=True)  # left by a crash in `replace_file`
+            if is_in_secret:
+                file.unlink()
+                log.info("deleted the old copy %s, because Secret %s holds its value", file, self._name)
+            else:
+                kept = file.replace(file.with_name(f"{file.name}.replaced"))
+                log.warning(
+                    "Secret %s does not hold the value of the old copy %s, so the agents no longer accept that value. "
+                    "The file is now named %s: delete it, unless you want to put its value back into the Secret",
+                    self._name,
+                    file,
+                    kept.name,
+                )
+        except OSError as error:
+            raise VolumeUnusable(f"cannot remove {file}: {error.strerror}") from error
+
     async def _must_wait_for_others(self) -> bool:
         """Return whether another member may still restore a value of which this agent has no copy."""
         waited_s = loop_time() - self._started_at
@@ -259,13 +313,14 @@ class AuthSecret(Reconciler):
         return _read({key: self._mount / key for key in self._copies})
 
     def _copied(self) -> Values:
-        return _read(self._copies)
+        old = _read({key: file for key, file in self._old_copies.items() if key in self._copies})
+        return {**old, **_read(self._copies)}
 
     def _is_complete(self, values: Values) -> bool:
         return self._copies.keys() <= values.keys()
 
     def _save(self, values: Values) -> None:
-        copied = self._copied()
+        copied = _read(self._copies)
         for key, file in self._copies.items():
             if values[key] != copied.get(key):
                 try:
@@ -290,6 +345,27 @@ class AuthSecret(Reconciler):
             case _:
                 problem = "could not be read, updated or copied to the volume (will retry)"
         self._attempts.report(f"Secret {self._name} {problem}", error)
+
+
+def is_held(copy: bytes, current: bytes) -> bool:
+    """Return whether the Secret's `current` value makes `copy` redundant.
+
+    Both have one credential on each line. One common line is enough, because the two then differ only by steps of a
+    rotation, and the copy exposes a credential that is still valid.
+    """
+    return not _credentials(copy).isdisjoint(_credentials(current))
+
+
+def _credentials(value: bytes) -> set[bytes]:
+    return {line.strip() for line in value.splitlines()} - {b""}
+
+
+def _is_same(first: Path, second: Path) -> bool:
+    """Return whether two paths lead to one directory, even through different mounts."""
+    try:
+        return first.samefile(second)
+    except OSError:
+        return first == second
 
 
 def _without_empty(values: Values) -> Values:

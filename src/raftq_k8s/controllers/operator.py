@@ -95,7 +95,7 @@ CORE_CONTROLLERS: Final = (
     ControllerInfo(
         auth_secret.setup,
         watches="The mounted Secret on a timer, and the loss of the bootstrap record",
-        writes="The Secret `NAME-auth`, and its copy on the volume",
+        writes="The Secret `NAME-auth`, and the agent's copy of it",
         permissions="get, patch secrets; list pods",
     ),
 )

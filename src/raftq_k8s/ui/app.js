@@ -336,7 +336,7 @@ function Token({ detail }) {
     <button>Show the cluster</button>
     <p class="muted">
       The browser keeps the API token only for this tab. On Kubernetes, the token is in the
-      Secret <code>NAME-auth</code> by default, where NAME is the name of the Helm release.
+      Secret <code>NAME-auth</code> by default, where NAME is the name of the StatefulSet.
     </p>
   </form>`;
 }

@@ -222,6 +222,11 @@ def test_rollout_that_enables_tls_is_reached_without_it_unless_an_agent_requires
     assert of_whole_release(ReleaseTls(enabled=True), pods[1:]).enabled
 
 
+def test_admin_token_is_found_if_its_copy_is_outside_of_the_volume():
+    pods = decoded(pod("raftq-0", env={"RAFTQ_ADMIN_TOKEN_FILE": "/run/raftq/raftq.admin-token"}))
+    assert [each.key for each in find_token_keys(pods)] == ["admin-token", "token"]
+
+
 def test_admin_token_is_used_only_once_every_agent_accepts_it():
     pods = decoded(pod("raftq-0", env=ADMIN), pod("raftq-1"))
     assert [each.key for each in find_token_keys(pods)] == ["token"]

@@ -220,6 +220,25 @@ def test_invalid_combinations_are_rejected_with_one_line(settings, named, snapsh
     snapshot(str(refusal.value))
 
 
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"auth_copies": "/run/raftq"}, "auth_copies requires auth_secret"),
+        ({"auth_secret_name": "other"}, "auth_secret_name requires auth_secret"),
+        ({"auth_secret": "/auth", "auth_secret_name": "../other"}, "auth_secret_name"),
+        ({"auth_secret": "/auth", "auth_copies": "/run", "token_file": "/data/raftq.token"}, "/run/raftq.token"),
+    ],
+)
+def test_settings_of_the_generated_secret_must_fit_together(settings, named):
+    with pytest.raises(ConfigError, match=named):
+        resolve(in_a_pod(kubernetes="on", **settings))
+
+
+def test_copies_may_be_placed_in_the_data_directory_explicitly():
+    settings = in_a_pod(kubernetes="on", auth_secret="/auth", auth_copies="/data/", token_file="/data/raftq.token")
+    assert resolve(settings).config == settings
+
+
 def test_address_may_be_written_as_people_write_it():
     resolved = resolve(
         AgentConfig(name="raftq-0", peers="raftq-0 = [::1]:7400 ,\n", raft_host="[::1]", http_host="::1")

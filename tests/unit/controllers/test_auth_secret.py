@@ -43,6 +43,13 @@ class Member:
         pods = PodSet("raftq", "app=raftq")
         self.secret = AuthSecret(self.client, pods, self.mount, self.data, FAST, token_files=files)
 
+    def move_copies(self, directory: str = "memory") -> Path:
+        """Restart the agent with `auth_copies`, and return that directory. A new name stands for a new pod."""
+        copies = self.data.parent / directory
+        copies.mkdir(exist_ok=True)
+        self.secret = AuthSecret(self.client, PodSet("raftq", "app=raftq"), self.mount, self.data, FAST, copies=copies)
+        return copies
+
     async def obtain(self) -> dict[str, str]:
         await self.secret.obtain()
         return self.copies()
@@ -316,3 +323,111 @@ async def test_requested_check_is_repeated_after_a_transient_failure(api: FakeKu
     member.secret.request_check()
     with member.running():
         await api.until(lambda: written(api) == {"secret": "s", "token": "t"})
+
+
+def files(directory: Path) -> dict[str, str]:
+    return {file.name.removeprefix("raftq."): file.read_text() for file in directory.iterdir()}
+
+
+async def run_briefly(api: FakeKubeApi, member: Member) -> None:
+    await member.obtain()
+    with member.running():
+        await api.until(lambda: member.secret.metrics.count > 3)
+
+
+async def test_nothing_is_copied_to_the_volume_if_the_copies_belong_elsewhere(api: FakeKubeApi, member: Member) -> None:
+    memory = member.move_copies()
+    member.mounted(secret="s", token="t")
+    await run_briefly(api, member)
+    assert (files(memory), files(member.data), api.requests) == ({"secret": "s", "token": "t"}, {}, [])
+
+
+@pytest.mark.parametrize(
+    ("old", "current"),
+    [("t", "t"), ("t", "t\nnew"), ("t\nnew", "new\nt"), ("t\nnew\n", "new")],
+    ids=["same", "rotation began", "rotation went on", "rotation ended"],
+)
+async def test_old_copies_are_deleted_if_the_secret_holds_their_values(
+    api: FakeKubeApi, member: Member, old: str, current: str
+) -> None:
+    api.create_secret(NAME, **{"secret": "s", "token": current, "admin-token": "unused"})
+    member.mounted(secret="s", token=current)
+    member.copy(**{"secret": "s", "token": old, "token.new": old, "admin-token": "unused"})
+    memory = member.move_copies()
+    await run_briefly(api, member)
+    assert (files(memory), files(member.data)) == ({"secret": "s", "token": current}, {})
+    assert len(api.requests) == 1
+
+
+@pytest.mark.parametrize("status", [None, 403, 404, 503], ids=["emptied", "forbidden", "deleted", "unavailable"])
+async def test_old_copies_stay_while_only_the_mount_shows_their_values(
+    api: FakeKubeApi, member: Member, status: int | None
+) -> None:
+    api.refuse = lambda request: status
+    member.mounted(secret="s", token="t")
+    member.copy(secret="s", token="t")
+    member.move_copies()
+    await run_briefly(api, member)
+    assert files(member.data) == {"secret": "s", "token": "t"}
+    api.refuse = lambda request: None
+    api.create_secret(NAME, secret="s", token="t")
+    with member.running():
+        await api.until(lambda: not any(member.data.iterdir()))
+
+
+async def test_old_copies_refill_an_emptied_secret(api: FakeKubeApi, member: Member) -> None:
+    member.copy(secret="s", token="t")
+    memory = member.move_copies()
+    await member.obtain()
+    assert written(api) == files(memory) == {"secret": "s", "token": "t"}
+
+
+@pytest.mark.parametrize("is_on_volume", [True, False], ids=["first pod with the setting", "restarted container"])
+async def test_copies_in_either_place_start_the_agent_without_the_api(
+    api: FakeKubeApi, member: Member, is_on_volume: bool
+) -> None:
+    api.refuse = lambda request: 503
+    memory = member.move_copies()
+    for key in ("secret", "token"):
+        ((member.data if is_on_volume else memory) / f"raftq.{key}").write_text(key)
+    await asyncio.wait_for(member.obtain(), timeouts.CONDITION_S)
+    assert files(memory) == {"secret": "secret", "token": "token"}
+
+
+async def test_newer_copy_takes_precedence_over_the_old_one(api: FakeKubeApi, member: Member) -> None:
+    member.copy(secret="s", token="revoked")
+    (member.move_copies() / "raftq.token").write_text("t")
+    await member.obtain()
+    assert written(api) == {"secret": "s", "token": "t"}
+
+
+async def test_old_copy_with_another_value_is_kept_but_never_restored(api: FakeKubeApi, member: Member) -> None:
+    api.create_secret(NAME, secret="s", token="t")
+    member.copy(secret="s", token="revoked")
+    member.move_copies()
+    await member.obtain()
+    with member.running():
+        await api.until(lambda: [file.name for file in member.data.iterdir()] == ["raftq.token.replaced"])
+    assert files(member.data) == {"token.replaced": "revoked"}
+    api.create_secret(NAME)
+    member.move_copies("next pod")
+    await member.obtain()
+    assert written(api)["token"] != "revoked"
+
+
+async def test_another_path_to_the_data_directory_keeps_the_copies(api: FakeKubeApi, member: Member) -> None:
+    api.create_secret(NAME, secret="s", token="t")
+    member.mounted(secret="s", token="t")
+    (member.data.parent / "link").symlink_to(member.data)
+    member.move_copies("link")
+    await run_briefly(api, member)
+    assert files(member.data) == {"secret": "s", "token": "t"}
+
+
+async def test_members_that_all_lost_their_copies_agree_on_new_values(api: FakeKubeApi, tmp_path: Path) -> None:
+    members = [Member(api, tmp_path / name, msgspec.structs.replace(FAST, joint_start=0.02)) for name in "abc"]
+    for member in members:
+        (member.data / DATABASE_FILE).touch()
+    assert await asyncio.gather(*(member.obtain() for member in members)) == 3 * [written(api)]
+    for member in members:
+        await member.client.close()

@@ -13,8 +13,8 @@ from raftq_k8s.util.text_input import to_utf8
 
 _USERS_FOLDER, _GENERATED_FOLDER = "/etc/raftq/token", "/etc/raftq/auth"
 """Mount paths in an agent's pod: of the Secret that the user supplies, and of the chart's own Secret."""
-_GENERATED_ADMIN_TOKEN = "/data/raftq.admin-token"
-"""The file to which an agent copies the admin token from the chart's own Secret."""
+_GENERATED_ADMIN_TOKEN = "raftq.admin-token"
+"""The name of the file to which an agent copies the admin token from the chart's own Secret."""
 _AUDIENCE = "raftq"
 _VALID_S = 600
 """Seconds for which a service account token is valid. Kubernetes allows no shorter time."""
@@ -39,7 +39,9 @@ def find_token_keys(pods: Sequence[Pod]) -> Iterator[SecretKey]:
     files = [f"{_USERS_FOLDER}/token", f"{_GENERATED_FOLDER}/token"]
     if all(map(_admin_token_file, pods)):
         admin = _admin_token_file(pods[0])
-        files.insert(0, f"{_GENERATED_FOLDER}/admin-token" if admin == _GENERATED_ADMIN_TOKEN else admin)
+        folder, _, name = admin.rpartition("/")
+        is_copy = name == _GENERATED_ADMIN_TOKEN and mounts.get(folder) not in secrets
+        files.insert(0, f"{_GENERATED_FOLDER}/admin-token" if is_copy else admin)
     for file in map(PurePosixPath, files):
         if secret := secrets.get(mounts.get(str(file.parent), "")):
             yield SecretKey(secret, file.name)

@@ -6,6 +6,7 @@ import re
 import socket
 from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
@@ -108,6 +109,13 @@ async def test_rights_for_the_whole_pool_of_the_bridge_are_checked(lacking, name
     finding = await check_bridge(Api({lacking}), route, "raftq")
     assert (finding.state, finding.found.endswith(named)) == (Severity.WARNING, True)
     assert (await check_bridge(Api(set()), route, "raftq")).state is Severity.OK
+
+
+@pytest.mark.parametrize(("setting", "secret"), [("", "raftq-auth"), ("other", "other")])
+async def test_rights_are_checked_for_the_configured_secret(planned, setting, secret):
+    config = msgspec.structs.replace(planned.config, auth_secret="/etc/raftq/auth", auth_secret_name=setting)
+    finding = await check_rights(Api({("patch", "secrets", secret)}), planned._replace(config=config))
+    assert f"patch secrets {secret}" in finding.found
 
 
 async def test_missing_rights_are_named(planned):
