@@ -413,6 +413,14 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "replacement pod that has the same name"
         ),
     ] = ""
+    new_cluster_if_empty: Annotated[
+        Literal["off", "on"],
+        _doc(
+            "whether the agents start a new, empty cluster if every pod of the StatefulSet is running with an empty "
+            "volume, although the ConfigMap NAME-bootstrap records an earlier cluster. If off, they wait for you to "
+            "restore the volumes. Use the same value on all members"
+        ),
+    ] = "off"
     label_key: Annotated[str, _doc("key of the pod label that the agents set to leader or follower")] = "role"
     label_hold_s: Annotated[
         Annotated[float, Meta(ge=0, le=1 << 31)] | Literal["unlimited"],

@@ -89,8 +89,8 @@ CORE_CONTROLLERS: Final = (
     ControllerInfo(
         bootstrap.setup,
         watches="The ConfigMap and the Raft role, which it polls",
-        writes="The ConfigMap `NAME-bootstrap`",
-        permissions="get, patch configmaps; list pods",
+        writes="The ConfigMap `NAME-bootstrap`, and the Event `ClusterReplaced`",
+        permissions="get, patch configmaps; list pods; get statefulsets; create events",
     ),
     ControllerInfo(
         auth_secret.setup,

@@ -335,11 +335,16 @@ class LabelSelector(msgspec.Struct, frozen=True, rename="camel"):
     match_labels: dict[str, str] = {}
 
 
-class StatefulSetSpec(msgspec.Struct, frozen=True):
+class ClaimRetentionPolicy(msgspec.Struct, frozen=True, rename="camel"):
+    when_scaled: str = "Retain"
+
+
+class StatefulSetSpec(msgspec.Struct, frozen=True, rename="camel"):
     replicas: int | None = None
     """The desired number of pods."""
     ordinals: PodOrdinals = PodOrdinals()
     selector: LabelSelector = LabelSelector()
+    persistent_volume_claim_retention_policy: ClaimRetentionPolicy = ClaimRetentionPolicy()
 
 
 class StatefulSet(msgspec.Struct, frozen=True):

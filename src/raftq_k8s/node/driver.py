@@ -47,7 +47,7 @@ from raftq_k8s.node.transport import ForwardRequest, ForwardResponse, PeerMessag
 from raftq_k8s.raft import other_clusters
 from raftq_k8s.raft.bootstrap import Bootstrap, RecordLookup
 from raftq_k8s.raft.consensus import Consensus, NotLeader
-from raftq_k8s.raft.membership import BootstrapRecord, ConfigurationChange, Hello, Identity, Rejection
+from raftq_k8s.raft.membership import BootstrapRecord, ConfigurationChange, Hello, Identity, Member, Rejection
 from raftq_k8s.raft.messages import Entry, EntryKind, JoinResponse, SnapshotChunk
 from raftq_k8s.raft.output import NO_OUTPUT, LeadershipState, LoadChunk, LoadEntries, Output, PeerAccepted, PeerRejected
 from raftq_k8s.raft.persistence import HardState, Restored, Write
@@ -575,6 +575,10 @@ class Driver:
         It is `None` unless this node is responsible for creating the cluster and all expected members are present.
         """
         return self._phase.proposal if isinstance(self._phase, Bootstrap) else None
+
+    @property
+    def blank_nodes(self) -> frozenset[Member]:
+        return self._phase.blank_nodes if isinstance(self._phase, Bootstrap) else frozenset()
 
     @property
     def _waiting_for(self) -> str | None:

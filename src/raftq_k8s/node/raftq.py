@@ -472,6 +472,11 @@ class Raftq:
         """
         return self._running.driver.bootstrap_proposal if self._running else None
 
+    @property
+    def blank_nodes(self) -> frozenset[Member]:
+        """This node and the connected peers that belong to no cluster. Empty once this node has a cluster."""
+        return self._running.driver.blank_nodes if self._running else frozenset()
+
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
         """Give this node the result of reading the cluster's initial configuration from an external store, such as a
         ConfigMap.

@@ -179,6 +179,12 @@ class Bootstrap:
         members = tuple(Member(name, present[name].incarnation) for name in sorted(self._rule.expected))
         return BootstrapRecord(self._cluster, members, self._first_term)
 
+    @property
+    def blank_nodes(self) -> frozenset[Member]:
+        """This node and the connected peers that belong to no cluster. Empty once this node has a cluster."""
+        blank = () if self.record is not None else (self._identity, *self._blank.values())
+        return frozenset(Member(each.member, each.incarnation) for each in blank)
+
     def record_looked_up(self, lookup: RecordLookup) -> None:
         """Process the result of reading the bootstrap record from the ConfigMap.
 

@@ -37,6 +37,7 @@ ABC = ("a", "b", "c")
 RED = encode(PutKey("colour", b'"red"'))
 RECORDED = {method.__name__ for method in RECORDED_METHODS}
 READ_ONLY = {
+    "blank_nodes",
     "bootstrap_proposal",
     "cluster_version",
     "consensus",

@@ -26,6 +26,7 @@ from raftq_k8s.controllers.bootstrap.record import (
     BlankNode,
     BootstrapConfigMap,
     ClusterNode,
+    EmptyVolumes,
     InformNode,
     JoinRecovered,
     RecordWrite,
@@ -35,20 +36,22 @@ from raftq_k8s.controllers.bootstrap.record import (
     decide_upkeep,
     earlier_record_patch,
     parse_config_map,
+    possible_holders,
     record_patch,
 )
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
-from raftq_k8s.kube.objects import ConfigMap
-from raftq_k8s.kube.resources import CONFIG_MAPS, POD_METADATA
+from raftq_k8s.kube.events import create_event
+from raftq_k8s.kube.objects import ConfigMap, ObjectReference
+from raftq_k8s.kube.resources import CONFIG_MAPS, POD_METADATA, STATEFUL_SETS
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.bootstrap import RecordLookup, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord
-from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
+from raftq_k8s.raft.types import NO_TERM, ClusterId, MemberId, Milliseconds, Term
 from raftq_k8s.util import log_markers
 from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
@@ -96,6 +99,7 @@ def setup(context: Context) -> None:
         leaderless_ms=settings.leaderless_ms,
         metrics=context.manager.metrics["bootstrap"],
         recovered=settings.recovered,
+        new_cluster_if_empty=settings.new_cluster_if_empty,
     )
     context.manager.add("bootstrap", controller)
 
@@ -111,6 +115,7 @@ class BootstrapController:
         leaderless_ms: Milliseconds,
         metrics: ReconcileMetrics,
         recovered: RecoveryRecord | None = None,
+        new_cluster_if_empty: bool = False,
         timings: BootstrapTimings = BootstrapTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
         """Create the controller of the bootstrap record for `node`.
@@ -128,6 +133,9 @@ class BootstrapController:
         self._leaderless_ms = leaderless_ms
         self._metrics = metrics
         self._recovered = recovered
+        self._new_cluster_if_empty = new_cluster_if_empty
+        self._replacement: RecordWrite | None = None
+        """The latest attempt to replace a cluster whose volumes are all empty."""
         self._timings = timings
         self._loop = ControlLoop(log)
         self._next_request_at = float("-inf")
@@ -145,6 +153,7 @@ class BootstrapController:
         Then keep the bootstrap ConfigMap up to date until cancelled.
         """
         await self._bootstrap()
+        await self._announce_replacement()
         await self._maintain()
 
     async def _bootstrap(self) -> None:
@@ -177,15 +186,52 @@ class BootstrapController:
     async def _read_or_propose(self) -> RecordLookup:
         for _ in range(_MAX_ATTEMPTS):
             found = await self._read()
-            highest_term = await self._highest_pod_term() if found.record is None else NO_TERM
+            highest_term, holders = NO_TERM, None
+            if found.record is None:
+                highest_term = await self._highest_pod_term()
+            elif self._new_cluster_if_empty and self._node.bootstrap_proposal is not None:
+                highest_term, holders = await self._survey(found)
             # Use the node's current proposal. During the requests above, a member may have left, or may have returned
             # with the volume of an existing cluster.
-            match decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term)):
+            empty = EmptyVolumes(self._node.blank_nodes, holders) if self._new_cluster_if_empty else None
+            match decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term, empty)):
                 case InformNode(lookup):
                     return lookup
                 case RecordWrite() as write:
+                    self._replacement = write if found.record is not None else None
                     await self._write(write)
         return RecordUnavailable(f"cannot write ConfigMap {self._name} because other writers keep changing it")
+
+    async def _survey(self, found: BootstrapConfigMap) -> tuple[Term, frozenset[MemberId] | None]:
+        """Return the highest term on the pods, and the pods that may hold state, or `None` if a request fails.
+
+        A failure is not raised, because it must not keep the node from adopting a record that lists it.
+        """
+        try:
+            statefulset = await self._client.get(STATEFUL_SETS, self._pods.statefulset)
+            listed = await self._client.list(POD_METADATA, labels=self._pods.selector)
+        except KubeError as error:
+            self._next_request_at = loop_time() + error.retry_after_s
+            log.debug("cannot read the StatefulSet or its pods (will retry): %s", error)
+            return NO_TERM, None
+        pods = {pod.name: pod.annotations.term for pod in map(self._pods.pod, listed) if pod.ours}
+        return max(pods.values(), default=NO_TERM), possible_holders(found, statefulset, pods)
+
+    async def _announce_replacement(self) -> None:
+        """Log a warning and create an Event if this node's cluster has replaced one whose volumes were all empty."""
+        write, self._replacement = self._replacement, None
+        if write is None or write.on.record is None or write.record != self._node.bootstrap_record:
+            return
+        message = (
+            f"all volumes of cluster {write.on.record.cluster} were empty, so the agents started the empty cluster "
+            f"{write.record.cluster} at term {write.term}, as the setting new_cluster_if_empty allows"
+        )
+        log.warning(message)
+        name, subject = f"{self._name}.{write.record.cluster}", ObjectReference("ConfigMap", self._name, write.on.uid)
+        try:
+            await create_event(self._client, name, subject, "ClusterReplaced", message, warning=True)
+        except KubeError as error:
+            log.warning("cannot create a Kubernetes Event about the new cluster: %s", error)
 
     async def _read(self) -> BootstrapConfigMap:
         """Read and parse the bootstrap ConfigMap. Raises `KubeError`.
@@ -273,11 +319,13 @@ class BootstrapController:
         assert record is not None  # a node never forgets its cluster while it runs
         if status.waiting_for is not None:
             recovered = None  # it is not yet decided whether the recovered cluster is the valid one
+        records_members = self._new_cluster_if_empty and leads_for_sure(status)
         return ClusterNode(
             record,
             leading_term=status.term if leads_for_sure(status) else None,
             recovered_from=recovered.recovered_from if recovered and recovered.cluster == record.cluster else None,
             leaderless=status.leader is None and status.leaderless_ms >= self._leaderless_ms,
+            members=frozenset(each.name for each in self._node.members.statuses()) if records_members else None,
         )
 
     async def _update(self, node: ClusterNode) -> None:

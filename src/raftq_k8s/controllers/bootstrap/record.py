@@ -12,13 +12,16 @@ Rules:
     therefore accepts only one of several competing writes, however late they arrive, and rejects the others with 409. A
     record takes effect only when it is read back, even for the node that wrote it, so a lost response or a crash after
     the write makes no difference.
- 2. *One cluster.* A recorded cluster is replaced only by a cluster that an administrator recovered from it. A member
-    of any other cluster writes nothing, and reports the conflict if it is the leader.
+ 2. *One cluster.* A recorded cluster is replaced only by a cluster that an administrator recovered from it, or under
+    rule 6. A member of any other cluster writes nothing, and reports the conflict if it is the leader.
  3. *The term never decreases.*
  4. *Invalid data does not count as an empty ConfigMap.* Nothing is bootstrapped or overwritten until an administrator
     has removed the invalid data.
  5. *A recovered cluster replaces the old one.* A member of the old cluster joins the recovered cluster only while the
     old one has no leader. A leader implies a quorum, and the recovery assumed that the quorum was lost.
+ 6. *Only proof replaces a lost cluster.* With the setting `new_cluster_if_empty`, the proposer replaces the record if
+    every pod that may hold state (`possible_holders`) is connected to it and has an empty volume. A silent pod proves
+    nothing. None of these volumes may be listed in the record, because its node could still adopt that record.
 
 The ConfigMap counts as empty if it has no `cluster` key. To start an empty cluster after all volumes are lost, an
 administrator removes that key. The `term` key remains, and the new cluster starts with a higher term.
@@ -27,13 +30,13 @@ The first 0.1.0 release kept the record in the ConfigMap `NAME-birth`. `earlier_
 `NAME-bootstrap` if the latter has no data.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
 
-from raftq_k8s.kube.objects import ConfigMap, ResourceVersion, Uid
-from raftq_k8s.raft.bootstrap import NoRecord, RecordFound, RecordLookup, RecordUnavailable
+from raftq_k8s.kube.objects import ConfigMap, ResourceVersion, StatefulSet, Uid
+from raftq_k8s.raft.bootstrap import TERM_MARGIN, NoRecord, RecordFound, RecordLookup, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, Incarnation, MemberId, Term
 
@@ -47,6 +50,7 @@ _CLUSTER: Final = "cluster"
 _RECORD: Final = "record"
 _TERM: Final = "term"
 _RECOVERED_FROM: Final = "recovered-from"
+_MEMBERS: Final = "members"
 
 _EARLIER_KEYS: Final = {_CLUSTER: "cluster", _RECORD: "birth", _TERM: "term", _RECOVERED_FROM: "former"}
 """Maps each key of the bootstrap ConfigMap to the corresponding key in the legacy ConfigMap `NAME-birth`."""
@@ -72,6 +76,17 @@ class BootstrapConfigMap(msgspec.Struct, frozen=True):
     """IDs of the previous clusters, oldest first. Each recovery adds the ID of the cluster that it replaced."""
     invalid: str | None = None
     """The reason why the ConfigMap's data is invalid, or `None`. If it is set, ignore the other parsed fields."""
+    members: frozenset[MemberId] = frozenset()
+    """The names of the cluster's latest members. Only leaders with the setting `new_cluster_if_empty` record them."""
+
+
+class EmptyVolumes(msgspec.Struct, frozen=True):
+    """What a node with the setting `new_cluster_if_empty` knows about the loss of the recorded cluster."""
+
+    blank: frozenset[Member] = frozenset()
+    """This node and the connected peers whose volumes are empty."""
+    holders: frozenset[MemberId] | None = None
+    """The result of `possible_holders`, or `None` if it is unknown."""
 
 
 class BlankNode(msgspec.Struct, frozen=True):
@@ -81,6 +96,8 @@ class BlankNode(msgspec.Struct, frozen=True):
     """The new cluster that this node proposes to create, or `None` if it cannot create one now."""
     highest_term: Term = NO_TERM
     """The highest term in the annotations of the agents' pods."""
+    empty: EmptyVolumes | None = None
+    """`None` unless the setting `new_cluster_if_empty` is on."""
 
 
 class ClusterNode(msgspec.Struct, frozen=True):
@@ -93,6 +110,8 @@ class ClusterNode(msgspec.Struct, frozen=True):
     """The ID of the cluster that this node's cluster replaced, or `None` if its volume records no such recovery."""
     leaderless: bool = False
     """Whether the node has been without a leader for a long time, which suggests that the quorum is lost."""
+    members: frozenset[MemberId] | None = None
+    """The names of the cluster's members, or `None` if this node does not record them."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
@@ -111,6 +130,8 @@ class RecordWrite(msgspec.Struct, frozen=True):
     record: BootstrapRecord
     term: Term
     recovered_from: tuple[ClusterId, ...]
+    members: frozenset[MemberId] | None = None
+    """`None` leaves the recorded names as they are."""
 
 
 class JoinRecovered(msgspec.Struct, frozen=True):
@@ -132,13 +153,53 @@ class UpToDate(msgspec.Struct, frozen=True):
 def decide_bootstrap(found: BootstrapConfigMap, node: BlankNode) -> InformNode | RecordWrite:
     if found.invalid is not None:
         return InformNode(RecordUnavailable(_invalid_data(found)))
-    if found.record is not None:
-        return InformNode(RecordFound(found.record, _lost_volumes(found, found.record)))
     highest = max(_plausible(found.term), _plausible(node.highest_term))
+    if found.record is not None:
+        return _decide_replacement(found, found.record, node, highest)
     if node.proposal is None:
         return InformNode(NoRecord(highest))
-    record = msgspec.structs.replace(node.proposal, first_term=max(node.proposal.first_term, Term(highest + 1)))
+    return _new_cluster(found, node.proposal, Term(highest + 1))
+
+
+def _decide_replacement(
+    found: BootstrapConfigMap, recorded: BootstrapRecord, node: BlankNode, highest: Term
+) -> InformNode | RecordWrite:
+    """Apply rule 6. The margin covers terms that the lost cluster reached while it could not write the ConfigMap."""
+    empty = node.empty
+    if empty is None or highest + TERM_MARGIN >= MAX_TERM_JUMP:
+        return InformNode(RecordFound(recorded, _lost_volumes(found, recorded)))
+    if node.proposal is None:
+        waiting_for = "the first pod to confirm that all volumes are empty"
+    elif not empty.blank.isdisjoint(recorded.members):
+        waiting_for = "the initial members of that cluster to start it"
+    elif empty.holders is None:
+        waiting_for = "the Kubernetes API to show the StatefulSet and its pods (run raftq doctor if this lasts)"
+    elif silent := empty.holders - {member.name for member in empty.blank}:
+        waiting_for = f"{', '.join(sorted(silent))} to connect, because their volumes may still hold its data"
+    else:
+        return _new_cluster(found, node.proposal, Term(highest + TERM_MARGIN))
+    return InformNode(RecordFound(recorded, _unconfirmed_loss(found, recorded, waiting_for)))
+
+
+def _new_cluster(found: BootstrapConfigMap, proposal: BootstrapRecord, lowest_term: Term) -> RecordWrite:
+    record = msgspec.structs.replace(proposal, first_term=max(proposal.first_term, lowest_term))
     return RecordWrite(found, record, record.first_term, found.recovered_from)
+
+
+def possible_holders(
+    found: BootstrapConfigMap, statefulset: StatefulSet, pods: Iterable[MemberId]
+) -> frozenset[MemberId] | None:
+    """Return the names of all pods whose volumes may hold state of the recorded cluster.
+
+    These are the existing `pods`, and those that the StatefulSet has yet to create. Recorded members that a scale-down
+    has stopped count too, unless Kubernetes deletes their volumes. Return `None` if the StatefulSet is shutting down.
+    """
+    meta, spec = statefulset.metadata, statefulset.spec
+    if meta.deletion_timestamp is not None or not spec.replicas:
+        return None
+    wanted = (MemberId(f"{meta.name}-{spec.ordinals.start + each}") for each in range(spec.replicas))
+    retained = () if spec.persistent_volume_claim_retention_policy.when_scaled == "Delete" else found.members
+    return frozenset((*pods, *wanted, *retained))
 
 
 def decide_upkeep(
@@ -164,9 +225,11 @@ def decide_upkeep(
         node.record if recorded != mine or found.record is None else found.record,
         max(found.term, node.record.first_term, _plausible(node.leading_term or NO_TERM)),
         _appended(found.recovered_from, node.recovered_from),
+        node.members,
     )
     is_current = (recorded, found.term, found.recovered_from) == (mine, wanted.term, wanted.recovered_from)
-    return wanted if may_write and not is_current else UpToDate()
+    has_members = node.members in (None, found.members)
+    return wanted if may_write and not (is_current and has_members) else UpToDate()
 
 
 def _appended(clusters: tuple[ClusterId, ...], cluster: ClusterId | None) -> tuple[ClusterId, ...]:
@@ -198,6 +261,7 @@ def parse_config_map(found: ConfigMap) -> BootstrapConfigMap:
             record=_parse_record(data),
             term=_parse_term(data),
             recovered_from=tuple(ClusterId(each) for each in data.get(_RECOVERED_FROM, "").split(",") if each),
+            members=frozenset(MemberId(each) for each in data.get(_MEMBERS, "").split(",") if each),
         )
     except ValueError as error:
         return msgspec.structs.replace(parsed, invalid=str(error))
@@ -229,6 +293,7 @@ def record_patch(write: RecordWrite) -> dict[str, Any]:
             _RECORD: msgspec.json.encode(members).decode(),
             _TERM: str(write.term),
             _RECOVERED_FROM: ",".join(write.recovered_from),
+            **({} if write.members is None else {_MEMBERS: ",".join(sorted(write.members))}),
         },
     }
 
@@ -261,7 +326,15 @@ def _lost_volumes(found: BootstrapConfigMap, record: BootstrapRecord) -> str:
     return (
         f"ConfigMap {found.name} records the existing cluster {record.cluster}, but all volumes are empty, so the "
         "agents refuse to create a new cluster. Restore the volumes or a backup (see "
-        "docs/recovery.md#all-volumes-are-lost). To start an empty cluster instead, "
+        "docs/recovery.md#all-volumes-are-lost). The setting new_cluster_if_empty lets the agents start an empty "
+        f"cluster whenever this happens. To start an empty cluster only this time, run: {_remove_cluster(found)}"
+    )
+
+
+def _unconfirmed_loss(found: BootstrapConfigMap, record: BootstrapRecord, waiting_for: str) -> str:
+    return (
+        f"ConfigMap {found.name} records the existing cluster {record.cluster}, and new_cluster_if_empty replaces it "
+        f"only if all volumes are empty: waiting for {waiting_for}. If you are sure that the data is gone, "
         f"run: {_remove_cluster(found)}"
     )
 

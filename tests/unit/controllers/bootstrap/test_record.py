@@ -9,6 +9,7 @@ from raftq_k8s.controllers.bootstrap.record import (
     BlankNode,
     BootstrapConfigMap,
     ClusterNode,
+    EmptyVolumes,
     InformNode,
     JoinRecovered,
     RecordWrite,
@@ -18,10 +19,11 @@ from raftq_k8s.controllers.bootstrap.record import (
     decide_upkeep,
     earlier_record_patch,
     parse_config_map,
+    possible_holders,
     record_patch,
 )
-from raftq_k8s.kube.objects import ConfigMap, ObjectMeta
-from raftq_k8s.raft.bootstrap import NoRecord, RecordFound, RecordUnavailable
+from raftq_k8s.kube.objects import ConfigMap, ObjectMeta, StatefulSet
+from raftq_k8s.raft.bootstrap import TERM_MARGIN, NoRecord, RecordFound, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, ClusterId, Incarnation, MemberId, Term
 
@@ -246,3 +248,82 @@ def test_upkeep_write_is_conditional() -> None:
     write = decide_upkeep(found, LEADER)
     assert isinstance(write, RecordWrite)
     assert record_patch(write)["metadata"]["resourceVersion"] == "99"
+
+
+def names(*ordinals: int) -> frozenset[MemberId]:
+    return frozenset(MemberId(f"raftq-{ordinal}") for ordinal in ordinals)
+
+
+def new_volumes(*ordinals: int) -> frozenset[Member]:
+    return frozenset(Member(name, Incarnation(f"new-{name}")) for name in names(*ordinals))
+
+
+PROPOSAL = BootstrapRecord(NEW, tuple(sorted(new_volumes(0, 1), key=lambda member: member.name)), Term(1))
+ALL_EMPTY = EmptyVolumes(new_volumes(0, 1, 2), names(0, 1, 2))
+
+
+@pytest.mark.parametrize(("in_record", "on_pods"), [(40, 7), (7, 40)])
+def test_empty_volumes_replace_the_cluster_with_a_margin_above_its_term(in_record: int, on_pods: int) -> None:
+    found = recorded(OLD, term=in_record)
+    write = decide_bootstrap(found, BlankNode(PROPOSAL, Term(on_pods), ALL_EMPTY))
+    term = Term(40 + TERM_MARGIN)
+    assert write == RecordWrite(found, msgspec.structs.replace(PROPOSAL, first_term=term), term, ())
+
+
+@pytest.mark.parametrize(
+    ("node", "named"),
+    [
+        (BlankNode(PROPOSAL), "new_cluster_if_empty"),
+        (BlankNode(None, empty=ALL_EMPTY), "the first pod"),
+        (BlankNode(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, names(0, 1, 2, 3, 4))), "raftq-3, raftq-4"),
+        (BlankNode(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, None)), "Kubernetes API"),
+        (BlankNode(PROPOSAL, empty=EmptyVolumes(new_volumes(0) | {record().members[1]}, names(0, 1))), "initial"),
+        (BlankNode(PROPOSAL, Term(MAX_TERM_JUMP - 1), ALL_EMPTY), "refuse"),
+    ],
+    ids=["off", "no proposal", "silent pods", "unknown pods", "a volume may still adopt the record", "no term left"],
+)
+def test_cluster_is_not_replaced_without_proof_of_its_loss(node: BlankNode, named: str) -> None:
+    step = decide_bootstrap(recorded(OLD), node)
+    assert isinstance(step, InformNode)
+    assert isinstance(step.lookup, RecordFound)
+    assert (step.lookup.record, named in step.lookup.advice) == (record(OLD), True)
+
+
+def test_invalid_record_is_not_replaced_even_if_all_volumes_are_empty() -> None:
+    step = decide_bootstrap(parse_config_map(config_map({"cluster": "old"})), BlankNode(PROPOSAL, empty=ALL_EMPTY))
+    assert isinstance(step, InformNode)
+    assert isinstance(step.lookup, RecordUnavailable)
+
+
+@pytest.mark.parametrize(
+    ("spec", "pods", "members", "holders"),
+    [
+        ({"replicas": 5}, names(0, 1, 2), names(), names(0, 1, 2, 3, 4)),
+        ({"replicas": 2, "ordinals": {"start": 7}}, names(), names(), names(7, 8)),
+        ({"replicas": 2}, names(0, 1, 4), names(), names(0, 1, 4)),
+        ({"replicas": 2}, names(0, 1), names(0, 3), names(0, 1, 3)),
+        (
+            {"replicas": 2, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}},
+            names(0, 1),
+            names(0, 3),
+            names(0, 1),
+        ),
+        ({"replicas": 0}, names(0, 1), names(), None),
+    ],
+    ids=["not created yet", "first ordinal", "surplus pod", "retained volume", "deleted volume", "scaled to 0"],
+)
+def test_every_pod_that_may_have_a_volume_counts(
+    spec: dict[str, Any], pods: frozenset[MemberId], members: frozenset[MemberId], holders: frozenset[MemberId] | None
+) -> None:
+    metadata = {"name": "raftq", "uid": "u", "resourceVersion": "1"}
+    statefulset = msgspec.convert({"metadata": metadata, "spec": spec}, StatefulSet)
+    assert possible_holders(msgspec.structs.replace(recorded(OLD), members=members), statefulset, pods) == holders
+
+
+def test_leader_records_changed_members_once() -> None:
+    leader = ClusterNode(record(), leading_term=Term(1), members=names(0, 1, 2))
+    write = decide_upkeep(recorded(MINE), leader)
+    assert isinstance(write, RecordWrite)
+    found = parse_config_map(config_map(written(write)))
+    assert found.members == names(0, 1, 2)
+    assert decide_upkeep(found, leader) == decide_upkeep(found, ClusterNode(record(), Term(1))) == UpToDate()

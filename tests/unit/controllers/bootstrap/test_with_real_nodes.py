@@ -11,7 +11,7 @@ from raftq_k8s.controllers.bootstrap.controller import BootstrapController, Boot
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import ReconcileMetrics
-from raftq_k8s.raft.bootstrap import BootstrapRule
+from raftq_k8s.raft.bootstrap import TERM_MARGIN, BootstrapRule
 from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
@@ -28,6 +28,7 @@ class Nodes:
 
     def __init__(self, api: FakeKubeApi) -> None:
         self._api = api
+        self.new_cluster_if_empty = False
         self.running: dict[MemberId, Raftq] = {}
         self._transports: dict[MemberId, WebsocketTransport] = {}
         self._controllers: list[tuple[KubeClient, asyncio.Task[None]]] = []
@@ -53,6 +54,7 @@ class Nodes:
                 lambda cluster: None,
                 leaderless_ms=4000.0,
                 metrics=ReconcileMetrics(),
+                new_cluster_if_empty=self.new_cluster_if_empty,
                 timings=BootstrapTimings(poll=0.01, upkeep=0.01, lookup=0.05),
             )
             self._controllers.append((client, asyncio.create_task(controller.run())))
@@ -125,3 +127,29 @@ async def test_after_the_loss_of_all_volumes_a_person_decides_and_terms_continue
     assert nodes.clusters() == {data(api)["cluster"]}
     assert lost not in nodes.clusters()
     assert max(node.status().term for node in nodes.running.values()) > 500
+
+
+async def test_setting_replaces_a_lost_cluster_once_the_last_pod_shows_an_empty_volume(
+    api: FakeKubeApi, nodes: Nodes
+) -> None:
+    nodes.new_cluster_if_empty = True
+    api.scale(4)
+    await nodes.start(*NAMES)
+    await api.until(lambda: data(api).get("members") == ",".join(NAMES), TIMEOUT_S)
+    await nodes.stop()
+    lost, term = data(api)["cluster"], int(data(api)["term"])
+    assert api.events == {}
+
+    api.refuse = lambda request: 403 if "statefulsets" in request.path else None
+    await nodes.start(*NAMES)
+    first = nodes.running[NAMES[0]]
+    await api.until(lambda: "Kubernetes API" in (first.status().waiting_for or ""), TIMEOUT_S)
+    api.refuse = lambda request: None
+    await api.until(lambda: "raftq-3" in (first.status().waiting_for or ""), TIMEOUT_S)
+    assert (nodes.clusters(), data(api)["cluster"]) == ({None}, lost)
+
+    await nodes.start(MemberId("raftq-3"))
+    await api.until(lambda: nodes.has_leader() and None not in nodes.clusters() and api.events, TIMEOUT_S)
+    assert nodes.clusters() == {data(api)["cluster"]} != {lost}
+    assert first.status().term >= term + TERM_MARGIN
+    assert [(each["type"], each["reason"]) for each in api.events.values()] == [("Warning", "ClusterReplaced")]
