@@ -36,6 +36,7 @@ _COMMANDS = {
     "data": ["data"],
     "doctor.command": ["doctor"],
     "report": ["report"],
+    "sidecar.command": ["sidecar"],
     "proxy.command": ["proxy"],
     "demo.command": ["demo"],
     "bench": ["bench"],
@@ -46,7 +47,7 @@ _COMMANDS = {
 """The commands that each module of this package defines, in the order in which `--help` lists them."""
 
 
-_WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "version")
+_WITHOUT_CLUSTER = ("agent", "run", "sidecar", "demo", "storage", "certs", "simulate", "version")
 """Commands that never use the kubeconfig. Passing `--context` or another kubeconfig option to them is an error."""
 
 _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt", "raftq bench")

@@ -61,7 +61,7 @@ class Restriction:
             and selects(each["spec"].get("podSelector") or {}, pod.labels)
         ]
         self.names: list[str] = [each["metadata"]["name"] for each in selecting]
-        self._rules = [rule for each in selecting for rule in each["spec"].get(direction) or ()]
+        self.rules = [rule for each in selecting for rule in each["spec"].get(direction) or ()]
         self._peers_key = "to" if direction == "egress" else "from"
         self._namespace = pod.namespace
 
@@ -69,7 +69,7 @@ class Restriction:
         """Return whether the pod may have a connection with `peer`. `port` belongs to the destination."""
         if not self.names:
             return Match.YES
-        rules = (rule for rule in self._rules if _has_port(rule.get("ports"), port))
+        rules = (rule for rule in self.rules if has_port(rule.get("ports"), port))
         entries = (entry for rule in rules for entry in rule.get(self._peers_key) or [{}])
         return max((self._covers(entry, peer) for entry in entries), default=Match.NO)
 
@@ -90,7 +90,9 @@ class Restriction:
         return min(in_namespace, _match(entry.get("podSelector") or {}, peer.labels, has_more=peer.has_more_labels))
 
 
-def _has_port(entries: Sequence[Mapping[str, Any]] | None, port: PolicyPort) -> bool:
+def has_port(entries: Sequence[Mapping[str, Any]] | None, port: PolicyPort) -> bool:
+    """Return whether the `ports` of a rule cover a port."""
+
     def covers(entry: Mapping[str, Any]) -> bool:
         first = entry.get("port")
         if isinstance(first, int):

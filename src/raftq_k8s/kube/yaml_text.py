@@ -19,6 +19,12 @@ _BLOCK: Final = re.compile(r"\S(.*\S)?\n?", re.DOTALL)
 """Matches a text that needs no indentation indicator as a block, and loses nothing at the end of a document."""
 
 
+class Unquoted(str):
+    """A word that had no quotes in a user's manifest. It gets none, so that kubectl still decides what it means."""
+
+    __slots__ = ()
+
+
 def as_yaml(manifest: Mapping[str, Any]) -> str:
     """Return a manifest as one YAML document, to which the caller must add the final line break."""
     return yaml.dump(dict(manifest), Dumper=_Dumper, sort_keys=False, width=sys.maxsize).removesuffix("\n")
@@ -28,6 +34,11 @@ class _Dumper(yaml.SafeDumper):
     def ignore_aliases(self, data: Any) -> bool:
         """Repeat an object that occurs twice, so that users can edit each occurrence separately."""
         return True
+
+    def represent_data(self, data: Any) -> yaml.Node:
+        if isinstance(data, Unquoted):
+            return yaml.ScalarNode(self.resolve(yaml.ScalarNode, data, (True, False)), str(data))  # type: ignore[no-untyped-call]
+        return super().represent_data(data)
 
     def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
         return super().represent_scalar(tag, value, _style_of(value) if tag == self.DEFAULT_SCALAR_TAG else style)

@@ -1,7 +1,8 @@
 """Finds the objects of raftq installations by their labels.
 
-An installation is either a release of the chart, or a user's StatefulSet to which `deploy/sidecar` has added the agent.
-The labels `app.kubernetes.io/*` of such a StatefulSet belong to its application, so it has a label of its own.
+An installation is either a release of the chart, or a user's StatefulSet to which `raftq sidecar` or
+`deploy/sidecar` has added the agent. The labels `app.kubernetes.io/*` of such a StatefulSet belong to its application,
+so it has a label of its own.
 """
 
 from typing import Final, TypeVar

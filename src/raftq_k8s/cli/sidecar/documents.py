@@ -1,0 +1,157 @@
+"""Reads a stream of manifests, and writes it back without changing the meaning of any value.
+
+YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so this module never interprets them. An
+unchanged document keeps its text, including its comments. In a changed one, such a word stays `Unquoted`.
+"""
+
+import copy
+import json
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import yaml
+
+from raftq_k8s.kube.yaml_text import Unquoted, as_yaml
+from raftq_k8s.util.text_input import to_utf8
+
+Manifest: TypeAlias = dict[str, Any]
+
+MAX_BYTES: Final = 64 << 20
+_MAX_DEPTH: Final = 100
+_MAX_ALIASED: Final = 4 << 20
+"""Characters that aliases may add to one document."""
+_SEPARATOR: Final = re.compile(r"^\ufeff?---(?:[ \t]*\n|(?=\s)|\Z)", re.MULTILINE)
+_CERTAIN: Final = {"": None, "~": None, "null": None, "true": True, "false": False}
+_DECIMAL: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
+_JSON: Final = json.JSONDecoder(parse_float=Unquoted)
+
+
+class Unreadable(Exception):
+    """The input is not a stream of Kubernetes manifests."""
+
+
+class Document(NamedTuple):
+    manifest: Manifest
+    text: str | None
+    """The YAML from which the manifest was read, if that text contains nothing else."""
+
+
+def read(data: bytes) -> list[Document]:
+    """Return the manifests in YAML or JSON, with the items of a `List` in its place. Raises `Unreadable`."""
+    if len(data) > MAX_BYTES:
+        raise Unreadable(f"the input is larger than {MAX_BYTES >> 20} MiB")
+    try:
+        stream = to_utf8(data).decode().replace("\r\n", "\n")
+    except ValueError:
+        raise Unreadable("the input is not text in UTF-8") from None
+    documents, line = [], 1
+    for text, separator in zip(_SEPARATOR.split(stream), [*_SEPARATOR.findall(stream), ""], strict=True):
+        try:
+            values = _json_values(text)
+            is_yaml = values is None
+            values = list(_YamlReader(text).documents()) if values is None else values
+            found = list(_manifests(values))
+        except yaml.MarkedYAMLError as error:
+            offset = error.problem_mark.line if error.problem_mark else 0
+            raise Unreadable(f"line {line + offset} is not valid YAML: {error.problem}") from None
+        except (yaml.YAMLError, Unreadable) as error:
+            raise Unreadable(f"the document that begins in line {line} cannot be read: {error}") from None
+        documents += [Document(each, text if is_yaml and values == [each] else None) for each in found]
+        line += (text + separator).count("\n")
+    return documents
+
+
+def write(manifests: Iterable[Manifest], originals: Sequence[Document]) -> str:
+    """Return the manifests as a YAML stream. A manifest that equals one of `originals` keeps that document's text."""
+    texts = {repr(each.manifest): each.text for each in originals}
+    documents = (texts.get(repr(each)) or as_yaml(each) for each in manifests)
+    return "".join("---\n" + text.removesuffix("\n") + "\n" for text in documents)
+
+
+def _manifests(values: Iterable[Any]) -> Iterator[Manifest]:
+    for value in values:
+        if value is None:
+            continue
+        if not isinstance(value, dict) or not isinstance(value.get("kind"), str):
+            raise Unreadable("it has no field kind, so it is not a Kubernetes object")
+        if value["kind"].endswith("List") and isinstance(value.get("items", ""), list | None):
+            yield from _manifests(value["items"] or ())
+        else:
+            yield value
+
+
+def _json_values(text: str) -> list[Any] | None:
+    """Return the JSON objects that make up `text`, or `None` if it is anything else. JSON is not quite YAML."""
+    values, rest = [], text.strip()
+    while rest.startswith("{"):
+        try:
+            value, end = _JSON.raw_decode(rest)
+        except (ValueError, RecursionError):
+            return None
+        values.append(value)
+        rest = rest[end:].lstrip()
+    if any(_is_deeper_than(_MAX_DEPTH, each) for each in values):
+        raise Unreadable(f"it is nested more than {_MAX_DEPTH} levels deep")
+    return None if rest else values
+
+
+def _is_deeper_than(levels: int, value: Any) -> bool:
+    children = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return any(levels == 0 or _is_deeper_than(levels - 1, each) for each in children)
+
+
+class _YamlReader:
+    """Builds values from PyYAML's events. Each alias becomes a copy, so that a change affects only one place."""
+
+    def __init__(self, text: str) -> None:
+        self._events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        self._anchors: dict[str | None, Any] = {}
+        self._aliased = 0
+
+    def documents(self) -> Iterator[Any]:
+        return (self._value(event, 0) for event in self._events if isinstance(event, yaml.NodeEvent))
+
+    def _value(self, event: Any, depth: int) -> Any:
+        value: Any
+        if depth > _MAX_DEPTH:
+            raise Unreadable(f"it is nested more than {_MAX_DEPTH} levels deep")
+        if isinstance(event, yaml.AliasEvent):
+            return self._copy(event.anchor, depth)
+        if isinstance(event, yaml.ScalarEvent):
+            is_text = event.tag.endswith(("!", ":str")) if event.tag else bool(event.style)
+            value = event.value if is_text else _unquoted(event.value)
+        else:
+            value = []
+            while not isinstance(child := next(self._events), yaml.CollectionEndEvent):
+                value.append(self._value(child, depth + 1))
+            value = _mapping(value) if isinstance(event, yaml.MappingStartEvent) else value
+        self._anchors[event.anchor] = value
+        return value
+
+    def _copy(self, anchor: str | None, depth: int) -> Any:
+        if anchor not in self._anchors:
+            raise Unreadable(f"the alias *{anchor} has no anchor before it")
+        value = self._anchors[anchor]
+        self._aliased += len(repr(value))
+        if self._aliased > _MAX_ALIASED or _is_deeper_than(_MAX_DEPTH - depth, value):
+            raise Unreadable(f"its aliases expand to more than {_MAX_ALIASED >> 20} MiB or {_MAX_DEPTH} levels")
+        return copy.deepcopy(value)
+
+
+def _unquoted(word: str) -> Any:
+    return _CERTAIN[word] if word in _CERTAIN else int(word) if _DECIMAL.fullmatch(word) else Unquoted(word)
+
+
+def _mapping(keys_and_values: list[Any]) -> dict[Any, Any]:
+    mapping: dict[Any, Any] = {}
+    for key, value in zip(keys_and_values[::2], keys_and_values[1::2], strict=True):
+        if isinstance(key, dict | list):
+            raise Unreadable("a key is not text; a template such as {{ name }} must be rendered first")
+        sources = value if isinstance(value, list) else [value]
+        if key == "<<" and isinstance(key, Unquoted) and all(isinstance(each, dict) for each in sources):
+            for source in reversed(sources):  # as in kubectl, a merge replaces the keys that precede it
+                mapping.update(source)
+        else:
+            mapping[key] = value
+    return mapping

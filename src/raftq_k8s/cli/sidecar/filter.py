@@ -1,0 +1,282 @@
+"""Adds the agent to a StatefulSet's manifests. `add_sidecar` is a pure function.
+
+Rules:
+
+ 1. The application keeps what it has: its Services, account, hooks, probes and time to stop.
+ 2. Each choice gets a note. If no choice is safe, `Unsuitable` gives the cause and the remedy.
+ 3. An existing sidecar is removed first, so a second run changes nothing, and a newer version replaces it.
+"""
+
+import copy
+import math
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
+from raftq_k8s.cli.sidecar import parts, routing
+from raftq_k8s.cli.sidecar.documents import Manifest
+from raftq_k8s.cli.sidecar.routing import Route
+from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
+from raftq_k8s.controllers import object_names
+from raftq_k8s.transport.dialer import HostPort
+
+FIXED_SETTINGS: Final = frozenset(
+    {*parts.FROM_THE_POD, *parts.CREDENTIALS, "service", "peers", "kubernetes", "pod_selector", "first_ordinal"}
+    | {"data", "raft_port", "http_port", "direct_route", "direct_route_ports"}
+)
+"""The agent's settings on which the other manifests depend, so that users cannot change them."""
+_DRAIN_MS: Final = 3000
+_AGENT_SHUTDOWN_S: Final = 60
+_LEAST_PODS_IN_ROLE: Final = 9
+_SLOW_PROBE_S: Final = 10
+_MAX_SERVICE_NAME: Final = 63
+
+
+class SidecarOptions(NamedTuple):
+    image: str
+    statefulset: str | None = None
+    ports: Sequence[int] = ()
+    proxy: bool = True
+    direct_route: bool = True
+    monitoring: Mapping[str, str] | None = None
+    """The PodMonitor's additional labels, or `None` for no PodMonitor."""
+    volume: str | None = None
+    add_claim: bool = False
+    api_servers: Sequence[HostPort] = ()
+    settings: Mapping[str, str] = {}
+
+
+def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple[list[Manifest], list[str]]:
+    """Return the manifests with the sidecar, and a note on each choice. Raises `Unsuitable`."""
+    workload = Workload(copy.deepcopy(list(manifests)), options.statefulset)
+    name, pod = workload.name, workload.pod
+    previous = workload.remove_sidecar()
+    workload.notes.append(f"The StatefulSet {name} {'gets a new version of' if previous else 'gets'} the agent.")
+    _check_pod(workload, options)
+    workload.labels[SIDECAR_LABEL] = ensure(workload.statefulset["metadata"], "labels", {})[SIDECAR_LABEL] = name
+
+    routes = routing.find_routes(workload, options.ports, proxy=options.proxy)
+    routing.prepare_discovery(workload)
+    settings = _settings(workload, routes, options, previous)
+    claim = _choose_claim(workload, options, previous)
+    drain_s = math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000)
+    _choose_account(workload)
+    _require_readiness_probe(workload, routes)
+    _allow_drain(workload, max(drain_s, 1))
+
+    containers = [parts.agent(options.image, settings, claim, routes)]
+    if proxied := [each for each in routes if each.has_proxy]:
+        containers.append(parts.proxy(options.image, proxied, max(drain_s, 1)))
+        ports = ", ".join(dict.fromkeys(f"{each.entry} to {each.target.number}" for each in proxied))
+        workload.notes.append(
+            f"The proxy forwards port {ports} of the leader, and closes connections when the leader changes. If the "
+            "application needs its clients' addresses, use --no-proxy."
+        )
+    preparation = parts.volume_preparation(options.image, claim)
+    volumes = parts.volumes(settings["auth_secret_name"])
+    _check_names(workload, [*containers, preparation], volumes)
+    pod["containers"] += containers  # last, so that `kubectl logs` and `kubectl exec` still default to the application
+    ensure(pod, "initContainers", []).insert(0, preparation)
+    ensure(pod, "volumes", []).extend(volumes)
+
+    first = int(settings.get("first_ordinal", 0))
+    pods = [f"{name}-{first + each}" for each in range(max(_LEAST_PODS_IN_ROLE, workload.most_replicas))]
+    added = [
+        *parts.state_and_permissions(workload, settings, pods),
+        *routing.leader_services(workload, routes, settings["label_key"], direct=options.direct_route),
+        *routing.network_policy(workload, routes, options.api_servers),
+        *([] if options.monitoring is None else [parts.pod_monitor(workload, options.monitoring)]),
+    ]
+    # kubectl applies objects in order, and the first new pod needs its account and its permissions.
+    position = workload.manifests.index(workload.statefulset)
+    return [*workload.manifests[:position], *added, *workload.manifests[position:]], workload.notes
+
+
+def _check_pod(workload: Workload, options: SidecarOptions) -> None:
+    if workload.pod.get("hostNetwork"):
+        raise Unsuitable("the pods have hostNetwork, which would open the agents' ports on the nodes; turn it off")
+    if workload.pod.get("dnsPolicy") == "Default":
+        raise Unsuitable("the pods have dnsPolicy: Default, but the agents need the cluster's DNS; use ClusterFirst")
+    service = object_names.direct_leader_service if options.direct_route else object_names.leader_service
+    if len(service(workload.name)) > _MAX_SERVICE_NAME or "." in workload.name or not workload.name[:1].isalpha():
+        raise Unsuitable(
+            f"{service(workload.name)} is not a valid name for a Service, which must begin with a letter, and have no "
+            f"dot and at most {_MAX_SERVICE_NAME} characters; rename the StatefulSet"
+            + ", or shorten the name with --no-direct-route"
+            * options.direct_route
+        )
+    strategy = workload.spec.get("updateStrategy") or {}
+    if strategy.get("type") == "OnDelete" or (strategy.get("rollingUpdate") or {}).get("partition"):
+        workload.notes.append(
+            "The updateStrategy does not replace all pods. There is no leader until the first 3 pods have the agent."
+        )
+
+
+def _check_names(workload: Workload, containers: Sequence[Manifest], volumes: Sequence[Manifest]) -> None:
+    """Raise `Unsuitable` if the application has a name or a port that the sidecar needs."""
+
+    def resources(containers: Sequence[Manifest], volumes: Sequence[Manifest]) -> list[str]:
+        ports = [port for each in containers for port in each.get("ports") or ()]
+        listening = (each for each in ports if each.get("protocol") in (None, "TCP"))
+        return [
+            *(f"a container named {each['name']}" for each in containers),
+            *(f"a volume named {each['name']}" for each in volumes),
+            *(f"a port named {each['name']}" for each in ports if each.get("name")),
+            *(f"the port {each['containerPort']}" for each in listening if each["containerPort"] in parts.OWN_PORTS),
+        ]
+
+    pod = workload.pod
+    taken = resources([*pod["containers"], *(pod.get("initContainers") or ())], pod.get("volumes") or ())
+    for needed in resources(containers, volumes):
+        if needed in taken:
+            raise Unsuitable(f"the sidecar needs {needed}, which the pods of {workload.name} have; change yours")
+
+
+def _settings(
+    workload: Workload, routes: Sequence[Route], options: SidecarOptions, previous: Manifest | None
+) -> dict[str, str]:
+    name = workload.name
+    settings = {
+        "service": str(workload.spec["serviceName"]),
+        "kubernetes": "on",
+        "pod_selector": f"{SIDECAR_LABEL}={name}",
+        "label_key": "raftq-role" if _is_label_taken(workload, "role") else "role",
+        "profile": "steady",
+        "log_format": "json",
+        # Not NAME-auth, which a chart may begin to use for its own passwords at any upgrade.
+        "auth_secret_name": f"{name}-raftq-auth",
+        **parts.CREDENTIALS,
+    }
+    if start := (workload.spec.get("ordinals") or {}).get("start"):
+        settings["first_ordinal"] = str(start)
+    if options.direct_route:
+        ports = (f"{each.fields['name']}={each.entry}/{each.target.protocol}" for each in routes)
+        settings |= {"direct_route": object_names.direct_leader_service(name), "direct_route_ports": ",".join(ports)}
+        workload.notes.append(
+            "The direct route and the bridge need the permission to write EndpointSlices. If you cannot grant it, use "
+            "--no-direct-route."
+        )
+    if (workload.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenScaled") == "Delete":
+        settings["new_cluster_if_empty"] = "on"
+    settings |= options.settings
+    if settings.get("new_cluster_if_empty") == "on":
+        workload.notes.append("If all volumes are empty, as after whenScaled: Delete, the agents start a new cluster.")
+    if options.proxy and settings.get("auth_reads") == "on":
+        raise Unsuitable("with auth_reads=on, the proxy could not ask the agents for the leader; add --no-proxy")
+    if _is_label_taken(workload, key := settings["label_key"]):
+        raise Unsuitable(f"the application uses the label {key}; choose another one with --set label_key=KEY")
+    reason = "" if key == "role" or "label_key" in options.settings else ", because the application uses the label role"
+    workload.notes.append(f"The leader's pod gets the label {key}=leader{reason}.")
+    for each in previous["env"] if previous else ():
+        setting = each["name"].removeprefix("RAFTQ_").lower()
+        if setting not in FIXED_SETTINGS and each.get("value") != settings.get(setting):
+            workload.notes.append(f"The previous agent's {each['name']} is not kept. To keep it, use --set {setting}=…")
+    return settings
+
+
+def _is_label_taken(workload: Workload, key: str) -> bool:
+    """Return whether the pods have this label, or a Service expects them to get it, as in `role: primary`."""
+    return key in workload.labels or any(
+        selector.get(key) not in (None, "leader", "follower")
+        and all(workload.labels.get(other) == value for other, value in selector.items() if other != key)
+        for selector in map(routing.selector_of, workload.neighbours("Service"))
+    )
+
+
+def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifest | None) -> str:
+    """Return the name of the volume claim template for the agent's state, and let the agent write to that volume."""
+    templates = workload.spec.get("volumeClaimTemplates") or []
+    if options.add_claim and "raftq" not in map(name_of, templates):
+        workload.spec["volumeClaimTemplates"] = templates = [*templates, parts.claim_template()]
+        workload.notes.append(
+            "The volume claim template raftq is added. Kubernetes accepts that only in a new StatefulSet, so see "
+            "docs/own-statefulset.md if yours is running."
+        )
+    usable = [name_of(each) for each in templates if each["spec"].get("volumeMode") != "Block"]
+    if not usable:
+        raise Unsuitable(
+            f"the StatefulSet {workload.name} has no volume claim template with a file system, but each agent must "
+            "store its votes; turn on the application's persistence, or add a volume with --add-claim"
+        )
+    mounts = previous["volumeMounts"] if previous else ()
+    earlier = [each["name"] for each in mounts if each["mountPath"] == "/data"]
+    claim: str = options.volume or next(each for each in (*earlier, "raftq", *usable) if each in usable)
+    if claim not in usable:
+        raise Unsuitable(f"there is no usable volume claim template {claim}; give --volume one of: {', '.join(usable)}")
+    workload.notes.append(
+        f"The agent stores its state in the directory raftq of the volume {claim}. The application must leave it alone."
+    )
+    context = ensure(workload.pod, "securityContext", {})
+    if context.get("fsGroup") is None:
+        context["fsGroup"] = parts.USER
+        workload.notes.append(
+            f"The pods get fsGroup {parts.USER}, so that the agent can write. Kubernetes then gives that group access "
+            "to all files on their volumes, which an application that checks permissions may reject."
+        )
+    return claim
+
+
+def _choose_account(workload: Workload) -> None:
+    """Keep an account that the user has chosen, because what depends on it may be outside of the manifests."""
+    pod, own = workload.pod, f"{workload.name}-raftq"
+    account = pod.get("serviceAccountName") or pod.get("serviceAccount") or "default"
+    if account == "default":
+        for binding in workload.manifests:
+            subjects = binding.get("subjects") if binding["kind"] in ("RoleBinding", "ClusterRoleBinding") else None
+            if any((each["kind"], each["name"]) == ("ServiceAccount", "default") for each in subjects or ()):
+                raise Unsuitable(
+                    f"the {binding['kind']} {name_of(binding)} needs the pods' account, but the account default is "
+                    "shared and must not get the agents' permissions; give the pods a ServiceAccount of their own"
+                )
+        account = own
+        ensure(pod, "automountServiceAccountToken", False)
+        workload.notes.append(f"The pods get the account {own}, without any pull secrets of the account default.")
+    if account == own and pod.get("automountServiceAccountToken"):
+        workload.notes.append("With automountServiceAccountToken, all containers get the agents' permissions.")
+    elif account != own:
+        workload.notes.append(
+            f"The pods keep the account {account}. Whatever has its token gets the agents' permissions."
+        )
+    # Unless the deprecated alias is listed too, applying the original manifest again would not restore the account.
+    pod["serviceAccountName"] = pod["serviceAccount"] = account
+
+
+def _require_readiness_probe(workload: Workload, routes: Sequence[Route]) -> None:
+    """Make sure that the container with the first TCP port has a readiness probe, which triggers the failover."""
+    port = next((each.target.number for each in routes if each.target.protocol == "TCP"), None)
+    containers = workload.containers()
+    serving = [each for each in containers if port in (port["containerPort"] for port in each.get("ports") or ())]
+    probed = next((each for each in serving or containers if each.get("readinessProbe")), None)
+    if probed is not None:
+        probe = probed["readinessProbe"]
+        if (seconds := (probe.get("periodSeconds") or 10) * (probe.get("failureThreshold") or 3)) > _SLOW_PROBE_S:
+            workload.notes.append(
+                f"If {probed['name']} hangs, its readiness probe delays the failover by about {seconds} s. To shorten "
+                "that, lower the probe's periodSeconds."
+            )
+    elif port is None:
+        raise Unsuitable("the application has no readiness probe, so its failure would not move the leader; add one")
+    else:
+        container = (serving or containers)[0]
+        container["readinessProbe"] = {"tcpSocket": {"port": port}, "periodSeconds": 2, "timeoutSeconds": 2}
+        workload.notes.append(f"{container['name']} gets a readiness probe, which connects to port {port}.")
+
+
+def _allow_drain(workload: Workload, drain_s: int) -> None:
+    """Keep the application serving while traffic leaves its pod, without shortening its time to stop."""
+    pod, hooked = workload.pod, []
+    for container in pod["containers"]:
+        if not (container.get("lifecycle") or {}).get("preStop"):
+            ensure(container, "lifecycle", {})["preStop"] = {"sleep": {"seconds": drain_s}}
+            hooked.append(container["name"])
+        elif (pre_stop_s(container) or 0) < drain_s:
+            workload.notes.append(
+                f"{container['name']} keeps its preStop hook. It must serve for {drain_s} s after its pod is deleted."
+            )
+    if hooked:
+        workload.notes.append(f"A preStop hook keeps {', '.join(hooked)} serving for {drain_s} s while traffic leaves.")
+    own_s = pod.get("terminationGracePeriodSeconds") or DEFAULT_GRACE_S
+    pod["terminationGracePeriodSeconds"] = grace_s = max(own_s + drain_s * bool(hooked), _AGENT_SHUTDOWN_S + drain_s)
+    if grace_s != own_s:
+        workload.notes.append(f"The termination grace period grows from {own_s} s to {grace_s} s.")

@@ -1,0 +1,173 @@
+"""The sidecar's containers, volumes and objects. Tests compare them with the chart and with `deploy/sidecar`."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.sidecar.documents import Manifest
+from raftq_k8s.cli.sidecar.routing import HTTP_PORT, RAFT_PORT, Route
+from raftq_k8s.cli.sidecar.workload import Workload
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.bridge.plan import slice_names
+
+USER: Final = 65532
+_RBAC: Final = "rbac.authorization.k8s.io"
+_METRICS_PORT: Final = 7481
+OWN_PORTS: Final = (RAFT_PORT, HTTP_PORT, _METRICS_PORT)
+_TOKEN_DIRECTORY: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
+_READ_ONLY: Final = 0o444
+_RESTRICTED: Final = {
+    "allowPrivilegeEscalation": False,
+    "capabilities": {"drop": ["ALL"]},
+    "readOnlyRootFilesystem": True,
+    "runAsGroup": USER,
+    "runAsNonRoot": True,
+    "runAsUser": USER,
+    "seccompProfile": {"type": "RuntimeDefault"},
+}
+FROM_THE_POD: Final = {
+    "name": "metadata.name",
+    "namespace": "metadata.namespace",
+    "pod_uid": "metadata.uid",
+    "pod_ips": "status.podIPs",
+    "node_name": "spec.nodeName",
+}
+"""The agent's settings that come from the downward API."""
+CREDENTIALS: Final = {
+    "auth_secret": "/etc/raftq/auth",
+    "auth_copies": "/run/raftq",
+    "peer_secret_file": "/run/raftq/raftq.secret",
+    "token_file": "/run/raftq/raftq.token",
+}
+"""The settings that keep the copies of the credentials in memory, where the application cannot read them."""
+
+
+def agent(image: str, settings: Mapping[str, str], claim: str, routes: Sequence[Route]) -> Manifest:
+    """Return the agent's container. It has no readiness probe, because the first pod of a rollout has no quorum."""
+    values = {key: {"valueFrom": {"fieldRef": {"fieldPath": path}}} for key, path in FROM_THE_POD.items()}
+    return _container("agent", image, "96Mi") | {
+        "args": ["agent"],
+        "env": [
+            {"name": f"RAFTQ_{key.upper()}", **value}
+            for key, value in (values | {key: {"value": text} for key, text in settings.items()}).items()
+        ],
+        "ports": [
+            {"name": "raftq-raft", "containerPort": RAFT_PORT},
+            {"name": "raftq-http", "containerPort": HTTP_PORT},
+            *_entries([each for each in routes if not each.has_proxy]),
+        ],
+        "startupProbe": _probe("/startupz", "raftq-http", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
+        "livenessProbe": _probe("/livez", "raftq-http", failureThreshold=3, periodSeconds=10, timeoutSeconds=5),
+        "volumeMounts": [
+            _data_mount(claim),
+            {"name": "raftq-kubernetes-api", "mountPath": _TOKEN_DIRECTORY, "readOnly": True},
+            {"name": "raftq-auth", "mountPath": CREDENTIALS["auth_secret"], "readOnly": True},
+            {"name": "raftq-credentials", "mountPath": CREDENTIALS["auth_copies"]},
+        ],
+    }
+
+
+def volume_preparation(image: str, claim: str) -> Manifest:
+    """Return the init container that makes the kubelet create the agent's directory before the application starts."""
+    return _container("raftq-volume", image, "96Mi") | {"args": ["--version"], "volumeMounts": [_data_mount(claim)]}
+
+
+def proxy(image: str, routes: Sequence[Route], drain_s: int) -> Manifest:
+    forwarded = dict.fromkeys((f"--listen=:{each.entry}", f"--port={each.target.number}") for each in routes)
+    options = ["--close-after=1", "--follow-held-label", f"--metrics-listen=:{_METRICS_PORT}"]
+    return _container("raftq-proxy", image, "64Mi") | {
+        "args": ["proxy", *(word for pair in forwarded for word in pair), *options],
+        "ports": [*_entries(routes), {"name": "proxy-metrics", "containerPort": _METRICS_PORT}],
+        "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
+        "readinessProbe": _probe("/readyz", "proxy-metrics", periodSeconds=2, timeoutSeconds=5),
+        "livenessProbe": _probe("/livez", "proxy-metrics", timeoutSeconds=5, failureThreshold=6),
+        "lifecycle": {"preStop": {"sleep": {"seconds": drain_s}}},
+    }
+
+
+def _container(name: str, image: str, memory: str) -> Manifest:
+    resources = {"limits": {"memory": "512Mi"}, "requests": {"cpu": "50m", "memory": memory}}
+    return {"name": name, "image": image, "resources": resources, "securityContext": _RESTRICTED}
+
+
+def _data_mount(claim: str) -> Manifest:
+    return {"name": claim, "mountPath": "/data", "subPath": "raftq"}
+
+
+def _probe(path: str, port: str, **timings: int) -> Manifest:
+    return {"httpGet": {"path": path, "port": port}, **timings}
+
+
+def _entries(routes: Sequence[Route]) -> list[Manifest]:
+    ports = {each.entry_name: {"containerPort": each.entry, "protocol": each.target.protocol} for each in routes}
+    return [{"name": name, **port} for name, port in ports.items()]
+
+
+def volumes(secret: str) -> list[Manifest]:
+    sources = [
+        {"serviceAccountToken": {"path": "token"}},
+        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+        {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}},
+    ]
+    return [
+        {"name": "raftq-kubernetes-api", "projected": {"defaultMode": _READ_ONLY, "sources": sources}},
+        {"name": "raftq-auth", "secret": {"secretName": secret, "defaultMode": _READ_ONLY, "optional": True}},
+        {"name": "raftq-credentials", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}},
+    ]
+
+
+def claim_template() -> Manifest:
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "raftq"}, "spec": spec}
+
+
+def state_and_permissions(workload: Workload, settings: Mapping[str, str], pods: Sequence[str]) -> Iterator[Manifest]:
+    """Yield the Secret and the ConfigMap that the agents fill in, and their RBAC objects (docs/rbac.md)."""
+    name, own, secret = workload.name, f"{workload.name}-raftq", settings["auth_secret_name"]
+    yield workload.new("v1", "ServiceAccount", own, automountServiceAccountToken=False)
+    yield workload.new("v1", "Secret", secret, type="Opaque")
+    yield workload.new("v1", "ConfigMap", object_names.bootstrap_record(name))
+    roles = {
+        own: [
+            _rule("", "pods", "get list watch"),
+            _rule("", "pods", "patch", *pods),
+            _rule("apps", "statefulsets", "get", name),
+            _rule("", "configmaps", "get patch", object_names.bootstrap_record(name)),
+            _rule("", "secrets", "get patch", secret),
+            _rule("", "services", "list"),
+            _rule("discovery.k8s.io", "endpointslices", "list"),
+            _rule("", "events", "create"),
+        ]
+    }
+    slices: dict[str, list[str]] = {}
+    if route := settings.get("direct_route"):
+        slices[route] = [f"{route}-ipv4", f"{route}-ipv6"]
+    if settings.get("bridge") == "on" or (route and settings.get("bridge") != "off"):
+        slices[object_names.bridge(name)] = [*slice_names(name, "IPv4"), *slice_names(name, "IPv6")]
+    for role, names in slices.items():
+        resources = "endpointslices endpointslices/restricted"
+        roles[role] = [_rule("discovery.k8s.io", resources, "create patch delete", *names)]
+    # The agents' own account is always bound, because pods that a rollout has not replaced yet may still use it.
+    accounts = dict.fromkeys((own, workload.pod["serviceAccountName"]))
+    subjects = [{"kind": "ServiceAccount", "name": each} for each in accounts]
+    for role, rules in roles.items():
+        yield workload.new(f"{_RBAC}/v1", "Role", role, rules=rules)
+        reference = {"apiGroup": _RBAC, "kind": "Role", "name": role}
+        yield workload.new(f"{_RBAC}/v1", "RoleBinding", role, roleRef=reference, subjects=subjects)
+
+
+def _rule(group: str, resources: str, verbs: str, *names: str) -> Manifest:
+    rule = {"apiGroups": [group], "resources": resources.split(), "verbs": verbs.split()}
+    return rule | {"resourceNames": list(names)} if names else rule
+
+
+def pod_monitor(workload: Workload, labels: Mapping[str, str]) -> Manifest:
+    def endpoint(port: str, label: str) -> dict[str, Any]:
+        relabeling = {"sourceLabels": ["__meta_kubernetes_pod_label_raftq_io_sidecar"], "targetLabel": label}
+        return {"port": port, "path": "/metrics", "scheme": "http", "relabelings": [relabeling]}
+
+    endpoints = [endpoint("raftq-http", "cluster"), endpoint("proxy-metrics", "proxy_cluster")]
+    spec = {"selector": {"matchLabels": {SIDECAR_LABEL: workload.name}}, "podMetricsEndpoints": endpoints}
+    monitor = workload.new("monitoring.coreos.com/v1", "PodMonitor", f"{workload.name}-raftq", spec=spec)
+    monitor["metadata"]["labels"] = {**labels, **monitor["metadata"]["labels"]}
+    return monitor

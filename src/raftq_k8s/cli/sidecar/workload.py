@@ -1,0 +1,118 @@
+"""Finds the StatefulSet that gets the agent, and removes a sidecar that it already has."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.sidecar.documents import Manifest
+from raftq_k8s.controllers import object_names
+
+MIN_REPLICAS: Final = 3
+_CONTAINERS: Final = ("agent", "raftq-proxy", "raftq-volume")
+_VOLUMES: Final = ("raftq-kubernetes-api", "raftq-auth", "raftq-credentials")
+
+
+class Unsuitable(Exception):
+    """The agent cannot be added safely. The message gives the cause and the remedy."""
+
+
+def ensure(parent: Manifest, key: str, empty: Any) -> Any:
+    """Return a field of a manifest, after setting it to `empty` if it is missing. Charts often leave a field null."""
+    if parent.get(key) is None:
+        parent[key] = empty
+    return parent[key]
+
+
+def name_of(manifest: Manifest) -> str:
+    return str((manifest.get("metadata") or {}).get("name", ""))
+
+
+def sidecar_of(manifest: Manifest) -> str | None:
+    """Return the name of the StatefulSet to whose sidecar an object belongs."""
+    labels: dict[str, str] = (manifest.get("metadata") or {}).get("labels") or {}
+    return labels.get(SIDECAR_LABEL)
+
+
+class Workload:
+    """A StatefulSet among other manifests, which are changed in place, and the notes on those changes."""
+
+    def __init__(self, manifests: list[Manifest], name: str | None) -> None:
+        self.manifests = manifests
+        self.statefulset = _choose(manifests, name)
+        self.name = name_of(self.statefulset)
+        self.namespace: str | None = self.statefulset["metadata"].get("namespace")
+        self.spec: Manifest = self.statefulset["spec"]
+        self.pod: Manifest = self.spec["template"]["spec"]
+        self.labels: dict[str, str] = self.spec["template"]["metadata"]["labels"]
+        self.most_replicas = _replicas(self.statefulset, manifests, "maxReplicas")
+        self.notes: list[str] = []
+
+    def neighbours(self, *kinds: str) -> Iterator[Manifest]:
+        """Yield the manifests of these kinds that may be in the StatefulSet's namespace."""
+        return (each for each in self.manifests if each["kind"] in kinds and self._is_beside(each))
+
+    def _is_beside(self, manifest: Manifest) -> bool:
+        namespace = (manifest.get("metadata") or {}).get("namespace")
+        return not namespace or not self.namespace or namespace == self.namespace
+
+    def containers(self) -> list[Manifest]:
+        """Return the containers that keep running, including native sidecars."""
+        native = (each for each in self.pod.get("initContainers") or () if each.get("restartPolicy") == "Always")
+        return [*self.pod["containers"], *native]
+
+    def new(self, api_version: str, kind: str, name: str, **fields: Any) -> Manifest:
+        """Return a new object for the sidecar. Raise `Unsuitable` if the manifests already have one of that name."""
+        if any(name_of(each) == name for each in self.neighbours(kind)):
+            raise Unsuitable(f"the agents need a {kind} named {name}, but your manifests have one; rename yours")
+        metadata = {"name": name, "namespace": self.namespace, "labels": {SIDECAR_LABEL: self.name}}
+        return {"apiVersion": api_version, "kind": kind, "metadata": {k: v for k, v in metadata.items() if v}, **fields}
+
+    def remove_sidecar(self) -> Manifest | None:
+        """Remove what the filter or the Kustomize component has added, and return the previous agent's container.
+
+        Changes to the application's own fields, such as a `preStop` hook, remain. The filter makes none of them twice.
+        """
+        agent: Manifest | None = next((each for each in self.pod["containers"] if each["name"] == "agent"), None)
+        if agent is None or self.labels.get(SIDECAR_LABEL) != self.name:
+            return None
+        secrets = [each["secret"]["secretName"] for each in self.pod["volumes"] if each["name"] == "raftq-auth"]
+        for field, ours in (("containers", _CONTAINERS), ("initContainers", _CONTAINERS), ("volumes", _VOLUMES)):
+            self.pod[field] = [each for each in self.pod.get(field) or () if each["name"] not in ours]
+        own, direct = f"{self.name}-raftq", object_names.direct_leader_service(self.name)
+        names = {own, direct, object_names.leader_service(self.name), object_names.bridge(self.name)}
+        names |= {object_names.bootstrap_record(self.name), *secrets}
+        labelled = [each for each in self.manifests if sidecar_of(each) == self.name and self._is_beside(each)]
+        self.manifests[:] = [each for each in self.manifests if not (name_of(each) in names and each in labelled)]
+        return agent
+
+
+def _choose(manifests: list[Manifest], name: str | None) -> Manifest:
+    found = [each for each in manifests if (each["kind"], each.get("apiVersion")) == ("StatefulSet", "apps/v1")]
+    names = ", ".join(map(name_of, found))
+    if not found:
+        raise Unsuitable(
+            "the input has no StatefulSet; if a chart can create one, turn that on, and for a Deployment, see "
+            "docs/leader-services.md"
+        )
+    chosen = [each for each in found if name in (None, name_of(each))]
+    if not chosen:
+        raise Unsuitable(f"the input has no StatefulSet named {name}; give --statefulset one of: {names}")
+    large = [each for each in chosen if _replicas(each, manifests) >= MIN_REPLICAS]
+    if len(chosen) > 1 and len(large) != 1:
+        raise Unsuitable(f"the input has several StatefulSets ({names}); choose one with --statefulset")
+    [statefulset] = large or chosen
+    if 0 < (replicas := _replicas(statefulset, manifests)) < MIN_REPLICAS:
+        raise Unsuitable(
+            f"the StatefulSet {name_of(statefulset)} has replicas: {replicas}, but a failover needs at least "
+            f"{MIN_REPLICAS}; raise the number if the application allows it, or see docs/choose-an-approach.md"
+        )
+    return statefulset
+
+
+def _replicas(statefulset: Manifest, manifests: list[Manifest], bound: str = "minReplicas") -> int:
+    """Return the StatefulSet's replicas, or this bound of its autoscaler if it has one."""
+    target = {"kind": "StatefulSet", "name": name_of(statefulset)}.items()
+    scalers = (each["spec"] for each in manifests if each["kind"] == "HorizontalPodAutoscaler")
+    scaled = (each.get(bound) for each in scalers if target <= each["scaleTargetRef"].items())
+    replicas = next(scaled, statefulset["spec"].get("replicas"))
+    return 1 if replicas is None else int(replicas)
