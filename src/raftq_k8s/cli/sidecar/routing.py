@@ -178,11 +178,10 @@ def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Seq
     if rules:
         spec = members | {"policyTypes": [each.title() for each in rules]} | rules
         yield workload.new("networking.k8s.io/v1", "NetworkPolicy", f"{workload.name}-raftq", spec=spec)
-        clients = " The clients that your policies admit may also use the proxy." * (len(rules.get("ingress", ())) > 1)
-        others = " and reach DNS" * bool(egress.names) + " and the API server" * bool(egress.names and api_servers)
-        workload.notes.append(
-            f"The NetworkPolicy {workload.name}-raftq lets the pods connect to each other{others}.{clients}"
-        )
+        others = " and to DNS" * bool(egress.names) + " and the API server" * bool(egress.names and api_servers)
+        note = f"The NetworkPolicy {workload.name}-raftq lets the pods connect to each other{others}."
+        has_clients = len(rules.get("ingress", ())) > 1
+        workload.notes.append(note + " The clients that your policies admit may also use the proxy." * has_clients)
 
 
 def _with_policy_types(policy: Manifest) -> Manifest:
