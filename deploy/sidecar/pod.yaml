@@ -18,6 +18,27 @@ spec:
       serviceAccount: NAME-raftq
       # Only the agent's container mounts a token.
       automountServiceAccountToken: false
+      # The kubelet creates a missing subPath with the mode that the volume's root has at that moment. This container
+      # runs first, so it gets the directory created just after fsGroup has made the root writable for the group, and
+      # before the application can make the root private again. It only prints the version.
+      initContainers:
+        - name: raftq-volume
+          image: localhost/raftq:0.5.0
+          args: [--version]
+          # The agent's values, so that the pod needs no more resources and satisfies the same quotas.
+          resources:
+            limits: {memory: 512Mi}
+            requests: {cpu: 50m, memory: 96Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile: {type: RuntimeDefault}
+          volumeMounts:
+            - {name: VOLUME, mountPath: /data, subPath: raftq}
       volumes:
         - name: raftq-kubernetes-api
           projected:

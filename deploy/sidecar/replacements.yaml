@@ -35,3 +35,4 @@
     - select: {kind: StatefulSet}
       fieldPaths:
         - spec.template.spec.containers.[name=^agent$].volumeMounts.0.name
+        - spec.template.spec.initContainers.[name=^raftq-volume$].volumeMounts.0.name

@@ -71,6 +71,8 @@ def denial(path: Path, *, only_reading: bool = False) -> VolumeUnusable:
     return VolumeAccessDenied(
         f"cannot access {path}: it belongs to user {found.st_uid} and group {found.st_gid} with mode "
         f"{stat.S_IMODE(found.st_mode):o}, but this process runs as user {os.geteuid()} with group {groups}. This "
-        "is not a sign of damage. Correct the owner or the mode with chown -R or chmod. In a pod, you can instead "
-        "set fsGroup and fsGroupChangePolicy: Always"
+        "is not a sign of damage. Correct the owner or the mode with chown -R or chmod. In a pod, set fsGroup and "
+        "fsGroupChangePolicy: Always, and then delete the pod, because Kubernetes applies them only to a new pod. If "
+        "the error returns, another container changes the permissions, or the storage ignores fsGroup (see "
+        "docs/storage.md#permissions)"
     )

@@ -62,6 +62,16 @@ def test_application_stays_first_and_gains_only_the_drain_hook(store: Objects) -
     assert store.pod()["metadata"]["labels"] == before["metadata"]["labels"] | {"raftq.io/sidecar": "store"}
 
 
+def test_agents_directory_is_mounted_before_any_init_container_of_the_application(tmp_path: Path) -> None:
+    own = "      initContainers: [{name: chmod, image: tools}, {name: fetch, image: tools}]\n      containers:\n"
+    objects = render(tmp_path, STORE.replace("      containers:\n", own))
+    first, *others = objects.pod()["spec"]["initContainers"]
+    assert (first["name"], [each["name"] for each in others]) == ("raftq-volume", ["chmod", "fetch"])
+    assert first["volumeMounts"] == objects.agent()["volumeMounts"][:1]
+    for field in ("image", "resources", "securityContext"):
+        assert first[field] == objects.agent()[field]
+
+
 def test_agent_delays_neither_the_rollout_nor_its_handover(store: Objects) -> None:
     assert not {"readinessProbe", "lifecycle"} & store.agent().keys()
 
