@@ -96,6 +96,7 @@ nav:
       - guarantees.md
   - Reference:
       - Chart values: deploy/helm/raftq/README.md
+      - Kustomize component: deploy/sidecar/README.md
       - configuration.md
       - cli.md
       - http.md

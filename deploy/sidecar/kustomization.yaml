@@ -1,4 +1,4 @@
-# Adds the raftq agent to the only StatefulSet among your resources. See docs/own-statefulset.md.
+# Adds the raftq agent to the only StatefulSet among your resources. See README.md in this folder.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

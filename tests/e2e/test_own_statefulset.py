@@ -1,4 +1,4 @@
-"""Follows docs/own-statefulset.md with its own files and commands, in a namespace that denies all traffic.
+"""Follows the guides of `raftq sidecar` and the Kustomize component, in a namespace that denies all traffic.
 
 The policies also block this machine, so requests to the application start in pods.
 """
@@ -24,7 +24,14 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import Release
 from tests.support.cluster.route_history import leaders
 from tests.support.deploy.dashboard_files import PLACEHOLDER, panel, with_variables
-from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch
+from tests.support.deploy.own_statefulset import (
+    COMPONENT_GUIDE,
+    FILTER_GUIDE,
+    STORE,
+    from_guide,
+    proxy_patch,
+    store_chart,
+)
 from tests.support.deploy.prometheus_server import PrometheusServer
 from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import parse
@@ -76,11 +83,14 @@ class GuideReader:
         )
         self.folder = folder
         api = json.loads(kubectl("get", "endpointslice", "kubernetes", "--namespace=default", "--output=json"))
+        self.api_server = f"{api['endpoints'][0]['addresses'][0]}:{api['ports'][0]['port']}"
         version = f"digest: '{image.digest}'" if image.digest else f"newTag: '{image.tag}'"
         self._placeholders = {
             r"\bshop\b": self.namespace,
             "CLONE": str(REPOSITORY),
-            "PYTHON_IMAGE": image.name,
+            r"\b(PYTHON_)?IMAGE\b": image.name,
+            "CHART": str(folder / "chart"),
+            "(?<= )deploy/helm": str(REPOSITORY / "deploy/helm"),
             r"registry\.example\.org[^}]*": f"'{image.repository}', {version}",
             "API_ADDRESS": api["endpoints"][0]["addresses"][0],
             "API_PORT": str(api["ports"][0]["port"]),
@@ -100,11 +110,12 @@ class GuideReader:
         self.save(name, text.replace(old, new))
 
     def shell(self, commands: str) -> str:
-        script = f'unset "${{!RAFTQ_@}}"; cd "$1"; PATH="$PATH:$2"\n{self._filled_in(commands)}'
+        script = 'unset "${!RAFTQ_@}"; cd "$1"; PATH="$PATH:$2"; export HELM_DATA_HOME=$1; set -o pipefail\n'
+        script += self._filled_in(commands)
         return run("bash", "-ec", script, "guide", self.folder, Path(sys.executable).parent)
 
-    def follow(self, words: str) -> str:
-        return self.shell(from_guide(words))
+    def follow(self, words: str, page: str = COMPONENT_GUIDE) -> str:
+        return self.shell(from_guide(words, page))
 
     def raftq(self, command: str) -> Any:
         return json.loads(
@@ -128,10 +139,17 @@ class GuideReader:
 
         return eventually(routed, "an answer from the leader", timeouts.RECOVERY_S, every_s=1.0)
 
+    def token(self) -> str:
+        return self.kubectl("exec", PODS[0], "--container=agent", "--", "sh", "-c", 'cat "$RAFTQ_TOKEN_FILE"')
+
+    def credentials_on_volumes(self) -> list[str]:
+        find = ("find", "/var/lib/store/raftq", "-name", "*.token", "-o", "-name", "*.secret")
+        return [file for pod in PODS for file in self.kubectl("exec", pod, "--", *find).split()]
+
     def describe_workload(self) -> dict[str, Any]:
         """Return everything that must be the same again after the agent's removal."""
         kinds = "serviceaccount,role,rolebinding,secret,configmap,networkpolicy,service,statefulset,pvc"
-        objects = json.loads(self.kubectl("get", kinds, "--output=json"))["items"]
+        objects = json.loads(self.kubectl("get", kinds, "--selector=owner!=helm", "--output=json"))["items"]
         files = "ls -A /var/lib/store; sha256sum /var/lib/store/*"
         return {pod: self.kubectl("exec", pod, "--", "sh", "-c", files) for pod in PODS} | {
             f"{each['kind']}/{meta['name']}": (meta["uid"], meta.get("labels"), each.get("spec"))
@@ -151,21 +169,29 @@ def release(access: Access, own_namespace: str, faults: Faults) -> Iterator[Rele
 
 @pytest.fixture
 def user(release: Release, image: Image, tmp_path: Path) -> GuideReader:
-    """Start the store with data on its volumes, a client that may reach the store, and a stranger that may not."""
+    """Start a client that may reach the store, and a stranger that may not."""
     user = GuideReader(release, image, tmp_path)
-    user.kubectl("apply", "--filename=-", feed=USERS_POLICIES)
     restricted = parse(STORE).pod()["spec"]
     idle = {"name": "idle", "image": image.name, "command": ["sleep", "infinity"]}
     idle |= {field: restricted["containers"][0][field] for field in ("securityContext", "resources")}
     for name in ("client", "stranger"):
         overrides = json.dumps({"spec": restricted | {"containers": [idle]}})
         user.kubectl("run", name, f"--image={image.name}", f"--overrides={overrides}")
-    user.save("store.yaml", STORE)
-    user.shell("kubectl apply --filename store.yaml; kubectl --namespace shop rollout status statefulset store")
+    return user
+
+
+def fill_store(user: GuideReader) -> None:
+    user.kubectl("rollout", "status", "statefulset", "store")
     for pod in PODS:
         fill = f"cd /var/lib/store; echo {pod} > owner; head -c 1000000 /dev/urandom > goods"
         user.kubectl("exec", pod, "--", "sh", "-c", fill)
-    return user
+
+
+def apply_store(user: GuideReader) -> None:
+    user.kubectl("apply", "--filename=-", feed=USERS_POLICIES)
+    user.save("store.yaml", STORE)
+    user.shell("kubectl apply --filename store.yaml")
+    fill_store(user)
 
 
 def add_agent(user: GuideReader) -> None:
@@ -222,7 +248,7 @@ async def assert_monitoring_works(user: GuideReader, faults: Faults) -> None:
     targets = eventually(lambda: scraped(scrape_config(monitor), pods, user.folder), "the targets")
     assert sorted(each["pod"] for each in targets) == [*PODS]
     labels = {name: targets[0][name] for name in ("namespace", "cluster")}
-    user.follow("helm template")
+    user.follow("helm template", FILTER_GUIDE)
     [group, _] = parse((user.folder / "monitoring.yaml").read_text()).one("PrometheusRule")["spec"]["groups"]
     alerts = {rule["alert"]: rule["expr"] for rule in group["rules"]}
     critical = [rule["alert"] for rule in group["rules"] if rule["labels"]["severity"] == "critical"]
@@ -268,7 +294,8 @@ def forward(stack: ExitStack, target: dict[str, str]) -> int:
 @pytest.mark.long
 @pytest.mark.timeout(2 * timeouts.LONG_CLUSTER_TEST_S)  # the pods start five times, one after the other
 @PROMETHEUS.mark
-def test_statefulset_gets_the_label_and_is_restored_with_its_data(user: GuideReader, faults: Faults) -> None:
+def test_component_adds_the_label_and_is_removed_without_a_trace(user: GuideReader, faults: Faults) -> None:
+    apply_store(user)
     original = user.describe_workload()
 
     add_agent(user)
@@ -300,3 +327,74 @@ def test_statefulset_gets_the_label_and_is_restored_with_its_data(user: GuideRea
     user.follow("rm -r")
     assert user.describe_workload() == original
     assert [user.get("pod", name)["metadata"]["labels"].get("role") for name in PODS] == [None] * len(PODS)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3 * timeouts.LONG_CLUSTER_TEST_S)  # the pods start seven times, one after the other
+def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a_trace(
+    user: GuideReader, faults: Faults
+) -> None:
+    """The chart's only Service is headless and has clients, so unready pods have no DNS names."""
+    policies = USERS_POLICIES.replace(", {port: 17000}", "")
+    manifests = STORE.replace("PYTHON_IMAGE", "{{ .Values.image }}").replace(", namespace: shop", "")
+    store_chart(user.folder, manifests.replace("50m", '{{ .Values.cpu | default "50m" }}') + f"---{policies}")
+    user.shell(
+        "helm install store CHART --namespace shop --set image=IMAGE; helm plugin install deploy/helm/raftq-plugin"
+    )
+    fill_store(user)
+    original = user.describe_workload()
+    upgrade = from_guide("--post-renderer", FILTER_GUIDE).strip()
+    without_filter = upgrade.partition("\\")[0]
+    with pytest.raises(CommandFailed, match="--api-server"):
+        user.follow("helm get manifest", FILTER_GUIDE)
+    upgrade += f" --post-renderer-args --api-server={user.api_server}"
+
+    user.shell(upgrade)
+    eventually(lambda: user.follow("shop doctor", FILTER_GUIDE), "the guide's check to succeed")
+    first, token = user.wait_routed(), user.token()
+    assert len(user.kubectl("get", "controllerrevisions", "--output=name").split()) == 2
+    assert user.python("client", READ_OWNERS, "store-leader-direct:7000") == [first["leader"]]
+    assert_only_the_client_is_admitted(user, "7000", "17000")
+    assert_permissions_are_narrow(user)
+    assert user.credentials_on_volumes() == []
+    user.raftq("data put shelves 12")
+
+    user.shell(f"{upgrade} --set cpu=40m")
+    killed = user.wait_routed()
+    faults.kill(user.namespace, [killed["leader"]])
+    assert user.wait_routed()["term"] > killed["term"]
+    assert_commands_work(user)
+
+    user.kubectl("delete", "pods", *PODS)
+    user.kubectl("rollout", "status", "statefulset", "store")
+    user.wait_routed()
+
+    user.shell(without_filter)  # by mistake
+    user.shell(upgrade)
+    assert (user.wait_routed()["cluster"], user.token()) == (first["cluster"], token)
+    assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
+
+    user.shell(f"{without_filter} --set cpu=50m")
+    user.follow("rm -r", FILTER_GUIDE)
+    assert user.describe_workload() == original
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * timeouts.LONG_CLUSTER_TEST_S)
+def test_installation_of_the_component_switches_to_the_filter(user: GuideReader) -> None:
+    apply_store(user)
+    add_agent(user)
+    first, token = user.wait_routed(), user.token()
+    user.raftq("data put shelves 12")
+    assert user.credentials_on_volumes()
+    user.edit("ingress.yaml", "{port: 7480}", "{port: 7480}, {port: 7000}")
+    user.edit("egress.yaml", "{port: 7480}", "{port: 7480}, {port: 7000}")
+    user.shell("kubectl --namespace shop apply --filename ingress.yaml,egress.yaml")
+
+    user.follow("store.yaml leader.yaml", FILTER_GUIDE)
+    user.kubectl("rollout", "status", "statefulset", "store")
+    user.follow("store.yaml | kubectl", FILTER_GUIDE)
+    user.kubectl("delete", "secret", "store-auth")
+    assert (user.wait_routed()["cluster"], user.token()) == (first["cluster"], token)
+    assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
+    eventually(lambda: not user.credentials_on_volumes(), "the deletion of the old copies")

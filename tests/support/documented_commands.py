@@ -86,6 +86,7 @@ TESTED_ELSEWHERE = {
     ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/test_own_statefulset.py",
+    ("deploy/sidecar/README.md", ""): "e2e/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",
     ("docs/releasing.md", "make release"): "unit/tools/release/test_main.py",
     ("docs/cli.md", "python3 -m venv"): "integration/test_installation.py",

@@ -1,6 +1,7 @@
-"""A user's StatefulSet without raftq, and the files with which docs/own-statefulset.md adds the agent to it."""
+"""A user's StatefulSet without raftq, and the code blocks with which the two guides add the agent to it."""
 
 from functools import cache
+from pathlib import Path
 from textwrap import indent
 
 from tests.support.documented_commands import Block, blocks
@@ -46,17 +47,29 @@ spec:
 """A file server. Its pods start in order, and its user, labels and port name all differ from or clash with raftq's."""
 
 
+FILTER_GUIDE = "docs/own-statefulset.md"
+COMPONENT_GUIDE = "deploy/sidecar/README.md"
+
+
 @cache
-def _guide() -> list[Block]:
-    return [each for each in blocks() if each.page == "docs/own-statefulset.md"]
+def _blocks(page: str) -> list[Block]:
+    return [each for each in blocks() if each.page == page]
 
 
-def from_guide(words: str) -> str:
-    """Return the only code block of the guide that contains `words`."""
-    [found] = [each.text for each in _guide() if words in each.text]
+def from_guide(words: str, page: str = COMPONENT_GUIDE) -> str:
+    """Return the only code block of a guide that contains `words`."""
+    [found] = [each.text for each in _blocks(page) if words in each.text]
     return found
 
 
 def proxy_patch() -> str:
     """Return the lines that add the proxy when they are appended to the guide's kustomization.yaml."""
     return indent(from_guide("name: proxy"), "  ")
+
+
+def store_chart(folder: Path, manifests: str) -> Path:
+    """Write a Helm chart with these manifests into `folder`, and return its path."""
+    (folder / "chart/templates").mkdir(parents=True, exist_ok=True)
+    (folder / "chart/Chart.yaml").write_text("{apiVersion: v2, name: files, version: 1.0.0}")
+    (folder / "chart/templates/all.yaml").write_text(manifests)
+    return folder / "chart"

@@ -1,4 +1,4 @@
-"""The Kustomize component deploy/sidecar, rendered with the files of its guide."""
+"""The Kustomize component deploy/sidecar, rendered with the files of its guide, and compared with `raftq sidecar`."""
 
 import json
 import shutil
@@ -8,8 +8,9 @@ import kubernetes_validate
 import pytest
 
 from deploy.monitoring.without_operator import scrape_config
+from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
 from tests.support import processes
-from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch
+from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch, store_chart
 from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import Objects, Refused, parse
 from tests.support.paths import REPOSITORY
@@ -152,16 +153,53 @@ def test_proxy_is_scraped_with_the_label_that_its_alert_selects(tmp_path: Path) 
     assert (target["__address__"], target["proxy_cluster"], target.get("cluster")) == ("10.0.0.1:7481", "store", None)
 
 
+def filtered(objects: Objects, image: str, **options: object) -> Objects:
+    return Objects(add_sidecar(objects, SidecarOptions(image, **options))[0])
+
+
+def test_filter_agrees_with_the_component_except_for_the_credentials(tmp_path: Path) -> None:
+    monitored = KUSTOMIZATION.replace("[raftq-sidecar]", "[raftq-sidecar, raftq-sidecar/pod-monitor]")
+    component = render(tmp_path, kustomization=monitored + proxy_patch())
+    options = {"direct_route": False, "monitoring": {}, "settings": {"auth_secret_name": "store-auth"}}
+    result = filtered(parse(STORE), component.agent()["image"], **options)
+    for kind in ("ServiceAccount", "ConfigMap", "Role", "PodMonitor"):
+        assert result.one(kind) == component.one(kind)
+    assert result.one("RoleBinding")["roleRef"] == component.one("RoleBinding")["roleRef"]
+
+    in_memory = {f"RAFTQ_{name}" for name in ("AUTH_COPIES", "AUTH_SECRET_NAME", "PEER_SECRET_FILE", "TOKEN_FILE")}
+    assert {name for name, value in settings(result).items() if settings(component).get(name) != value} == in_memory
+    assert settings(component).keys() <= settings(result).keys()
+    ours, theirs = (json.loads(json.dumps(each.pod())) for each in (result, component))
+    (_, agent, proxy), (_, their_agent, their_proxy) = (each["spec"]["containers"] for each in (ours, theirs))
+    assert [ours["spec"]["volumes"].pop()["name"], agent["volumeMounts"].pop()["name"]] == ["raftq-credentials"] * 2
+    agent["env"] = their_agent["env"]
+    # The guide's proxy has other names, and no group of its own.
+    proxy |= {"name": "proxy", "ports": [{"name": "proxy", "containerPort": 17000}, proxy["ports"][1]]}
+    their_proxy["securityContext"]["runAsGroup"] = 65532
+    for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
+        their_proxy[probe]["httpGet"]["port"] = "proxy-metrics"
+    assert ours == theirs
+
+
+def test_filter_grants_the_permissions_of_the_chart(chart: Objects) -> None:
+    result = filtered(parse(STORE.replace("store", "raftq")), "raftq:1")
+    for name in ("raftq-leader-direct", "raftq-bridge"):
+        [ours], [theirs] = (each.one("Role", name)["rules"] for each in (result, chart))
+        assert {key: set(each) for key, each in ours.items()} == {key: set(each) for key, each in theirs.items()}
+    ours, theirs = (each.one("Service", "raftq-leader-direct")["spec"]["selector"] for each in (result, chart))
+    assert ours == theirs
+
+
+def test_filter_replaces_the_sidecar_of_the_component(store: Objects) -> None:
+    result, fresh = (filtered(each, "raftq:1") for each in (store, parse(STORE)))
+    assert (result.names(), result.pod()) == (fresh.names(), fresh.pod())
+
+
 @HELM_3.mark
 def test_post_renderer_adds_the_agent_to_a_chart(tmp_path: Path, store: Objects) -> None:
     shutil.copytree(REPOSITORY / "deploy/sidecar", tmp_path / "raftq-sidecar")
-    (tmp_path / "chart/templates").mkdir(parents=True)
-    files = {
-        "chart/Chart.yaml": "{apiVersion: v2, name: files, version: 1.0.0}",
-        "chart/templates/all.yaml": STORE.replace("store", "{{ .Release.Name }}"),
-        "kustomization.yaml": KUSTOMIZATION,
-        "render": from_guide("# render"),
-    }
+    store_chart(tmp_path, STORE.replace("store", "{{ .Release.Name }}"))
+    files = {"kustomization.yaml": KUSTOMIZATION, "render": from_guide("# render")}
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "render").chmod(0o755)

@@ -125,7 +125,10 @@ def state_and_permissions(workload: Workload, settings: Mapping[str, str], pods:
     """Yield the Secret and the ConfigMap that the agents fill in, and their RBAC objects (docs/rbac.md)."""
     name, own, secret = workload.name, f"{workload.name}-raftq", settings["auth_secret_name"]
     yield workload.new("v1", "ServiceAccount", own, automountServiceAccountToken=False)
-    yield workload.new("v1", "Secret", secret, type="Opaque")
+    credentials = workload.new("v1", "Secret", secret, type="Opaque")
+    # An upgrade that omits the post-renderer by mistake must not delete the only lasting copy.
+    credentials["metadata"]["annotations"] = {"helm.sh/resource-policy": "keep"}
+    yield credentials
     yield workload.new("v1", "ConfigMap", object_names.bootstrap_record(name))
     roles = {
         own: [

@@ -1,0 +1,386 @@
+"""The filter's choices, for small manifests with the shapes of public charts."""
+
+import copy
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from raftq_k8s.cli.network_policies import HostPeer, Match, PodPeer, PolicyPort, Restriction
+from raftq_k8s.cli.sidecar import documents
+from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
+from raftq_k8s.cli.sidecar.workload import Unsuitable
+from raftq_k8s.config.loader import load_config
+from raftq_k8s.config.resolve import resolve
+from raftq_k8s.transport.dialer import HostPort
+from tests.support.deploy.own_statefulset import STORE
+from tests.support.deploy.rendered_chart import Objects, parse
+
+SELECTOR = {"app.kubernetes.io/name": "store"}
+API = [HostPort("192.0.2.1", 6443)]
+
+
+def store(*others, spec=None, pod=None, container=None, service=None):
+    """Return the store's manifests, with fields of their parts replaced, and with other objects."""
+    objects = parse(STORE)
+    objects.one("Service")["spec"].update(service or {})
+    objects.pod()["spec"]["containers"][0].update(container or {})
+    objects.pod()["spec"].update(pod or {})
+    objects.one("StatefulSet")["spec"].update(spec or {})
+    return Objects((*objects, *others))
+
+
+def an(kind, name, **fields):
+    return {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}
+
+
+def service(name, *ports, selector=SELECTOR, **spec):
+    return an("Service", name, spec={"selector": selector, "ports": list(ports), **spec})
+
+
+def policy(**spec):
+    return an("NetworkPolicy", "own", spec={"podSelector": {"matchLabels": SELECTOR}, **spec})
+
+
+def second(name, replicas):
+    return yaml.safe_load(STORE.replace("store", name).replace("replicas: 3", f"replicas: {replicas}").split("---")[1])
+
+
+def binding(account):
+    return an("RoleBinding", "own", subjects=[{"kind": "ServiceAccount", "name": account}])
+
+
+def filtered(objects, **options):
+    """Return the filter's result as kubectl gets it, after checking that a second run would change nothing."""
+    chosen, before = SidecarOptions("raftq:1", **options), copy.deepcopy(objects)
+    text = documents.write(add_sidecar(objects, chosen)[0], ())
+    again = documents.read(text.encode())
+    assert documents.write(add_sidecar([each.manifest for each in again], chosen)[0], again) == text
+    assert objects == before
+    return parse(text)
+
+
+def notes(objects, **options):
+    return " ".join(add_sidecar(objects, SidecarOptions("raftq:1", **options))[1])
+
+
+def containers(objects):
+    return {each["name"]: each for each in objects.pod()["spec"]["containers"]}
+
+
+def environment(objects):
+    return {each["name"]: each["value"] for each in objects.agent()["env"] if "value" in each}
+
+
+def paths(objects, name="store-leader"):
+    """Return the pod's port to which each port of a Service leads, and the application's port behind it."""
+    declared = {port.get("name"): port for each in containers(objects).values() for port in each.get("ports", ())}
+    words = containers(objects).get("raftq-proxy", {}).get("args", ())
+    numbers = [int(each.rpartition("=")[2].lstrip(":")) for each in words if each.startswith(("--listen", "--port"))]
+    forwarded = dict(zip(numbers[::2], numbers[1::2], strict=True))
+    ports = objects.one("Service", name)["spec"]["ports"]
+    entries = {(each["port"], each["protocol"]): declared[each["targetPort"]]["containerPort"] for each in ports}
+    return {port: (entry, forwarded.get(entry, entry)) for port, entry in entries.items()}
+
+
+@pytest.mark.parametrize("options", [{}, {"proxy": False, "direct_route": False, "add_claim": True}])
+def test_result_is_valid_for_kubernetes_and_for_the_agent(options):
+    denied = policy(policyTypes=["Ingress", "Egress"])
+    objects = filtered(store(denied), api_servers=API, **options)
+    for each in objects:
+        if each != denied:
+            kubernetes_validate.validate(each, "1.30", strict=True)
+    pod = {"RAFTQ_NAME": "store-0", "RAFTQ_NAMESPACE": "shop", "RAFTQ_POD_UID": "1", "RAFTQ_POD_IPS": "192.0.2.2"}
+    assert resolve(load_config((), environment(objects) | pod)).kubernetes
+
+
+def test_only_the_pod_template_changes_and_the_application_gains_only_a_hook():
+    before, after = store(), filtered(store())
+    assert after.one("StatefulSet")["spec"] | {"template": 0} == before.one("StatefulSet")["spec"] | {"template": 0}
+    hook = {"lifecycle": {"preStop": {"sleep": {"seconds": 3}}}}
+    assert after.pod()["spec"]["containers"][0] == containers(before)["server"] | hook
+    assert after.pod()["spec"]["securityContext"] == before.pod()["spec"]["securityContext"]
+
+
+def test_every_new_object_precedes_the_statefulset_and_has_its_namespace_and_the_label_for_its_removal():
+    *objects, last = filtered(store(), monitoring={})
+    assert last["kind"] == "StatefulSet"
+    for each in objects[1:]:
+        assert (each["metadata"]["namespace"], each["metadata"]["labels"]) == ("shop", {"raftq.io/sidecar": "store"})
+
+
+def test_credentials_are_only_in_the_secret_and_in_memory():
+    own = an("Secret", "store-auth", stringData={"password": "a"})
+    objects = filtered(store(own))
+    volumes = {each["name"]: each for each in objects.pod()["spec"]["volumes"]}
+    mounts = {each["mountPath"]: volumes.get(each["name"]) for each in objects.agent()["volumeMounts"]}
+    settings = environment(objects)
+    assert mounts[settings["RAFTQ_AUTH_COPIES"]]["emptyDir"]["medium"] == "Memory"
+    for name in ("RAFTQ_TOKEN_FILE", "RAFTQ_PEER_SECRET_FILE"):
+        assert settings[name].rpartition("/")[0] == settings["RAFTQ_AUTH_COPIES"]
+    assert mounts[settings["RAFTQ_AUTH_SECRET"]]["secret"]["secretName"] == settings["RAFTQ_AUTH_SECRET_NAME"]
+    assert objects.one("Secret", settings["RAFTQ_AUTH_SECRET_NAME"])["metadata"]["annotations"]
+    assert objects.one("Secret", "store-auth") == own
+
+
+def test_newer_run_replaces_the_sidecar_but_keeps_its_volume_and_names_a_lost_setting():
+    claims = parse(STORE).one("StatefulSet")["spec"]["volumeClaimTemplates"]
+    original = store(spec={"volumeClaimTemplates": [*claims, claims[0] | {"metadata": {"name": "logs"}}]})
+    earlier = filtered(original, volume="logs", monitoring={}, settings={"log_level": "debug", "auth_secret_name": "a"})
+    earlier.agent()["image"] = "raftq:0"
+    options = {"proxy": False, "direct_route": False}
+    assert filtered(earlier, **options) == filtered(original, volume="logs", **options)
+    assert "--set log_level=" in notes(earlier)
+
+
+# ------------------------------------------------------------------------------------------------------------- Services
+
+
+@pytest.mark.parametrize("own", [{"clusterIP": None, "type": "LoadBalancer"}, {"clusterIP": None}, {}])
+def test_service_name_with_clients_is_unchanged(own):
+    objects = store(service=own)
+    assert filtered(objects).one("Service", "store") == objects.one("Service")
+
+
+def test_headless_service_beside_the_clients_service_publishes_unready_pods():
+    clients = service("web", {"port": 80, "targetPort": "http"}, type="LoadBalancer")
+    objects = filtered(store(clients))
+    headless = objects.one("Service", "store")["spec"]
+    assert (headless["publishNotReadyAddresses"], [each["port"] for each in headless["ports"]]) == (True, [7000, 7400])
+    assert objects.one("Service", "web") == clients
+    assert paths(objects) == paths(objects, "store-leader-direct") == {(80, "TCP"): (17000, 7000)}
+
+
+def test_headless_service_with_an_unnamed_port_gets_no_second_port():
+    objects = filtered(store(service("web", {"port": 7000}), service={"ports": [{"port": 7000}]}))
+    assert objects.one("Service", "store")["spec"]["ports"] == [{"port": 7000}]
+
+
+def test_all_ports_of_the_clients_services_are_routed_and_only_tcp_through_the_proxy():
+    web = service(
+        "web", {"name": "http", "port": 80, "targetPort": 7000}, {"name": "b", "port": 81, "targetPort": "http"}
+    )
+    dns = service("dns", {"name": "http", "port": 53}, {"name": "dns", "port": 53, "protocol": "UDP"})
+    unused = service("tls", {"port": 443, "targetPort": "undeclared"})
+    of_one_pod = service("first", {"port": 1}, selector=SELECTOR | {"statefulset.kubernetes.io/pod-name": "store-0"})
+    declared = [{"name": "http", "containerPort": 7000}, {"containerPort": 17000}]
+    objects = filtered(store(web, dns, unused, of_one_pod, container={"ports": declared}))
+    tcp = {(80, "TCP"): (17001, 7000), (81, "TCP"): (17001, 7000), (53, "TCP"): (17002, 53)}
+    assert paths(objects) == tcp | {(53, "UDP"): (53, 53)}
+    assert environment(objects)["RAFTQ_DIRECT_ROUTE_PORTS"] == "http=17001/TCP,b=17001/TCP,tcp-53=17002/TCP,dns=53/UDP"
+
+
+def test_chosen_ports_may_be_those_of_a_service_or_of_the_pod():
+    web = service("web", {"name": "a", "port": 80, "targetPort": 7000}, {"name": "b", "port": 9000})
+    assert paths(filtered(store(web), ports=[80, 25])) == {(80, "TCP"): (17000, 7000), (25, "TCP"): (17001, 25)}
+
+
+def test_leader_service_reaches_old_and_new_pods_while_the_proxy_is_added():
+    without, proxied = filtered(store(), proxy=False), filtered(store())
+    assert without.one("Service", "store-leader") == proxied.one("Service", "store-leader")
+    assert (paths(without), paths(proxied)) == ({(7000, "TCP"): (7000, 7000)}, {(7000, "TCP"): (17000, 7000)})
+
+
+def test_own_leader_service_is_kept():
+    own = service("store-leader", {"port": 7000}, selector={"raftq.io/sidecar": "store", "role": "leader"})
+    assert filtered(store(own)).one("Service", "store-leader") == own
+
+
+@pytest.mark.parametrize(
+    ("options", "roles"),
+    [
+        ({}, {"store-leader-direct", "store-bridge"}),
+        ({"direct_route": False}, set()),
+        ({"settings": {"bridge": "off"}}, {"store-leader-direct"}),
+        ({"direct_route": False, "settings": {"bridge": "on"}}, {"store-bridge"}),
+    ],
+)
+def test_agents_may_write_only_the_endpoint_slices_that_they_use(options, roles):
+    assert {name for kind, name in filtered(store(), **options).names() if kind == "Role"} == {"store-raftq", *roles}
+
+
+@pytest.mark.parametrize("is_in_template", [True, False])
+def test_label_role_is_left_to_an_application_that_uses_it(is_in_template):
+    objects = store(service("primary", {"port": 7000}, selector=SELECTOR | {"role": "primary"}))
+    if is_in_template:
+        objects = Objects(objects[:2])
+        objects.pod()["metadata"]["labels"]["role"] = "cache"
+    objects = filtered(objects)
+    assert environment(objects)["RAFTQ_LABEL_KEY"] == "raftq-role"
+    assert objects.one("Service", "store-leader")["spec"]["selector"]["raftq-role"] == "leader"
+
+
+# ----------------------------------------------------------------------------------------------------------------- pods
+
+
+@pytest.mark.parametrize("field", ["serviceAccountName", "serviceAccount"])
+def test_own_account_keeps_its_token_and_gets_the_agents_roles(field):
+    objects = filtered(store(binding("finder"), pod={field: "finder"}))
+    assert objects.pod()["spec"]["serviceAccountName"] == "finder"
+    assert "automountServiceAccountToken" not in objects.pod()["spec"]
+    for name in ("store-raftq", "store-bridge", "store-leader-direct"):
+        assert {"kind": "ServiceAccount", "name": "finder"} in objects.one("RoleBinding", name)["subjects"]
+
+
+def test_default_account_is_replaced_and_only_the_agent_gets_a_token():
+    objects = filtered(store(pod={"serviceAccountName": "default"}))
+    pod = objects.pod()["spec"]
+    assert (pod["serviceAccountName"], pod["automountServiceAccountToken"]) == ("store-raftq", False)
+    assert objects.one("RoleBinding", "store-raftq")["subjects"] == [{"kind": "ServiceAccount", "name": "store-raftq"}]
+
+
+@pytest.mark.parametrize(("own_s", "hook", "grace_s"), [(None, None, 63), (300, None, 303), (300, {"exec": {}}, 300)])
+def test_application_keeps_its_hook_and_its_time_to_stop(own_s, hook, grace_s):
+    objects = filtered(store(pod={"terminationGracePeriodSeconds": own_s}, container={"lifecycle": {"preStop": hook}}))
+    assert objects.pod()["spec"]["terminationGracePeriodSeconds"] == grace_s
+    assert containers(objects)["server"]["lifecycle"] == {"preStop": hook or {"sleep": {"seconds": 3}}}
+
+
+def test_hooks_follow_the_agents_drain_time():
+    found = containers(filtered(store(), settings={"endpoint_settle_ms": "6500"}))
+    assert found["server"]["lifecycle"] == found["raftq-proxy"]["lifecycle"] == {"preStop": {"sleep": {"seconds": 7}}}
+
+
+def test_container_that_serves_gets_a_probe_although_another_has_one():
+    objects = store(container={"readinessProbe": None})
+    objects.pod()["spec"]["containers"].insert(0, {"name": "reloader", "readinessProbe": {"exec": {}}})
+    assert containers(filtered(objects))["server"]["readinessProbe"]["tcpSocket"] == {"port": 7000}
+
+
+def test_missing_fs_group_is_added_and_reported():
+    objects = store(pod={"securityContext": None, "volumes": None, "initContainers": [{"name": "chmod"}]})
+    pod = filtered(objects).pod()["spec"]
+    assert pod["securityContext"] == {"fsGroup": 65532}
+    assert [each["name"] for each in pod["initContainers"]] == ["raftq-volume", "chmod"]
+    assert "fsGroup" in notes(objects)
+
+
+def test_claim_is_added_only_on_request():
+    objects = filtered(store(spec={"volumeClaimTemplates": None}), add_claim=True)
+    [claim] = objects.one("StatefulSet")["spec"]["volumeClaimTemplates"]
+    assert objects.agent()["volumeMounts"][0]["name"] == claim["metadata"]["name"]
+
+
+@pytest.mark.parametrize(
+    ("retention", "settings", "expected"),
+    [
+        ({"whenScaled": "Delete"}, {}, "on"),
+        ({"whenScaled": "Delete"}, {"new_cluster_if_empty": "off"}, "off"),
+        ({"whenDeleted": "Delete"}, {}, None),
+        (None, {"new_cluster_if_empty": "on"}, "on"),
+    ],
+)
+def test_empty_volumes_start_a_new_cluster_only_if_scaling_deletes_them_or_on_request(retention, settings, expected):
+    objects = filtered(store(spec={"persistentVolumeClaimRetentionPolicy": retention}), settings=settings)
+    assert environment(objects).get("RAFTQ_NEW_CLUSTER_IF_EMPTY") == expected
+
+
+def test_role_lists_every_pod_that_the_autoscaler_may_create():
+    bounds = {"minReplicas": 3, "maxReplicas": 12, "scaleTargetRef": {"kind": "StatefulSet", "name": "store"}}
+    objects = filtered(
+        store(an("HorizontalPodAutoscaler", "a", spec=bounds), spec={"replicas": None, "ordinals": {"start": 5}})
+    )
+    assert objects.one("Role", "store-raftq")["rules"][1]["resourceNames"] == [f"store-{n}" for n in range(5, 17)]
+    assert environment(objects)["RAFTQ_FIRST_ORDINAL"] == "5"
+
+
+@pytest.mark.parametrize(
+    ("other", "options"), [(second("cache", 1), {}), (second("cache", 3), {"statefulset": "store"})]
+)
+def test_other_statefulset_is_unchanged(other, options):
+    objects = filtered(store(other), **options)
+    assert objects.one("StatefulSet", "cache") == other
+    assert objects.one("StatefulSet", "store")["metadata"]["labels"] == {"raftq.io/sidecar": "store"}
+
+
+def test_statefulset_can_be_scaled_to_zero():
+    assert filtered(store(spec={"replicas": 0})).pod() == filtered(store()).pod()
+
+
+# ------------------------------------------------------------------------------------------------------ NetworkPolicies
+
+
+def reachable(objects, direction, peer):
+    policies = [each for each in objects if each["kind"] == "NetworkPolicy"]
+    for each in policies:
+        each["spec"].setdefault("policyTypes", ["Ingress"])
+    restriction = Restriction(policies, PodPeer("shop", objects.pod()["metadata"]["labels"]), direction)
+    ports = [PolicyPort(7000, "http"), *map(PolicyPort, (53, 443, 6443, 7400, 7480, 7481, 9000, 17000, 17001))]
+    return [each.number for each in ports if restriction.allows(peer, each) is Match.YES]
+
+
+def pod_with(labels):
+    return PodPeer("shop", labels, has_more_labels=False)
+
+
+def test_policy_admits_the_members_and_only_those_clients_to_the_proxy_who_reach_the_application():
+    def rule(client, *ports):
+        return {"from": [{"podSelector": {"matchLabels": {"is": client}}}], "ports": list(ports)}
+
+    own = policy(ingress=[rule("shop", {"port": "http"}), rule("scraper", {"port": 8000, "endPort": 9000})])
+    web = service("web", {"name": "a", "port": 80, "targetPort": 7000}, {"name": "b", "port": 9000})
+    objects = filtered(store(own, web))
+    assert objects.one("NetworkPolicy", "own") == own
+    assert reachable(objects, "ingress", pod_with({"is": "shop"})) == [7000, 17000]
+    assert reachable(objects, "ingress", pod_with({"is": "scraper"})) == [9000, 17001]
+    assert reachable(objects, "ingress", pod_with({"is": "stranger"})) == []
+    assert reachable(objects, "ingress", pod_with({"raftq.io/sidecar": "store"})) == [7000, 7400, 7480, 9000]
+    assert objects.one("NetworkPolicy", "store-raftq")["spec"]["policyTypes"] == ["Ingress"]
+
+
+def test_restricted_egress_opens_only_to_the_members_dns_and_the_given_api_server():
+    objects = filtered(store(policy(policyTypes=["Egress"])), api_servers=API)
+    assert reachable(objects, "egress", pod_with({"raftq.io/sidecar": "store"})) == [7000, 53, 7400, 7480]
+    assert reachable(objects, "egress", HostPeer("192.0.2.1")) == [53, 6443]
+    assert reachable(objects, "egress", HostPeer("192.0.2.2")) == [53]
+    assert objects.one("NetworkPolicy", "store-raftq")["spec"]["policyTypes"] == ["Egress"]
+
+
+def test_policy_that_allows_all_egress_needs_no_option():
+    assert ("NetworkPolicy", "store-raftq") in filtered(store(policy(egress=[{}]))).names()
+
+
+def test_unrestricted_pods_get_no_policy():
+    elsewhere = policy() | {"metadata": {"name": "own", "namespace": "other"}}
+    objects = filtered(store(policy(podSelector={"matchLabels": {"app": "other"}}), elsewhere), api_servers=API)
+    assert ("NetworkPolicy", "store-raftq") not in objects.names()
+
+
+# ------------------------------------------------------------------------------------------------------------- refusals
+
+BLOCK = [{"metadata": {"name": "disk"}, "spec": {"volumeMode": "Block"}}]
+UNSUITABLE = {
+    "no StatefulSet": (store()[:1], {}, "leader-services.md"),
+    "unknown name": (store(), {"statefulset": "shop"}, "one of: store"),
+    "two StatefulSets": (store(second("cache", 3)), {}, "--statefulset"),
+    "one replica": (store(spec={"replicas": None}), {}, "replicas: 1"),
+    "no claim": (store(spec={"volumeClaimTemplates": None}), {}, "--add-claim"),
+    "only a block device": (store(spec={"volumeClaimTemplates": BLOCK}), {}, "--add-claim"),
+    "unknown volume": (store(), {"volume": "data"}, "one of: files"),
+    "no serviceName": (store(spec={"serviceName": ""}), {}, "no serviceName"),
+    "no Service": (store()[1:], {}, "lacks the Service store"),
+    "label in serviceName": (store(service={"selector": SELECTOR | {"role": "leader"}}), {}, "never the leader label"),
+    "no port": (store(service={"ports": None}, container={"ports": None}), {}, "--port"),
+    "bound default account": (store(binding("default")), {}, "ServiceAccount of their own"),
+    "host network": (store(pod={"hostNetwork": True}), {}, "hostNetwork"),
+    "node's DNS": (store(pod={"dnsPolicy": "Default"}), {}, "ClusterFirst"),
+    "container agent": (store(container={"name": "agent"}), {}, "container named agent"),
+    "Raft port": (store(container={"ports": [{"containerPort": 7400}]}), {}, "port 7400"),
+    "name of an object": (store(an("ConfigMap", "store-bootstrap")), {}, "ConfigMap named store-bootstrap"),
+    "other leader Service": (store(service("store-leader", {"port": 1})), {}, "Service named store-leader"),
+    "long name": (parse(STORE.replace("store", "s" * 50)), {}, "--no-direct-route"),
+    "label in use": (store(), {"settings": {"label_key": "app.kubernetes.io/name"}}, "--set label_key"),
+    "restricted egress": (store(policy(egress=[{"ports": [{"port": 443}]}])), {}, "--api-server"),
+    "proxy without a token": (store(), {"settings": {"auth_reads": "on"}}, "--no-proxy"),
+    "only UDP, no probe": (
+        store(service={"ports": [{"port": 53, "protocol": "UDP"}]}, container={"readinessProbe": None}),
+        {},
+        "no readiness probe",
+    ),
+}
+
+
+@pytest.mark.parametrize(("objects", "options", "remedy"), UNSUITABLE.values(), ids=UNSUITABLE)
+def test_unsuitable_manifests_are_refused_with_a_remedy(objects, options, remedy):
+    with pytest.raises(Unsuitable, match=remedy):
+        filtered(objects, **options)
