@@ -338,9 +338,8 @@ def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a
     policies = USERS_POLICIES.replace(", {port: 17000}", "")
     manifests = STORE.replace("PYTHON_IMAGE", "{{ .Values.image }}").replace(", namespace: shop", "")
     store_chart(user.folder, manifests.replace("50m", '{{ .Values.cpu | default "50m" }}') + f"---{policies}")
-    user.shell(
-        "helm install store CHART --namespace shop --set image=IMAGE; helm plugin install deploy/helm/raftq-plugin"
-    )
+    user.shell("helm install store CHART --namespace shop --set image=IMAGE")
+    user.shell("helm plugin install deploy/helm/raftq-plugin")
     fill_store(user)
     original = user.describe_workload()
     upgrade = from_guide("--post-renderer", FILTER_GUIDE).strip()
