@@ -65,7 +65,7 @@ def test_application_stays_first_and_gains_only_the_drain_hook(store: Objects) -
 
 def test_agents_directory_is_mounted_before_any_init_container_of_the_application(tmp_path: Path) -> None:
     own = "      initContainers: [{name: chmod, image: tools}, {name: fetch, image: tools}]\n      containers:\n"
-    objects = render(tmp_path, STORE.replace("      containers:\n", own))
+    objects = render(tmp_path, STORE.replace("      containers:\n", own), ONLY_COMPONENTS)
     first, *others = objects.pod()["spec"]["initContainers"]
     assert (first["name"], [each["name"] for each in others]) == ("raftq-volume", ["chmod", "fetch"])
     assert first["volumeMounts"] == objects.agent()["volumeMounts"][:1]
