@@ -492,6 +492,8 @@ spec:
   # A new member becomes ready only when a quorum is running, so the pods must start without waiting for each other.
   podManagementPolicy: Parallel
   updateStrategy:
+    rollingUpdate:
+      partition: 0
     type: RollingUpdate
   persistentVolumeClaimRetentionPolicy:
     whenScaled: Retain

@@ -411,7 +411,8 @@ podDisruptionBudget:
   unhealthyPodEvictionPolicy: null
 
 # Update strategy of the StatefulSet. RollingUpdate replaces the pods one at a time, and waits for each new pod to
-# become Ready. OnDelete replaces a pod only when you delete it.
+# become Ready. OnDelete replaces a pod only when you delete it. Do not raise `rollingUpdate.maxUnavailable`: Kubernetes
+# 1.37 and later then stop several members at once (docs/upgrade.md#upgrade-with-unready-pods).
 updateStrategy:
   type: RollingUpdate
 # Seconds for which a new pod must stay Ready before it counts as available. Some versions of Kubernetes do not wait for

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -162,12 +163,73 @@ def test_upgrade_that_would_stop_one_of_a_bare_quorum_is_refused(
     ("version", "is_refused"),
     [("1.34.0", True), ("1.35.4", True), ("1.35.4-gke.1", True), ("1.36.1", True), ("1.37.0", False)],
 )
-def test_upgrade_passes_only_where_the_rollout_waits_for_unready_pods(
+def test_unready_agent_blocks_an_upgrade_unless_the_rollout_begins_with_it(
     deployment: Deployment, version: str, is_refused: bool
 ) -> None:
-    """Kubernetes 1.35.0 enabled waiting for unready pods, and 1.35.4 and 1.36 disabled it again."""
     said = refusal(deployment, installed(deployment, ready="nyy"), version=version)
     assert "updateStrategy.type=OnDelete" in said if is_refused else said == ""
+
+
+@pytest.mark.parametrize(("ready", "deleted"), [("yaa", "12"), ("any", "10"), ("gyl", "20"), ("yasay", "123")])
+def test_upgrade_in_which_1_37_would_delete_voters_of_the_quorum_together_is_refused(
+    deployment: Deployment, ready: str, deleted: str
+) -> None:
+    """The message lists the pods in the order in which they can be replaced safely."""
+    said = refusal(deployment, installed(deployment, ready=ready), "1.37.3", replicaCount=len(ready))
+    assert ", ".join(f"raftq-{ordinal}" for ordinal in deleted) in said
+    assert said.endswith(f"raftq-{deleted[0]}")
+
+
+@pytest.mark.parametrize(
+    ("ready", "values"),
+    [
+        pytest.param("ayy", {}, id="one-pod"),
+        pytest.param("ay", {}, id="one-of-two-pods"),
+        pytest.param("aayyy", {}, id="quorum-remains"),
+        pytest.param("nny", {}, id="no-quorum"),
+        pytest.param("aaa", {}, id="nothing-serves"),
+        pytest.param("yaa", {"updateStrategy": {"type": "OnDelete"}}, id="by-hand"),
+        pytest.param("yaa", {"updateStrategy": {"rollingUpdate": {"partition": 2}}}, id="partition"),
+    ],
+)
+def test_upgrade_in_which_1_37_makes_nothing_worse_passes(
+    deployment: Deployment, ready: str, values: dict[str, Any]
+) -> None:
+    assert refusal(deployment, installed(deployment, ready=ready), "1.37.3", replicaCount=len(ready), **values) == ""
+
+
+def test_pods_that_have_just_become_ready_are_unavailable_to_1_37(
+    deployment: Deployment, snapshot: Callable[..., None]
+) -> None:
+    objects = installed(deployment)
+    for pod, hours in zip(objects[1:], (48, 1, 1), strict=True):
+        since = datetime.now(UTC) - timedelta(hours=hours)
+        pod["status"]["conditions"][0]["lastTransitionTime"] = f"{since:%Y-%m-%dT%H:%M:%SZ}"
+    said = refusal(deployment, objects, "1.37.3", minReadySeconds=86400)
+    assert "pods raftq-1, raftq-2 " in said
+    snapshot(said)
+    assert refusal(deployment, objects, "1.37.3", minReadySeconds=60) == ""
+
+
+@pytest.mark.parametrize(
+    ("given", "rolling"),
+    [
+        ({}, {"partition": 0}),
+        (None, {"partition": 0}),
+        ({"rollingUpdate": {"maxUnavailable": 1}}, {"partition": 0, "maxUnavailable": 1}),
+        ({"rollingUpdate": {"partition": 2}}, {"partition": 2}),
+    ],
+    ids=str,
+)
+def test_rolling_update_always_has_a_partition(deployment: Deployment, given: Object | None, rolling: Object) -> None:
+    """Without one, Kubernetes 1.37 recreates an unready pod from the old template and deletes it again, for ever."""
+    strategy = deployment.template(updateStrategy=given).one("StatefulSet")["spec"]["updateStrategy"]
+    assert strategy == {"type": "RollingUpdate", "rollingUpdate": rolling}
+
+
+def test_on_delete_drops_a_reused_partition_that_kubernetes_would_reject(deployment: Deployment) -> None:
+    rendered = deployment.template(updateStrategy={"type": "OnDelete", "rollingUpdate": {"partition": 0}})
+    assert rendered.one("StatefulSet")["spec"]["updateStrategy"] == {"type": "OnDelete"}
 
 
 @pytest.mark.parametrize("ready", ["yyn", "nny", "nnn", "nyyyy"])

@@ -20,10 +20,8 @@ spec:
   {{- with int .Values.minReadySeconds }}
   minReadySeconds: {{ . }}
   {{- end }}
-  {{- with .Values.updateStrategy }}
   updateStrategy:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+    {{- include "raftq.updateStrategy" . | nindent 4 }}
   persistentVolumeClaimRetentionPolicy:
     whenScaled: Retain
     whenDeleted: Retain
