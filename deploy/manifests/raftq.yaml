@@ -508,6 +508,8 @@ spec:
         app.kubernetes.io/name: raftq
         app.kubernetes.io/instance: "raftq"
       annotations:
+        argocd.argoproj.io/sync-options: Prune=false
+        argocd.argoproj.io/sync-wave: "1"
         kubectl.kubernetes.io/default-container: agent
     spec:
       serviceAccountName: "raftq"

@@ -309,7 +309,7 @@ def test_notes_warn_about_two_members(deployment: Deployment, chart_with_notes: 
 def test_application_can_be_the_default_container(deployment: Deployment, chart_with_notes: Path) -> None:
     annotations = {"kubectl.kubernetes.io/default-container": "web"}
     chart = deployment.template(chart=chart_with_notes, extraContainers=[WEB], podAnnotations=annotations)
-    assert chart.pod()["metadata"]["annotations"] == annotations
+    assert chart.pod()["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] == "web"
     assert "--container agent" in chart.notes()
 
 

@@ -1,4 +1,17 @@
-{{/* Templates for extraVolumeClaimTemplates, the PersistentVolumeClaims (PVCs) of the application. */}}
+{{/* Templates for the PersistentVolumeClaims (PVCs): their protection, and extraVolumeClaimTemplates. */}}
+
+{{/*
+Render the pod annotations that keep Argo CD from pruning the pods and PVCs while the StatefulSet is replaced. If Argo CD
+tracks by label and the Application is named NAME, it prunes every pod and PVC that has no StatefulSet.
+
+The PVCs cannot be annotated here, because claim templates are immutable and do not affect existing PVCs. The pods' sync
+wave protects them instead. Argo CD prunes in the reverse order of the waves, so the PVCs move behind the wave that
+creates the StatefulSet, and by then they have an owner again. Argo CD ignores these annotations on pods with an owner.
+*/}}
+{{- define "raftq.pruneProtection" -}}
+argocd.argoproj.io/sync-options: Prune=false
+argocd.argoproj.io/sync-wave: "1"
+{{- end -}}
 
 {{/*
 Render the application's claim templates as a YAML list. Kubernetes gives every PVC the labels of the StatefulSet's

@@ -32,7 +32,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- end -}}
 
 {{- define "raftq.podAnnotations" -}}
-{{- mergeOverwrite (dict "kubectl.kubernetes.io/default-container" "agent") (.Values.podAnnotations | default dict) | toYaml -}}
+{{- $own := set (include "raftq.pruneProtection" . | fromYaml) "kubectl.kubernetes.io/default-container" "agent" -}}
+{{- mergeOverwrite $own (.Values.podAnnotations | default dict) | toYaml -}}
 {{- end -}}
 
 {{/*

@@ -23,6 +23,7 @@ from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
 _SIDECAR_GUIDE = "docs/own-statefulset.md"
+_ARGO_CD_GUIDE = "docs/install.md#replace-the-statefulset-with-argo-cd-or-flux"
 
 
 class Diagnosis(NamedTuple):
@@ -162,7 +163,8 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
                     size = len(release.wanted_pods) or "the current number of pods"
                     remedy += (
                         f". To keep the number of pods, also edit FILE and set raftq's replicaCount to {size}. If you "
-                        "use Argo CD or plain manifests, sync or apply your change instead of running helm upgrade"
+                        "use plain manifests, apply your change instead of running helm upgrade. Argo CD can delete "
+                        f"the volumes after the first command, so with Argo CD follow {_ARGO_CD_GUIDE}"
                     )
             else:
                 commands = [*_cure(release, place, names, trouble.values)]

@@ -1,0 +1,75 @@
+"""The chart and the manual keep Argo CD from deleting volumes, and the manual lists the checks that Argo CD skips."""
+
+import re
+
+import yaml
+
+from tests.support.deploy.rendered_chart import CHART, Deployment
+from tests.support.documented_commands import blocks
+from tests.support.paths import REPOSITORY
+
+DOCS = REPOSITORY / "docs"
+
+SKIPPED_CHECKS = {
+    "raftq.chooseIngress": ["adds the chart's NetworkPolicy"],
+    "raftq.validateClaims": ["cannot shrink", "resize the volumes", "`persistence`", "`persistence`"],
+    "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],
+    "raftq.validateHighestFirst": ["break the quorum"],
+    "raftq.validatePeersSecret": ["`peers.secretName`"],
+    "raftq.validateProxyUpgrade": ["to a proxy port", "removes a proxy port"],
+    "raftq.validateReplicas": ["`replicaCount`"],
+    "raftq.validateRoleLabel": ["`roleLabel`"],
+    "raftq.validateTlsUpgrade": ["`tls.only`"],
+    "raftq.validateUnavailableFirst": ["break the quorum"],
+    "raftq.validateUpgrade": ["`fullnameOverride`"],
+}
+"""For each `fail` of a template that depends on the cluster, the words with which the manual's list describes it."""
+
+
+def checks_that_need_the_cluster() -> dict[str, int]:
+    """Count the calls of `fail` in each template that looks at the cluster, or that is passed what another has seen."""
+    bodies: dict[str, str] = {}
+    for path in (CHART / "templates").glob("*.*"):
+        text = re.sub(r"/\*.*?\*/", "", path.read_text(), flags=re.DOTALL)
+        parts = [path.name, *re.split(r'define "([^"]+)"', text)]
+        bodies |= zip(parts[::2], parts[1::2], strict=True)
+    found = [name for name, body in bodies.items() if re.search(r'\blookup "|\.Values\.running\b', body)]
+    for name in found:  # the list grows
+        found += set(re.findall(r'include "(raftq\.validate\w+)" \(list ', bodies[name])) - set(found)
+    return {name: count for name in found if (count := len(re.findall(r"\{\{-? *fail\b", bodies[name])))}
+
+
+def test_manual_lists_every_check_that_argo_cd_skips() -> None:
+    """If you have added a check, describe it in docs/upgrade.md, and add it to SKIPPED_CHECKS."""
+    assert checks_that_need_the_cluster() == {name: len(words) for name, words in SKIPPED_CHECKS.items()}
+    section = (DOCS / "upgrade.md").read_text().partition("### Upgrades that the chart rejects")[2].partition("\n#")[0]
+    listed = " ".join(section.split())
+    assert [each for words in SKIPPED_CHECKS.values() for each in words if each not in listed] == []
+    argo_cd = (DOCS / "install.md").read_text().partition("### Argo CD")[2].partition("\n#")[0]
+    assert "(upgrade.md#upgrades-that-the-chart-rejects)" in argo_cd
+
+
+def test_every_section_that_deletes_the_statefulset_first_links_to_the_protection_from_argo_cd() -> None:
+    sections = [each for page in DOCS.rglob("*.md") for each in re.split(r"(?m)^#+ ", page.read_text())]
+    parts = [re.split(r"kubectl [^\n`]*delete (?:statefulset|sts)", each) for each in sections]
+    introductions = [before for before, *after in parts if after]
+    assert introductions
+    link = re.compile("#protect-the-volumes-from-argo-cd|#replace-the-statefulset-with-argo-cd")
+    assert [each.splitlines()[0] for each in introductions if not link.search(each)] == []
+
+
+def test_documented_application_does_not_track_the_volumes(deployment: Deployment) -> None:
+    [example] = [block.text for block in blocks() if block.matches(("docs/install.md", "apiVersion: argoproj.io"))]
+    application = yaml.safe_load(example)
+    statefulset = deployment.template(release=application["spec"]["source"]["helm"]["releaseName"]).one("StatefulSet")
+    labels = statefulset["spec"]["selector"]["matchLabels"]
+    assert application["metadata"]["name"] != labels["app.kubernetes.io/instance"]
+
+
+def test_pods_keep_argo_cd_from_pruning_without_a_change_of_the_claim_templates(deployment: Deployment) -> None:
+    """Argo CD prunes higher waves first, so the PVCs come last. An annotation in a claim template fails upgrades."""
+    spec = deployment.template(podAnnotations={"team": "shop"}).one("StatefulSet")["spec"]
+    annotations = spec["template"]["metadata"]["annotations"]
+    assert annotations["argocd.argoproj.io/sync-options"] == "Prune=false"
+    assert int(annotations["argocd.argoproj.io/sync-wave"]) > 0
+    assert "annotations" not in spec["volumeClaimTemplates"][0]["metadata"]
