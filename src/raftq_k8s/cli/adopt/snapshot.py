@@ -9,6 +9,7 @@ from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.checks.nodes import depends_on_nodes
 from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt, WorkloadSnapshot
+from raftq_k8s.cli.common.installations import installation_of
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
@@ -63,9 +64,8 @@ async def find_release(api: RemoteClient, namespace: str | None, name: str | Non
 
     Raises `KubeError` unless exactly one Helm release matches.
     """
-    selector = _MEMBERS + (f",{_RELEASE}={name}" if name else "")
     try:
-        services = await api.in_namespace(namespace or "").list(SERVICES, labels=selector)
+        services = await api.in_namespace(namespace or "").list(SERVICES, labels=_MEMBERS)
     except KubeForbidden as error:
         if namespace:
             raise _lacks_role("Services", namespace, "NAME-cli (raftq-cli for a Helm release named raftq)") from error
@@ -73,7 +73,8 @@ async def find_release(api: RemoteClient, namespace: str | None, name: str | Non
             "cannot find the agents, because your account is not allowed to list Services in all namespaces: "
             "specify the agents' namespace with --namespace"
         ) from error
-    found = {f"{each.metadata.namespace}/{each.metadata.labels[_RELEASE]}": each for each in services}
+    services = tuple(each for each in services if not name or _release_of(each) == name)
+    found = {f"{each.metadata.namespace}/{_release_of(each)}": each for each in services}
     if not found:
         where = f"in the namespace {namespace}" if namespace else "in this Kubernetes cluster"
         raise KubeError(
@@ -84,8 +85,12 @@ async def find_release(api: RemoteClient, namespace: str | None, name: str | Non
         choice = "--release" if len({each.metadata.namespace for each in services}) == 1 else "--namespace"
         raise KubeError(f"found several Helm releases of raftq ({', '.join(found)}): select one with {choice}")
     (service,) = found.values()
-    release = service.metadata.labels[_RELEASE]
+    release = _release_of(service)
     return Release(service.metadata.namespace, release, await _describe_agents(api, service, release))
+
+
+def _release_of(service: Service) -> str:
+    return installation_of(service.metadata, service.spec.selector)
 
 
 async def _describe_agents(api: RemoteClient, service: Service, release: str) -> AgentsInfo:

@@ -5,6 +5,7 @@ An installation is either a release of the chart, or a user's StatefulSet to whi
 so it has a label of its own.
 """
 
+from collections.abc import Mapping
 from typing import Final, TypeVar
 
 from raftq_k8s.kube.objects import ObjectMeta
@@ -19,9 +20,13 @@ _RELEASE_LABEL: Final = "app.kubernetes.io/instance"
 T = TypeVar("T")
 
 
-def installation_of(metadata: ObjectMeta) -> str:
-    """Return the name with which `--release` selects the installation that an object belongs to."""
-    return metadata.labels.get(SIDECAR_LABEL) or metadata.labels.get(_RELEASE_LABEL, "")
+def installation_of(metadata: ObjectMeta, selector: Mapping[str, str] | None = None) -> str:
+    """Return the name with which `--release` selects the installation that an object belongs to.
+
+    Pass the pod selector of a StatefulSet or a Service. It takes precedence over the object's own label, which Argo CD
+    can overwrite with the name of its Application.
+    """
+    return metadata.labels.get(SIDECAR_LABEL) or {**metadata.labels, **(selector or {})}.get(_RELEASE_LABEL, "")
 
 
 async def list_installed(api: KubeApi, resource: Resource[T], name: str | None = None) -> tuple[T, ...]:

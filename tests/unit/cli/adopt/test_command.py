@@ -410,7 +410,7 @@ def test_one_of_several_releases_of_the_agents_must_be_chosen(shop, capsys, snap
     assert run(["adopt", "shop/jobs"]) == 1
     assert re.search("shop/raftq, raftq/raftq.*--namespace", capsys.readouterr().err)
     labels = shop.agents[0]["metadata"]["labels"] | {"app.kubernetes.io/instance": "other"}
-    shop.agents[1] = merge(shop.agents[0], {"metadata": {"labels": labels}})
+    shop.agents[1] = merge(shop.agents[0], {"metadata": {"labels": labels}, "spec": {"selector": labels}})
     assert run(["adopt", "shop/jobs"]) == 1
     assert re.search("shop/raftq, shop/other.*--release", capsys.readouterr().err)
     shop.agents.clear()

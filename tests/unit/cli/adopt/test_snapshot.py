@@ -76,3 +76,16 @@ async def test_pull_secrets_of_the_agents_are_read():
         "pods": [{"metadata": metadata, "spec": pod}],
     }
     assert (await find_release(ListedApi(served), "raftq", None)).agents.pull_secrets == ("mirror",)
+
+
+@pytest.mark.parametrize("name", [None, "raftq"])
+async def test_release_is_the_one_that_the_service_selects_even_if_argo_cd_has_relabelled_it(name):
+    metadata = identity("raftq") | {"namespace": "raftq", "labels": {"app.kubernetes.io/instance": "application"}}
+    spec = {"selector": {"app.kubernetes.io/instance": "raftq"}, "ports": [{"name": "http", "port": 7480}]}
+    served = {
+        "services": [{"metadata": metadata, "spec": spec}],
+        "pods": [{"metadata": metadata, "spec": {"containers": [{"name": "agent"}]}}],
+    }
+    assert (await find_release(ListedApi(served), "raftq", name)).name == "raftq"
+    with pytest.raises(KubeError, match="for the Helm release application"):
+        await find_release(ListedApi(served), "raftq", "application")

@@ -16,7 +16,7 @@ from raftq_k8s.cli.doctor.release.monitoring import NAMESPACES, POD_MONITOR, PRO
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnknownPath
-from raftq_k8s.kube.objects import Pod, StorageClass
+from raftq_k8s.kube.objects import Pod, StatefulSet, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
     ENDPOINT_SLICES,
@@ -44,12 +44,15 @@ class ReleaseReader:
 
     async def read(self) -> ReleaseSnapshot:
         """Read the objects that the diagnosis needs. Raises `KubeError` if the Kubernetes API is unavailable."""
-        sets, pods, helm = await asyncio.gather(self._list(STATEFUL_SETS), self._list(PODS), self._read_helm_records())
-        names = {installation_of(each.metadata) for each in sets} | {installation_of(each.metadata) for each in pods}
+        listed, pods, helm = await asyncio.gather(
+            self._list(STATEFUL_SETS), self._list(PODS, self._release), self._read_helm_records()
+        )
+        sets = self._select(listed)
+        names = {name for name, _ in sets} | {installation_of(each.metadata) for each in pods}
         releases = [
             ReleaseObjects(
                 name=name,
-                statefulset=next((each for each in sets if installation_of(each.metadata) == name), None),
+                statefulset=next((each for owner, each in sets if owner == name), None),
                 pods=tuple(each for each in pods if installation_of(each.metadata) == name),
                 network=await self._read_network(name),
             )
@@ -84,7 +87,7 @@ class ReleaseReader:
     async def _look_closer(self, releases: list[ReleaseObjects]) -> list[ReleaseObjects]:
         """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""
         claims, events, classes = await asyncio.gather(
-            self._list(VOLUME_CLAIMS), self._list(EVENTS, everything=True), self._list_storage_classes()
+            self._list(VOLUME_CLAIMS, self._release), self._list(EVENTS, everything=True), self._list_storage_classes()
         )
         return [
             msgspec.structs.replace(
@@ -120,15 +123,20 @@ class ReleaseReader:
         except KubeError:
             return Network(policies, pods)
 
-    async def _list(self, resource: Resource[T], *, everything: bool = False) -> tuple[T, ...]:
-        """List raftq's objects of one kind in the namespace, or with `everything`, all objects of that kind.
+    def _select(self, sets: tuple[StatefulSet, ...]) -> list[tuple[str, StatefulSet]]:
+        """Return the StatefulSets of the Helm releases to read, each after the name of its Helm release."""
+        named = ((installation_of(each.metadata, each.spec.selector.match_labels), each) for each in sets)
+        return [(name, each) for name, each in named if not self._release or name == self._release]
+
+    async def _list(
+        self, resource: Resource[T], release: str | None = None, *, everything: bool = False
+    ) -> tuple[T, ...]:
+        """List one kind of object in the namespace: those of `release`, of all raftq releases, or `everything`.
 
         If the user lacks the permission, return `()` and remember the missing permission for the diagnosis.
         """
         try:
-            return await (
-                self._api.list(resource) if everything else list_installed(self._api, resource, self._release)
-            )
+            return await (self._api.list(resource) if everything else list_installed(self._api, resource, release))
         except KubeForbidden:
             self._denied.append(f"list {resource.plural}")
             return ()
@@ -177,6 +185,6 @@ class ReleaseReader:
 
     async def _find_elsewhere(self) -> tuple[str, ...]:
         with suppress(KubeForbidden):
-            found = await list_installed(self._api.in_namespace(""), STATEFUL_SETS, self._release)
-            return tuple(sorted({each.metadata.namespace for each in found}))
+            found = self._select(await list_installed(self._api.in_namespace(""), STATEFUL_SETS))
+            return tuple(sorted({each.metadata.namespace for _, each in found}))
         return ()

@@ -133,6 +133,16 @@ def test_releases_of_a_namespace_are_kept_apart():
     assert [(each.name, len(each.pods)) for each in seen.releases] == [("mail", 1), ("raftq", 0)]
 
 
+@pytest.mark.parametrize("release", [None, "raftq"])
+def test_statefulset_that_argo_cd_has_relabelled_belongs_to_the_pods_that_it_selects(release):
+    tracked = statefulset(replicas=1)
+    tracked["metadata"]["labels"] = LABELS | {"app.kubernetes.io/instance": "application"}
+    tracked["spec"]["selector"] = {"matchLabels": LABELS}
+    (seen,) = read(StoredObjects(statefulsets=[tracked], pods=[ready_pod(0)]), release).releases
+    assert (seen.name, seen.wanted_pods, seen.is_ready) == ("raftq", ["raftq-0"], True)
+    assert read(StoredObjects(statefulsets=[tracked], pods=[]), "application").releases == ()
+
+
 def test_absent_release_is_looked_for_in_other_namespaces():
     api = StoredObjects(statefulsets=[], pods=[], events=[], persistentvolumeclaims=[])
     assert read(api, "raftq").elsewhere == ()
