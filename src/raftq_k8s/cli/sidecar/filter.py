@@ -62,6 +62,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     claim = _choose_claim(workload, options, previous)
     drain_s = math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000)
     _choose_account(workload)
+    _prepare_rollout(workload)
     _require_readiness_probe(workload, routes)
     _allow_drain(workload, max(drain_s, 1))
 
@@ -106,10 +107,18 @@ def _check_pod(workload: Workload, options: SidecarOptions) -> None:
             + ", or shorten the name with --no-direct-route"
             * options.direct_route
         )
+
+
+def _prepare_rollout(workload: Workload) -> None:
     strategy = workload.spec.get("updateStrategy") or {}
     if strategy.get("type") == "OnDelete" or (strategy.get("rollingUpdate") or {}).get("partition"):
         workload.notes.append(
             "The updateStrategy does not replace all pods. There is no leader until the first 3 pods have the agent."
+        )
+    elif strategy.get("type") and not strategy.get("rollingUpdate"):
+        strategy["rollingUpdate"] = {"partition": 0}
+        workload.notes.append(
+            "The updateStrategy gets partition: 0, without which Kubernetes 1.37 can loop in a rollout."
         )
 
 

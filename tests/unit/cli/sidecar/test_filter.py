@@ -293,6 +293,19 @@ def test_other_statefulset_is_unchanged(other, options):
     assert objects.one("StatefulSet", "store")["metadata"]["labels"] == {"raftq.io/sidecar": "store"}
 
 
+@pytest.mark.parametrize(
+    ("strategy", "added"),
+    [
+        ({"type": "RollingUpdate"}, {"rollingUpdate": {"partition": 0}}),
+        ({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}, {}),
+        ({"type": "OnDelete"}, {}),
+    ],
+)
+def test_rolling_update_gets_the_partition_that_kubernetes_does_not_default(strategy, added):
+    objects = filtered(store(spec={"updateStrategy": strategy}))
+    assert objects.one("StatefulSet")["spec"]["updateStrategy"] == strategy | added
+
+
 def test_statefulset_can_be_scaled_to_zero():
     assert filtered(store(spec={"replicas": 0})).pod() == filtered(store()).pod()
 
