@@ -48,10 +48,12 @@ def sidecar(
             help="Port to route to the leader (repeatable). The default is all ports of the pods' Services.",
         ),
     ] = None,
-    proxy: Annotated[bool, typer.Option(help="Add the proxy, which moves open connections to a new leader.")] = True,
-    direct_route: Annotated[
-        bool, typer.Option(help="Add the Service NAME-leader-direct and the bridge, which write EndpointSlices.")
-    ] = True,
+    no_proxy: Annotated[
+        bool, typer.Option("--no-proxy", help="Omit the proxy, which moves open connections to a new leader.")
+    ] = False,
+    no_direct_route: Annotated[
+        bool, typer.Option("--no-direct-route", help="Omit the direct route and the bridge, and their permissions.")
+    ] = False,
     monitoring: Annotated[
         bool, typer.Option("--monitoring", help="Add a PodMonitor for the Prometheus Operator.")
     ] = False,
@@ -83,8 +85,8 @@ def sidecar(
         image,
         trim(statefulset) if statefulset else None,
         port or (),
-        proxy,
-        direct_route,
+        not no_proxy,
+        not no_direct_route,
         _pairs(monitoring_label or (), "--monitoring-label") if monitoring or monitoring_label else None,
         trim(volume) if volume else None,
         add_claim,

@@ -117,9 +117,7 @@ def _prepare_rollout(workload: Workload) -> None:
         )
     elif strategy.get("type") and not strategy.get("rollingUpdate"):
         strategy["rollingUpdate"] = {"partition": 0}
-        workload.notes.append(
-            "The updateStrategy gets partition: 0, without which Kubernetes 1.37 can loop in a rollout."
-        )
+        workload.notes.append("The updateStrategy gets partition: 0, or a rollout could loop on Kubernetes 1.37.")
 
 
 def _check_names(workload: Workload, containers: Sequence[Manifest], volumes: Sequence[Manifest]) -> None:
@@ -238,11 +236,11 @@ def _choose_account(workload: Workload) -> None:
                     f"the {binding['kind']} {name_of(binding)} needs the pods' account, but the account default is "
                     "shared and must not get the agents' permissions; give the pods a ServiceAccount of their own"
                 )
-        account = own
-        ensure(pod, "automountServiceAccountToken", False)
-        workload.notes.append(f"The pods get the account {own}, without any pull secrets of the account default.")
-    if account == own and pod.get("automountServiceAccountToken"):
-        workload.notes.append("With automountServiceAccountToken, all containers get the agents' permissions.")
+        account, pod["automountServiceAccountToken"] = own, False
+        workload.notes.append(
+            f"The pods get the account {own}, whose token only the agent mounts. If the application needs a token or "
+            "the pull secrets of the account default, give the pods a ServiceAccount of their own."
+        )
     elif account != own:
         workload.notes.append(
             f"The pods keep the account {account}. Whatever has its token gets the agents' permissions."

@@ -34,6 +34,15 @@ def test_files_and_standard_input_give_the_same_manifests_and_the_notes_go_to_st
     assert sidecar(manifests)[:2] == (0, manifests)
 
 
+def test_options_omit_the_proxy_and_the_direct_route(sidecar):
+    def parts(*words):
+        objects = parse(sidecar(STORE, *words)[1])
+        return {name for _, name in objects.names()} | {each["name"] for each in objects.pod()["spec"]["containers"]}
+
+    assert parts() - parts("--no-proxy") == {"raftq-proxy"}
+    assert parts() - parts("--no-direct-route") == {"store-leader-direct", "store-bridge"}
+
+
 def test_settings_and_labels_are_accepted_as_people_type_them(sidecar):
     words = ("--set", "RAFTQ_LOG_LEVEL= DEBUG", "--set", "label-hold-s=0", "--monitoring-label", "release = 1.10")
     objects = parse(sidecar(STORE, *words)[1])

@@ -223,7 +223,7 @@ def test_own_account_keeps_its_token_and_gets_the_agents_roles(field):
 
 
 def test_default_account_is_replaced_and_only_the_agent_gets_a_token():
-    objects = filtered(store(pod={"serviceAccountName": "default"}))
+    objects = filtered(store(pod={"serviceAccountName": "default", "automountServiceAccountToken": True}))
     pod = objects.pod()["spec"]
     assert (pod["serviceAccountName"], pod["automountServiceAccountToken"]) == ("store-raftq", False)
     assert objects.one("RoleBinding", "store-raftq")["subjects"] == [{"kind": "ServiceAccount", "name": "store-raftq"}]
