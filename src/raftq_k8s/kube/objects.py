@@ -177,6 +177,10 @@ class PodVolume(msgspec.Struct, frozen=True):
     secret: SecretVolumeSource | None = None
 
 
+class ReadinessGate(msgspec.Struct, frozen=True, rename="camel"):
+    condition_type: str
+
+
 class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
     containers: tuple[Container, ...] = ()
     init_containers: tuple[Container, ...] = ()
@@ -189,6 +193,7 @@ class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
     hostname_override: str | None = None
     node_name: str | None = None
     volumes: tuple[PodVolume, ...] = ()
+    readiness_gates: tuple[ReadinessGate, ...] = ()
 
 
 class PodCondition(msgspec.Struct, frozen=True):

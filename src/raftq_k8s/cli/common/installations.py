@@ -8,7 +8,7 @@ so it has a label of its own.
 from collections.abc import Mapping
 from typing import Final, TypeVar
 
-from raftq_k8s.kube.objects import ObjectMeta
+from raftq_k8s.kube.objects import ObjectMeta, Pod
 from raftq_k8s.kube.resources import Resource
 from raftq_k8s.kube.verbs import KubeApi
 
@@ -27,6 +27,17 @@ def installation_of(metadata: ObjectMeta, selector: Mapping[str, str] | None = N
     can overwrite with the name of its Application.
     """
     return metadata.labels.get(SIDECAR_LABEL) or {**metadata.labels, **(selector or {})}.get(_RELEASE_LABEL, "")
+
+
+def agent_variable(pod: Pod, name: str, default: str = "") -> str:
+    """Return the value that a pod's manifest gives to the agent's environment variable `name`, or else `default`."""
+    variables = (each for container in pod.spec.containers for each in container.env)
+    return next((each.value for each in variables if each.name == name and each.value is not None), default)
+
+
+def label_key_of(pod: Pod) -> str:
+    """Return the key of the leader label that this pod's agent uses (Helm value `roleLabel`, by default `role`)."""
+    return agent_variable(pod, "RAFTQ_LABEL_KEY", "role")
 
 
 async def list_installed(api: KubeApi, resource: Resource[T], name: str | None = None) -> tuple[T, ...]:

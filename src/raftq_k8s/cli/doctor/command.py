@@ -29,6 +29,7 @@ from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_view
+from raftq_k8s.cli.doctor.discovery import refer_to_discovery
 from raftq_k8s.cli.doctor.environment import (
     check_certificates,
     check_cpu,
@@ -123,6 +124,7 @@ async def examine(
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
     if isinstance(view, Finding) and not any(each.state is Severity.ERROR for each in of_release):
         findings.append(view)
+    findings = refer_to_discovery(findings)
     return tuple(replace(each, found=place.fill_in(each.found), advice=place.fill_in(each.advice)) for each in findings)
 
 

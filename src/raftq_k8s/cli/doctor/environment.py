@@ -10,6 +10,7 @@ import socket
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from statistics import median
 from typing import Any, TypeAlias
@@ -17,6 +18,7 @@ from typing import Any, TypeAlias
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
+from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import ResolvedConfig, resolve
 from raftq_k8s.config.settings import ConfigError
@@ -264,7 +266,7 @@ def check_expiry(expires_at: float, now_s: float) -> Finding:
 
 
 async def check_kubernetes(planned: ResolvedConfig, current: Sequence[MemberId], *, has_bridge: bool) -> list[Finding]:
-    """Check the agent's permissions and bootstrap record. `has_bridge` says whether the agents report a bridge."""
+    """Check the agent's permissions, bootstrap record and Service. `has_bridge` says whether it reports a bridge."""
     if not planned.kubernetes:
         return [
             Finding.skipped(
@@ -284,6 +286,8 @@ async def check_kubernetes(planned: ResolvedConfig, current: Sequence[MemberId],
         ]
     try:
         found = [await check_rights(api, planned, current), await check_bootstrap_record(api, planned)]
+        with suppress(KubeError):  # the check `endpoints` reports that the Services cannot be listed
+            found += check_discovery(await api.list(SERVICES), planned.config.service, planned.config.label_key)
         if planned.direct_route is not None:
             found.append(await check_direct_route(api, planned.direct_route))
         if planned.bridge is not None and has_bridge:

@@ -24,7 +24,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
 from raftq_k8s.cli.common.agent_access import AgentAccess
-from raftq_k8s.cli.common.installations import installation_of, list_installed
+from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
 from raftq_k8s.cli.common.output import fail
 from raftq_k8s.cli.common.suggestions import select, selected
 from raftq_k8s.cli.remote import port_forward
@@ -193,7 +193,7 @@ class RemoteCluster(AbstractResolver):
             return None
         labels = [pod.metadata.labels for pod in self._found]
         try:
-            return await self._wait_for(read_selecting_services(self._api, _label_key(self._found[0]), labels))
+            return await self._wait_for(read_selecting_services(self._api, label_key_of(self._found[0]), labels))
         except KubeForbidden as error:
             raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
         except KubeError as error:
@@ -364,12 +364,6 @@ def _is_agent_ready(pod: Pod) -> bool:
     has_unready_container = conditions.get("ContainersReady") == "False"
     is_agent_ready = any(each.name == _AGENT_CONTAINER and each.ready for each in pod.status.container_statuses)
     return pod.is_ready or (has_unready_container and is_agent_ready)
-
-
-def _label_key(pod: Pod) -> str:
-    """Return the key of the leader label that this pod's agent uses (Helm value `roleLabel`, by default `role`)."""
-    variables = (each for container in pod.spec.containers for each in container.env)
-    return next((each.value for each in variables if each.name == "RAFTQ_LABEL_KEY" and each.value is not None), "role")
 
 
 def _describe(pods: list[Pod]) -> ClusterView:

@@ -10,11 +10,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.installations import agent_variable, label_key_of
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
+from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.cli.doctor.release.containers import check_container
+from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAITS, Issue, PodFinding, with_commands
+from raftq_k8s.cli.doctor.release.lost_agent import describe_lost_agent
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_missing_rules
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
 from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
@@ -28,9 +32,7 @@ _ARGO_CD_GUIDE = "docs/install.md#replace-the-statefulset-with-argo-cd-or-flux"
 
 class Diagnosis(NamedTuple):
     findings: tuple[Finding, ...]
-    """The problems that were found. Empty if all pods are ready, no Helm operation has failed, no rule of a
-    NetworkPolicy is missing and no CPU limit slows down the proxy.
-    """
+    """The problems that were found. Empty if all pods are ready, and nothing is wrong with the objects around them."""
     has_agents: bool
     """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
@@ -46,6 +48,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
     findings[:0] = (found for each in seen.releases for found in _check_policies(each, place))
+    findings[:0] = _check_services(seen, place)
     findings += (found for each in seen.releases for found in _check_proxy(each, place))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
@@ -100,6 +103,16 @@ def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | 
         )
         advice = with_commands(remedy, [command])
     return Finding(Severity.ERROR, "release", found, advice)
+
+
+def _check_services(seen: ReleaseSnapshot, place: KubeContext) -> Iterator[Finding]:
+    """Report the Services that keep the agents from electing a leader, or that wait for an agent that is gone."""
+    for lost in seen.lost_agents:
+        # If no Service suffers, the removal may be intended. It then only explains why no installation was found.
+        if lost.empty_services or all(each.name == lost.statefulset for each in seen.releases):
+            yield describe_lost_agent(lost)
+    for pod in (each.pods[0] for each in seen.releases if each.pods):
+        yield from check_discovery(seen.services, agent_variable(pod, "RAFTQ_SERVICE"), label_key_of(pod), place)
 
 
 def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Finding]:
@@ -227,8 +240,7 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
     else:
         events = release.events.of(pod.metadata)
         if not pod.unready_containers:
-            advice = f"check its node and its readiness gates: {ANY_CLUSTER.kubectl('describe pod POD')}"
-            yield Issue(WAITS, "the pod is not ready, although its containers are", advice)
+            yield check_gates(pod)
         for container in pod.unready_containers:
             log = release.logs.get((pod.metadata.name, container.name), "")
             issue = check_image(container, events) or check_container(container, events, log)

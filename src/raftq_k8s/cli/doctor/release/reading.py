@@ -10,13 +10,14 @@ from typing import TypeVar
 
 import msgspec
 
-from raftq_k8s.cli.common.installations import installation_of, list_installed
+from raftq_k8s.cli.common.installations import SIDECAR_LABEL, installation_of, list_installed
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
+from raftq_k8s.cli.doctor.release.lost_agent import REVISIONS, LostAgent, find_empty_services, find_former_labels
 from raftq_k8s.cli.doctor.release.monitoring import NAMESPACES, POD_MONITOR, PROMETHEUSES, RULE, Monitoring
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnknownPath
-from raftq_k8s.kube.objects import Pod, StatefulSet, StorageClass
+from raftq_k8s.kube.objects import ObjectMeta, Pod, Service, StatefulSet, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
     ENDPOINT_SLICES,
@@ -24,6 +25,7 @@ from raftq_k8s.kube.resources import (
     NETWORK_POLICIES,
     PODS,
     SECRETS,
+    SERVICES,
     STATEFUL_SETS,
     STORAGE_CLASSES,
     VOLUME_CLAIMS,
@@ -65,8 +67,16 @@ class ReleaseReader:
             releases = await self._look_closer(releases)
         else:
             self._denied.clear()  # all pods are ready, so missing permissions do not matter
+        services: tuple[Service, ...] = ()
+        with suppress(KubeError):  # the check `endpoints` reports that the Services cannot be listed
+            services = await self._api.list(SERVICES)
         return ReleaseSnapshot(
-            releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied))
+            releases=tuple(releases),
+            services=services,
+            lost_agents=await self._find_lost_agents(services, {installation_of(each.metadata) for each in sets}),
+            helm=helm,
+            elsewhere=elsewhere,
+            denied=tuple(dict.fromkeys(self._denied)),
         )
 
     async def read_monitoring(self) -> Monitoring:
@@ -100,6 +110,21 @@ class ReleaseReader:
             )
             for release in releases
         ]
+
+    async def _find_lost_agents(self, services: tuple[Service, ...], installed: set[str]) -> tuple[LostAgent, ...]:
+        """Find the StatefulSets that no longer have the agent. Those in `installed` are known to have it."""
+        revisions: tuple[ObjectMeta, ...] = ()
+        with suppress(KubeError):
+            revisions = await self._api.list(REVISIONS, labels=SIDECAR_LABEL)
+        found = []
+        for name, labels in sorted(find_former_labels(revisions, services).items()):
+            if name in installed or self._release not in (None, name):
+                continue
+            with suppress(KubeNotFound, KubeForbidden):
+                if SIDECAR_LABEL not in (await self._api.get(STATEFUL_SETS.metadata, name)).labels:
+                    empty = find_empty_services(labels, services, await self._api.list(ENDPOINT_SLICES))
+                    found.append(LostAgent(name, tuple(empty)))
+        return tuple(found)
 
     async def _find_pods(self, names: list[str]) -> tuple[Pod, ...]:
         found = []

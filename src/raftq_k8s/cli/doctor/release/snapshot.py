@@ -6,8 +6,9 @@ import msgspec
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord
+from raftq_k8s.cli.doctor.release.lost_agent import LostAgent
 from raftq_k8s.cli.doctor.release.network import Network
-from raftq_k8s.kube.objects import Event, ObjectMeta, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
+from raftq_k8s.kube.objects import Event, ObjectMeta, PersistentVolumeClaim, Pod, Service, StatefulSet, StorageClass
 
 AGENT = "agent"
 """Name of the agent's container in the chart's pods. All other containers belong to the user."""
@@ -99,6 +100,9 @@ class ReleaseSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     releases: tuple[ReleaseObjects, ...] = ()
+    services: tuple[Service, ...] = ()
+    """All Services in the namespace."""
+    lost_agents: tuple[LostAgent, ...] = ()
     helm: tuple[HelmRecord, ...] = ()
     """The failed or pending Helm releases in the namespace, including those of charts other than raftq."""
     elsewhere: tuple[str, ...] = ()
