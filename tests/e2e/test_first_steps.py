@@ -26,7 +26,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.operator_kinds import SPECS, operator_kinds
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release, delete_namespace
 from tests.support.committed_copy import committed_copy
-from tests.support.documented_commands import blocks, command_blocks
+from tests.support.documented_commands import command_blocks, values_of_routing_guide
 from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
 
@@ -155,7 +155,7 @@ def follow(commands: list[str], terminal: Terminal) -> dict[str, str]:
         outputs[command] = terminal.run(command)
         if before:
             release.wait_elected(before)
-        if before or command.startswith(("make deploy", "helm install")):
+        if before or command.startswith(("make deploy", "helm install", "helm upgrade --install")):
             release.wait_settled()
     return outputs
 
@@ -194,6 +194,7 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
         outputs = follow(steps, terminal)
         labels = {terminal.release.get(kind, "raftq")["metadata"]["labels"].get("release") for kind in SPECS}
         terminal.press_ctrl_c()
+        follow(commands_of("docs/proxy.md"), terminal)  # continues the quick start
         follow([uninstall, delete], terminal)
     assert labels == {"kube-prometheus-stack"}
     assert "[y/N]" not in outputs["make deploy"]
@@ -208,28 +209,31 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
+    release = terminal.release
     follow(commands_of("README.md", without="^make de|^kubectl"), terminal)
-    [values] = [yaml.safe_load(each.text) for each in blocks() if each.text.startswith("# web-values.yaml")]
-    values["extraContainers"][0] |= {
-        "image": terminal.release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]["containers"][0]["image"],
-        "command": ["sh", "-c", SERVE_POD_NAME],
-    }
+    image = release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]["containers"][0]["image"]
+    kubectl("delete", "namespace", release.namespace)  # the guide starts without an installation
+    values = values_of_routing_guide()
+    values["image"] = dict(zip(values["image"], image.split(":"), strict=True))
+    values["extraContainers"][0] |= {"image": image, "command": ["sh", "-c", SERVE_POD_NAME]}
     (terminal.clone / "web-values.yaml").write_text(yaml.safe_dump(values))
-    commands = commands_of("docs/route-to-leader.md", without="LEADER")  # step 4 needs the example server
+    # Step 3 needs the example server.
+    install, show_endpoints, *commands = commands_of("docs/route-to-leader.md", without="LEADER")
     clean_up = next(index for index, command in enumerate(commands) if "delete pod client" in command)
 
-    def client_reaches_leader() -> bool:
-        return terminal.release.kubectl("logs", "client").split()[-1] == terminal.release.wait_settled().name
+    outputs = follow([install, *commands[:clean_up]], terminal)
+    assert re.findall(r"(\d+):\d+/TCP", output_of(outputs, "get service")) == ["80"]
 
-    for steps in (commands[:clean_up], commands_of("docs/proxy.md")):
-        follow(steps, terminal)
-        eventually(client_reaches_leader, "the client to reach the leader", every_s=0.5)
-    [show_endpoints] = [command for command in commands if "get endpointslices" in command]
-    eventually(
-        lambda: re.findall(r"raftq-\d\b", terminal.run(show_endpoints)) == [terminal.release.wait_settled().name],
-        "the guide's command to show only the leader's pod",
-        every_s=0.5,
-    )
+    before = release.wait_settled()
+    release.kubectl("exec", before.name, "--", "raftq", "transfer")
+    release.wait_elected(before)
+
+    def routes_to_leader() -> bool:
+        leader = release.wait_settled().name
+        endpoints = re.findall(r"raftq-\d\b", terminal.run(show_endpoints))
+        return release.kubectl("logs", "client").split()[-1:] == endpoints == [leader]
+
+    eventually(routes_to_leader, "the client and the guide's command to show the leader", every_s=0.5)
     follow(commands[clean_up:], terminal)
 
 

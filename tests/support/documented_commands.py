@@ -3,7 +3,9 @@
 import re
 from collections.abc import Iterator
 from textwrap import dedent
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+import yaml
 
 from tests.support.paths import REPOSITORY
 
@@ -40,6 +42,12 @@ def command_blocks() -> list[Block]:
     return [block for block in blocks() if block.language in ("sh", "console")]
 
 
+def values_of_routing_guide() -> dict[str, Any]:
+    """Return the Helm values with which `docs/route-to-leader.md` begins."""
+    [text] = [block.text for block in blocks() if block.text.startswith("# web-values.yaml")]
+    return dict(yaml.safe_load(text))
+
+
 NEED_A_CLUSTER = (
     ("CONTRIBUTING.md", ".ci/kind-up"),
     ("docs/application.md", ""),
@@ -59,7 +67,6 @@ NEED_A_CLUSTER = (
     ("docs/monitoring.md", "kubectl"),
     ("docs/network-policies.md", "kubectl"),
     ("docs/operations.md", ""),
-    ("docs/proxy.md", ""),
     ("docs/recovery.md", "kubectl"),
     ("docs/releasing.md", "gh attestation"),
     ("docs/routing.md", "helm upgrade"),
@@ -85,6 +92,7 @@ TESTED_ELSEWHERE = {
     ("CONTRIBUTING.md", "mkdir -p build/a-0"): "integration/test_contributing_feature.py",
     ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/test_first_steps.py",
+    ("docs/proxy.md", ""): "e2e/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/test_own_statefulset.py",
     ("deploy/sidecar/README.md", ""): "e2e/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",

@@ -170,6 +170,9 @@ service:
   leaderLabels: {}
   # Type of the Service NAME-leader-direct: ClusterIP, NodePort or LoadBalancer.
   directType: ClusterIP
+  # Include the agents' HTTP API in the Service NAME-leader-direct. If false, that Service has only the `extraPorts`, so
+  # you can expose it outside the cluster without exposing the API. The other Services keep the API.
+  directHttpApi: true
   # Annotations for the Service NAME-leader-direct only.
   directAnnotations: {}
   # Labels for the Service NAME-leader-direct only.

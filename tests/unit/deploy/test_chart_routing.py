@@ -1,11 +1,14 @@
-"""The chart values `bridge.enabled` and `labelHoldSeconds`."""
+"""The chart values `bridge.enabled`, `labelHoldSeconds` and `service.directHttpApi`."""
 
+import re
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raftq_k8s.controllers.bridge.plan import slice_names
 from tests.support.deploy.rendered_chart import Deployment, Objects, Refused
+from tests.support.documented_commands import values_of_routing_guide
 
 NO_ROUTE = {"directRoute": {"enabled": False}}
 ON, OFF = {"bridge": {"enabled": True}}, {"bridge": {"enabled": False}}
@@ -100,3 +103,33 @@ def test_invalid_hold_is_rejected_with_the_valid_choices(deployment: Deployment,
 def test_invalid_bridge_is_rejected(deployment: Deployment, bridge: Any) -> None:
     with pytest.raises(Refused, match="bridge"):
         deployment.template(bridge=bridge)
+
+
+def ports_of(chart: Objects, service: str) -> dict[int, str]:
+    return {each["port"]: each["targetPort"] for each in chart.one("Service", service)["spec"]["ports"]}
+
+
+def test_values_of_the_routing_guide_give_a_direct_route_that_leads_only_to_the_proxy(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    chart = deployment.template(chart=chart_with_notes, **values_of_routing_guide())
+    assert ports_of(chart, "raftq-leader-direct") == {80: "web-proxy"}
+    assert values_of(chart, "RAFTQ_DIRECT_ROUTE_PORTS") == ["http=7480,web=8081/TCP"]
+    assert ports_of(chart, "raftq-leader") == {7480: "http", 80: "web-proxy"}, "helm test and the CLI need the API"
+    assert re.findall(r"raftq-leader-direct\.here:(\d+)", chart.notes()) == ["80"]
+    assert "WARNING" not in chart.notes()
+
+
+@pytest.mark.parametrize("value", [True, None], ids=["default", "absent, as with --reuse-values"])
+def test_direct_route_has_the_api_by_default_and_the_same_pods(deployment: Deployment, value: bool | None) -> None:
+    values = values_of_routing_guide()
+    without_api = deployment.template(**values)
+    values["service"]["directHttpApi"] = value
+    chart = deployment.template(**values)
+    assert ports_of(chart, "raftq-leader-direct") == {7480: "http", 80: "web-proxy"}
+    assert chart.one("StatefulSet") == without_api.one("StatefulSet")
+
+
+def test_direct_route_without_any_port_is_refused(deployment: Deployment) -> None:
+    with pytest.raises(Refused, match=r"service\.extraPorts"):
+        deployment.template(service={"directHttpApi": False})

@@ -68,7 +68,7 @@ bridge: {}
 labelHoldSeconds: 15
 leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
-service: {directType: ClusterIP}
+service: {directType: ClusterIP, directHttpApi: true}
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
 tls: {enabled: false, only: false}
 limits: {}

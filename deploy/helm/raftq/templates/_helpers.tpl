@@ -241,7 +241,8 @@ annotations:
 
 {{/*
 Return the ports that the leader writes into the EndpointSlices of the direct route, as a comma-separated list of
-NAME=PORT/PROTOCOL. PORT is the container port.
+NAME=PORT/PROTOCOL. PORT is the container port. The list has `http` even if the Service does not, so that a change of
+service.directHttpApi restarts no pod. Only the ports of the Service get traffic.
 */}}
 {{- define "raftq.directPorts" -}}
 {{- $named := dict "http" 7480 "raft" 7400 -}}

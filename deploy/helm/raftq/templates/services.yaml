@@ -87,6 +87,12 @@ spec:
   selector:
     raftq.io/direct: written-by-the-leader
   ports:
+    {{- if $service.directHttpApi }}
     {{- include "raftq.ports" . | nindent 4 }}
+    {{- else if $service.extraPorts }}
+    {{- toYaml $service.extraPorts | nindent 4 }}
+    {{- else }}
+    {{- fail (printf "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is empty; add your application's port to service.extraPorts, or set service.directHttpApi=true and service.directType=ClusterIP" $name) }}
+    {{- end }}
 {{- end }}
 {{- end }}
