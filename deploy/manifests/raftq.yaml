@@ -30,7 +30,8 @@ spec:
       ports:
         - port: 7400
     - ports:
-        - port: 7480 # listed separately, because some network plugins ignore endPort
+        # Some network plugins ignore endPort, so the known ports are also listed one by one.
+        - port: 7480
         - port: 1
           endPort: 7399
         - port: 7401

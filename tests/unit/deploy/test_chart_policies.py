@@ -124,6 +124,29 @@ def test_notes_name_the_policies_that_restrict_the_agents_egress(
     assert "WARNING" not in repaired.notes()
 
 
+def listed_ports(chart: Objects) -> list[tuple[int | str, str]]:
+    """Return the ports that every client reaches if the network plugin ignores ranges."""
+    rules = [rule for rule in chart.one("NetworkPolicy", "raftq")["spec"]["ingress"] if "from" not in rule]
+    ports = [each for rule in rules for each in rule["ports"] if "endPort" not in each]
+    return [(each["port"], each.get("protocol", "TCP")) for each in ports]
+
+
+def test_declared_ports_except_the_raft_port_are_open_without_port_ranges(deployment: Deployment) -> None:
+    ports = [{"containerPort": each} for each in (8080, 9000, 7400)] + [{"containerPort": 7400, "protocol": "UDP"}]
+    sidecar = {"name": "cache", "image": "cache:1", "restartPolicy": "Always", "ports": [{"containerPort": 6379}]}
+    extra = [
+        {"name": "web", "port": 80, "targetPort": 8080, "protocol": "TCP"},
+        {"name": "dns", "port": 53, "protocol": "UDP"},
+    ]
+    chart = deployment.template(
+        extraContainers=[{"name": "web", "image": "web:1", "ports": ports}],
+        extraInitContainers=[sidecar],
+        service={"extraPorts": extra},
+    )
+    expected = [(53, "UDP"), (7400, "UDP"), *((each, "TCP") for each in (6379, 7480, 8080, 9000))]
+    assert sorted(listed_ports(chart)) == sorted(expected)
+
+
 def egress_rules(deployment: Deployment, **egress: object) -> list[Object]:
     chart = deployment.template(proxy=PROXY, networkPolicy={"enabled": False, "egress": {"enabled": True, **egress}})
     spec = chart.one("NetworkPolicy")["spec"]

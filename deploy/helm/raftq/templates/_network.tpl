@@ -81,6 +81,34 @@ proxies forward. The ports on which the proxies listen are not among them.
 {{- uniq $ports | toYaml -}}
 {{- end -}}
 
+{{/*
+Render each port on which the pods are known to serve clients, for the network plugins that ignore the `endPort` of a
+range. A container that declares the Raft port does not open it.
+*/}}
+{{- define "raftq.clientPorts" -}}
+{{- $known := list (dict "port" 7480) -}}
+{{- range .Values.service.extraPorts -}}
+{{- $known = append $known (dict "port" (.targetPort | default .port) "protocol" .protocol) -}}
+{{- end -}}
+{{- range include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- range .ports -}}
+{{- if ne "7400/TCP" (printf "%d/%s" (int .containerPort) (.protocol | default "TCP")) -}}
+{{- $known = append $known (dict "port" .containerPort "protocol" .protocol) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range .Values.proxy.ports -}}
+{{- $known = concat $known (list (dict "port" .port) (dict "port" .targetPort) (dict "port" $.Values.proxy.metricsPort)) -}}
+{{- end -}}
+{{- $ports := list -}}
+{{- range $known -}}
+{{- $port := dict "port" (kindIs "string" .port | ternary .port (int .port)) -}}
+{{- if ne "TCP" (.protocol | default "TCP") }}{{ $_ := set $port "protocol" .protocol }}{{ end -}}
+{{- $ports = append $ports $port -}}
+{{- end -}}
+{{- uniq $ports | toYaml -}}
+{{- end -}}
+
 {{/* Render the part of NOTES.txt about connections that the user has to allow. */}}
 {{- define "raftq.networkNotes" -}}
 {{- $values := .Values.networkPolicy -}}

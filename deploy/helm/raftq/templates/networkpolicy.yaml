@@ -35,17 +35,8 @@ spec:
     {{- else }}
         - port: 7400
     - ports:
-        - port: 7480 # listed separately, because some network plugins ignore endPort
-        {{- range .Values.service.extraPorts }}
-        - port: {{ .targetPort | default .port }}
-        {{- end }}
-        {{- range .Values.proxy.ports }}
-        - port: {{ int .port }}
-        - port: {{ int .targetPort }}
-        {{- end }}
-        {{- if .Values.proxy.ports }}
-        - port: {{ int .Values.proxy.metricsPort }}
-        {{- end }}
+        # Some network plugins ignore endPort, so the known ports are also listed one by one.
+        {{- include "raftq.clientPorts" . | nindent 8 }}
         - port: 1
           endPort: 7399
         - port: 7401
