@@ -281,6 +281,10 @@ networkPolicy:
   # other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this value yourself if
   # you may not list NetworkPolicies, or if you render the chart without access to the cluster, as Argo CD does.
   allowExternal: null
+  # Service meshes whose tunnel, probes and control plane the policies allow: a list of `istio` and `linkerd`, or `[]`
+  # for none. Default: the meshes that are installed in the cluster. Set this value yourself if you render the chart
+  # without the cluster's API versions, as Kustomize and `helm template` do.
+  meshes: null
   # Settings of the NetworkPolicy NAME-egress, for a namespace that restricts outgoing connections.
   egress:
     # Allow the pods to connect to each other, to DNS and to the Kubernetes API. Warning: An application in these pods
@@ -290,7 +294,7 @@ networkPolicy:
     # empty list omits the rule for the API server.
     apiServerPorts: [443, 6443, 8443]
     # Addresses of the Kubernetes API server, for example `[10.0.0.0/28]`. If the list is empty, all containers of the
-    # pods may connect to `apiServerPorts` at any address.
+    # pods may connect to `apiServerPorts` at any address. With Cilium, leave it empty if the API server runs on nodes.
     apiServerCidrs: []
     # Additional egress rules, for example `[{to: [{podSelector: {matchLabels: {app: db}}}], ports: [{port: 5432}]}]`.
     extraRules: []

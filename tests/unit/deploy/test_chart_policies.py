@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, PolicyPort, Restriction
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused, allowed
 
@@ -176,3 +177,54 @@ def test_egress_reaches_the_dns_pods_of_openshift(deployment: Deployment) -> Non
     chart = deployment.template(apis=("security.openshift.io/v1",), networkPolicy={"egress": {"enabled": True}})
     dns = chart.one("NetworkPolicy", "raftq-egress")["spec"]["egress"][1]
     assert {"port": 5353, "protocol": "UDP"} in dns["ports"]
+
+
+ISTIO, LINKERD = "security.istio.io/v1beta1", "policy.linkerd.io/v1alpha1"
+NARROW = {"allowExternal": False, "egress": {"enabled": True}}
+FOR_ISTIO = {"ingress member 15008", "egress member 15008", "ingress probe 7480", "egress istiod 15012"}
+FOR_LINKERD = {"ingress member 4143", "egress member 4143"} | {f"egress linkerd {each}" for each in (8080, 8086, 8090)}
+
+
+def mesh_connections(chart: Objects) -> set[str]:
+    """Return what the policies allow on the meshes' ports, and from the address of the probes in ambient mode."""
+    member = PodPeer("here", MEMBER, has_more_labels=False)
+    pods = {
+        "member": member,
+        "stranger": PodPeer("here", {}, has_more_labels=False),
+        "istiod": PodPeer("mesh", {"app": "istiod"}, has_more_labels=False),
+        "linkerd": PodPeer("mesh", {"linkerd.io/control-plane-component": "identity"}, has_more_labels=False),
+    }
+    attempts: list[tuple[str, PodPeer | HostPeer, int]] = [("probe", HostPeer("169.254.7.127"), 7480)]
+    attempts += [(*each, port) for each in pods.items() for port in (4143, 8080, 8086, 8090, 15008, 15012)]
+    policies = [each for each in chart if each["kind"] == "NetworkPolicy"]
+    directions: tuple[Direction, ...] = ("ingress", "egress")
+    return {
+        f"{direction} {name} {port}"
+        for direction in directions
+        for name, peer, port in attempts
+        if Restriction(policies, member, direction).allows(peer, PolicyPort(port)) is Match.YES
+    }
+
+
+@pytest.mark.parametrize(
+    ("apis", "meshes", "expected"),
+    [
+        ((), None, set()),
+        ((ISTIO,), None, FOR_ISTIO),
+        ((LINKERD,), None, FOR_LINKERD),
+        ((ISTIO,), ["linkerd"], FOR_LINKERD),
+        ((ISTIO, LINKERD), [], set()),
+    ],
+)
+def test_policies_allow_only_the_installed_or_chosen_meshes(
+    deployment: Deployment, apis: tuple[str, ...], meshes: list[str] | None, expected: set[str]
+) -> None:
+    assert mesh_connections(deployment.template(apis=apis, networkPolicy=NARROW | {"meshes": meshes})) == expected
+
+
+def test_tunnels_are_open_without_port_ranges(deployment: Deployment) -> None:
+    assert sorted(listed_ports(deployment.template(apis=(ISTIO, LINKERD)))) == [
+        (4143, "TCP"),
+        (7480, "TCP"),
+        (15008, "TCP"),
+    ]

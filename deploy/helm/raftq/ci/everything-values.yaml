@@ -76,6 +76,7 @@ peers:
 networkPolicy:
   enabled: false
   allowExternal: false
+  meshes: [istio, linkerd]
   egress:
     enabled: true
     apiServerPorts: [6443]

@@ -72,12 +72,50 @@ context, selector.
 {{- end -}}
 
 {{/*
-Render the ports on which the pods connect to each other: Raft, the HTTP API, and the application's ports to which the
-proxies forward. The ports on which the proxies listen are not among them.
+Return a JSON list of what the policies must allow for each service mesh in networkPolicy.meshes. By default, these are
+the meshes whose API the cluster has, because a pod can join a mesh without any change to this Helm release.
+
+- tunnel: the port on which a policy sees all connections between two meshed pods
+- probes: the source addresses that the mesh gives to the kubelet's probes
+- controlPlane: the pods to which the mesh's sidecar connects, and their ports
+
+cli/doctor/release/mesh.py checks the same connections.
+*/}}
+{{- define "raftq.meshes" -}}
+{{- $chosen := .Values.networkPolicy.meshes -}}
+{{- $meshes := list -}}
+{{- range $name, $mesh := include "raftq.knownMeshes" . | fromYaml -}}
+{{- if kindIs "invalid" $chosen | ternary ($.Capabilities.APIVersions.Has $mesh.api) (has $name ($chosen | default list)) -}}
+{{- $meshes = append $meshes $mesh -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $meshes -}}
+{{- end -}}
+
+{{- define "raftq.knownMeshes" -}}
+istio:
+  api: security.istio.io/v1beta1
+  tunnel: 15008
+  probes: [169.254.7.127/32, "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128"]
+  controlPlane:
+    pods: {matchLabels: {app: istiod}}
+    ports: [{port: 15012}]
+linkerd:
+  api: policy.linkerd.io/v1alpha1
+  tunnel: 4143
+  controlPlane:
+    pods: {matchExpressions: [{key: linkerd.io/control-plane-component, operator: In, values: [destination, identity]}]}
+    ports: [{port: 8080}, {port: 8086}, {port: 8090}]
+{{- end -}}
+
+{{/*
+Render the ports on which the pods connect to each other: Raft, the HTTP API, the application's ports to which the
+proxies forward, and the meshes' tunnels. The ports on which the proxies listen are not among them.
 */}}
 {{- define "raftq.memberPorts" -}}
 {{- $ports := list (dict "port" 7400) (dict "port" 7480) -}}
 {{- range .Values.proxy.ports }}{{ $ports = append $ports (dict "port" (int .targetPort)) }}{{ end -}}
+{{- range include "raftq.meshes" . | fromJsonArray }}{{ $ports = append $ports (dict "port" (int .tunnel)) }}{{ end -}}
 {{- uniq $ports | toYaml -}}
 {{- end -}}
 
@@ -100,6 +138,7 @@ range. A container that declares the Raft port does not open it.
 {{- range .Values.proxy.ports -}}
 {{- $known = concat $known (list (dict "port" .port) (dict "port" .targetPort) (dict "port" $.Values.proxy.metricsPort)) -}}
 {{- end -}}
+{{- range include "raftq.meshes" . | fromJsonArray }}{{ $known = append $known (dict "port" .tunnel) }}{{ end -}}
 {{- $ports := list -}}
 {{- range $known -}}
 {{- $port := dict "port" (kindIs "string" .port | ternary .port (int .port)) -}}
@@ -126,6 +165,9 @@ Allow the other connections to these pods in a policy of your own (docs/network-
     the pod of `helm test` (app.kubernetes.io/name=raftq-test)
 {{- if .Values.proxy.ports }}
   - port {{ int .Values.proxy.metricsPort }} from Prometheus
+{{- end }}
+{{- range include "raftq.meshes" . | fromJsonArray }}
+  - port {{ int .tunnel }} from those clients, if both they and these pods are in the service mesh that uses this port
 {{- end }}
 To admit every client on all ports except 7400 instead, set networkPolicy.allowExternal=true.
 {{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}

@@ -47,6 +47,15 @@ spec:
         {{- end }}
       {{- end }}
     {{- end }}
+    {{- range include "raftq.meshes" . | fromJsonArray }}
+    # The control plane of a service mesh, in whichever namespace it is installed.
+    - to:
+        - namespaceSelector: {}
+          podSelector:
+            {{- toYaml .controlPlane.pods | nindent 12 }}
+      ports:
+        {{- toYaml .controlPlane.ports | nindent 8 }}
+    {{- end }}
     {{- with $egress.extraRules }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -48,5 +48,15 @@ spec:
           port: 1
           endPort: 65535
     {{- end }}
+    {{- range include "raftq.meshes" . | fromJsonArray }}
+    {{- with .probes }}
+    # The service mesh gives the kubelet's probes these source addresses, which are not routed between nodes.
+    - from:
+        {{- range . }}
+        - ipBlock:
+            cidr: {{ . | quote }}
+        {{- end }}
+    {{- end }}
+    {{- end }}
 {{- end }}
 {{- end }}

@@ -7,6 +7,7 @@ plugin may ignore NetworkPolicies, or have policies of its own.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from raftq_k8s.cli.doctor.release.mesh import mesh_of
 from raftq_k8s.cli.network_policies import DNS_PORTS, Direction, HostPeer, PodPeer, Policy, PolicyPort, Restriction
 
 GUIDE = "docs/network-policies.md"
@@ -46,9 +47,12 @@ def find_missing_rules(network: Network) -> Iterator[MissingRules]:
         connections: list[str] = []
         for pod in pods:
             restriction = Restriction(network.policies, _as_peer(pod), direction)
-            blocked = [*_blocked_members(restriction, direction, [each for each in pods if each is not pod])]
+            blocked = [*_blocked_members(restriction, direction, pod, [each for each in pods if each is not pod])]
             if direction == "egress":
                 blocked += _blocked_servers(restriction, network.api_server or {})
+                blocked += _blocked_control_plane(restriction, pod)
+            else:
+                blocked += _blocked_probes(restriction, pod)
             if blocked:
                 policies.update(restriction.names)
                 connections += blocked
@@ -57,11 +61,33 @@ def find_missing_rules(network: Network) -> Iterator[MissingRules]:
 
 
 def _blocked_members(
-    restriction: Restriction, direction: Direction, others: Iterable[Mapping[str, Any]]
+    restriction: Restriction, direction: Direction, pod: Mapping[str, Any], others: Iterable[Mapping[str, Any]]
 ) -> Iterator[str]:
     for other in others:
-        if ports := [str(each.number) for each in _ports_of(other) if not restriction.allows(_as_peer(other), each)]:
+        peer, tunnel = _as_peer(other), mesh_of(other).tunnel
+        ports = [str(each.number) for each in _ports_of(other) if not restriction.allows(peer, each)]
+        if tunnel and mesh_of(pod).tunnel:
+            if restriction.allows(peer, tunnel):
+                continue  # the original ports matter only if they are excluded from the mesh
+            ports.append(f"{tunnel.number} (the service mesh's tunnel)")
+        if ports:
             yield f"TCP {' and '.join(ports)} {'to' if direction == 'egress' else 'from'} the other members"
+
+
+def _blocked_control_plane(egress: Restriction, pod: Mapping[str, Any]) -> Iterator[str]:
+    places = PodPeer(), HostPeer()  # a managed control plane is outside the cluster
+    blocked = [port for port in mesh_of(pod).control_plane if not any(egress.allows(each, port) for each in places)]
+    if blocked:
+        yield f"TCP {' and '.join(str(each.number) for each in blocked)} to the service mesh's control plane"
+
+
+def _blocked_probes(ingress: Restriction, pod: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the rule that the probes of an unready pod lack. Some network plugins admit probes without a rule."""
+    conditions = pod.get("status", {}).get("conditions") or ()
+    is_ready = any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
+    _, http = _ports_of(pod)
+    if (address := mesh_of(pod).probe_address) and not is_ready and not ingress.allows(HostPeer(address), http):
+        yield f"the kubelet's probes, which the service mesh sends from {address}"
 
 
 def _blocked_servers(egress: Restriction, api_server: Mapping[str, Any]) -> Iterator[str]:

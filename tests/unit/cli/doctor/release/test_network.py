@@ -90,6 +90,58 @@ def test_numbers_and_names_of_the_ports_come_from_the_pods():
     assert missing(policy(DNS, API, {"ports": [{"port": "api"}]}), pods=pods) == "9400"
 
 
+def with_sidecar(sidecar, kind="containers"):
+    return [each | {"spec": {"containers": []} | {kind: [sidecar]}} for each in WAITING]
+
+
+def in_ambient_mode(pods):
+    annotations = {"ambient.istio.io/redirection": "enabled"}
+    return [each | {"metadata": each["metadata"] | {"annotations": annotations}} for each in pods]
+
+
+ORIGINAL_PORTS = {"ports": [{"port": 7400}, {"port": 7480}]}
+LINKERD = {
+    "name": "linkerd-proxy",
+    "ports": [{"name": "linkerd-admin", "containerPort": 4191}, {"name": "linkerd-proxy", "containerPort": 4143}],
+    "env": [
+        {"name": "LINKERD2_PROXY_DESTINATION_SVC_ADDR", "value": "linkerd-dst-headless.linkerd.svc.:8086"},
+        {"name": "LINKERD2_PROXY_POLICY_SVC_ADDR", "value": "linkerd-policy.linkerd.svc.:8090"},
+        {"name": "LINKERD2_PROXY_IDENTITY_SVC_ADDR", "value": "linkerd-identity-headless.linkerd.svc.:8080"},
+    ],
+}
+
+
+@pytest.mark.parametrize("kind", ["containers", "initContainers"])
+def test_linkerd_needs_its_tunnel_and_its_control_plane(kind):
+    pods = with_sidecar(LINKERD, kind)
+    assert missing(policy(ORIGINAL_PORTS, DNS, API), pods=pods) == "4143 8080 8086 8090"
+    assert missing(policy(kind="Ingress"), pods=pods) == "7400 7480 4143"
+    assert missing(policy({"ports": [{"port": 4143}]}, DNS, API, to_namespace("linkerd")), pods=pods) == ""
+
+
+def test_sidecars_of_istio_need_the_original_ports_and_their_control_plane():
+    pods = with_sidecar({"name": "istio-proxy", "env": [{"name": "CA_ADDR", "value": "istiod.istio-system.svc:15012"}]})
+    assert missing(policy(DNS, API), pods=pods) == "7400 7480 15012"
+    assert missing(policy(ORIGINAL_PORTS, DNS, API, {"ports": [{"port": 15012}]}), pods=pods) == ""
+
+
+def test_ambient_mode_needs_its_tunnel_and_the_address_of_its_probes():
+    pods, members = in_ambient_mode(WAITING), {"from": OWN_PODS}
+    assert missing(policy(members | ORIGINAL_PORTS, kind="Ingress"), pods=pods) == "15008 169.254.7.127"
+    probes = {"from": [{"ipBlock": {"cidr": "169.254.7.127/32"}}]}
+    assert missing(policy(members | {"ports": [{"port": 15008}]}, probes, kind="Ingress"), pods=pods) == ""
+
+
+def test_probes_of_a_ready_pod_need_no_rule():
+    ready = WAITING[0] | {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+    assert missing(policy(kind="Ingress"), pods=in_ambient_mode([ready])) == ""
+
+
+def test_pod_outside_the_mesh_is_reached_on_the_original_ports():
+    pods = [*in_ambient_mode(WAITING[:1]), WAITING[1]]
+    assert missing(policy(ORIGINAL_PORTS, DNS, API), pods=pods) == ""
+
+
 def test_policy_is_blamed_instead_of_dns():
     logs = {f"raftq-{number}": log_markers.DISCOVERY_FAILED for number in range(3)}
     cause, symptom = diagnosed(Network([policy()], WAITING), logs=logs)
