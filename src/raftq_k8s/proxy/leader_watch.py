@@ -201,8 +201,15 @@ class LeaderWatch:
         hosts = (f"[{each}]" if ":" in each else each for each in self._addresses(agent))
         return [f"{self._scheme}://{host}:{agent.rpartition(':')[2]}" for host in hosts]
 
+    def _request(self, agent: str, path: str) -> http.HttpRequest:
+        """Build a request that names a member in `Host`, although it is sent to the member's IP address.
+
+        Istio's sidecar recognizes the destination by this header, and sends plain text to one that it does not know.
+        """
+        return http.HttpRequest("GET", path, headers={} if agent in self._servers else {"Host": agent})
+
     async def _read_stream(self, agent: str, url: str, announced: ControlLoop) -> None:
-        decoder, request = http.EventStreamDecoder(), http.HttpRequest("GET", "/v1/leader/events")
+        decoder, request = http.EventStreamDecoder(), self._request(agent, "/v1/leader/events")
         # The polls notice a silent agent on a clock that omits the proxy's own delays.
         idle_timeout_s = _POLL_BACKSTOP_S if self._needs_confirmation else STREAM_IDLE_TIMEOUT_S
         async with aclosing(self._transport.stream(url, request, idle_timeout_s)) as stream:
@@ -225,7 +232,7 @@ class LeaderWatch:
             await self._poll(agent, url, announced)
 
     async def _poll(self, agent: str, url: str, announced: ControlLoop) -> None:
-        request = self._transport.send(url, http.HttpRequest("GET", "/v1/members"), _POLL_BACKSTOP_S)
+        request = self._transport.send(url, self._request(agent, "/v1/members"), _POLL_BACKSTOP_S)
         response = await run_until_first_ends(request, self._time_out(url))
         polled = decode(_body_of(response), _PolledMembers)
         self._choice.members_reported(agent, polled.members)

@@ -530,6 +530,14 @@ def test_more_ports_reach_an_application_through_the_leader(deployment: Deployme
     assert port not in chart.one("Service", "raftq-headless")["spec"]["ports"]
 
 
+def test_headless_service_lists_each_target_of_the_proxy_once_as_tcp(deployment: Deployment) -> None:
+    ports = [{"name": f"proxy-{n}", "port": 9000 + n, "targetPort": each} for n, each in enumerate([8080, 5432, 8080])]
+    headless = deployment.template(proxy={"ports": ports}).one("Service", "raftq-headless")["spec"]["ports"]
+    assert headless[2:] == [
+        {"name": f"tcp-{each}", "port": each, "targetPort": each, "appProtocol": "tcp"} for each in (8080, 5432)
+    ]
+
+
 def test_leader_writes_the_ports_in_the_pod_into_its_slice(deployment: Deployment) -> None:
     application = {"name": "application", "image": "x", "ports": [{"name": "sql", "containerPort": 5432}]}
     ports = [

@@ -31,14 +31,17 @@ async def world(monkeypatch, tmp_path, follows_held_label):
     world.destination, world.events, world.token, world.token_file, port = None, [], "first", tmp_path / "token", 0
     world.token_file.write_text(world.token)
     world.dns_error, world.holder, world.stall_s, world.published = socket.EAI_AGAIN, None, 0, []
+    world.requests = set()
     for name in ("POLL_INTERVAL_S", "RETRY_DELAY_S", "LOOKUP_INTERVAL_S", "TICK_S"):
         monkeypatch.setattr(leader_watch, name, 0.02)
     monkeypatch.setattr(leader_watch, "POLL_TIMEOUT_S", 0.5)
 
     async def respond(request):
+        address = request.transport.get_extra_info("sockname")[0]
+        world.requests.add((address, request.headers["Host"].removesuffix(f":{port}"), request.path))
         if request.headers["Authorization"] != f"Bearer {world.token}":
             return web.Response(status=401)
-        if request.url.host in world.frozen or request.path != "/v1/members":
+        if address in world.frozen or request.path != "/v1/members":
             await asyncio.Event().wait()
         stall_s, world.stall_s = world.stall_s, 0
         time.sleep(stall_s)  # noqa: ASYNC251 - the proxy shares this event loop
@@ -87,6 +90,12 @@ async def test_other_agent_is_followed_while_the_given_one_is_frozen_and_dns_is_
     await until(lambda: world.failed_lookups > 4)
     world.leader, world.term = "b", 2
     await forwards_to(world, "b", B)
+
+
+async def test_member_is_reached_by_address_and_named_in_the_host_header(world):
+    await until(lambda: len({path for address, _, path in world.requests if address == B}) == 2, "both requests to b")
+    assert {host for address, host, _ in world.requests if address == B} == {"b"}
+    assert (A, A, "/v1/members") in world.requests
 
 
 @pytest.mark.parametrize("follows_held_label", [True])

@@ -24,6 +24,16 @@ spec:
       port: 7480
       targetPort: http
       appProtocol: {{ include "raftq.appProtocol" . }}
+    {{- $targets := list }}
+    {{- range .Values.proxy.ports }}{{ $targets = append $targets (int .targetPort) }}{{ end }}
+    {{- range uniq $targets }}
+    # The proxies connect to this port by IP address. Istio's sidecars use mutual TLS for such a connection only if a
+    # headless Service has the port, and does not declare it as HTTP.
+    - name: tcp-{{ . }}
+      port: {{ . }}
+      targetPort: {{ . }}
+      appProtocol: tcp
+    {{- end }}
 ---
 # Routes to any ready pod. The agent in that pod handles the request or forwards it to the leader.
 apiVersion: v1
