@@ -25,8 +25,8 @@ from raftq_k8s.api import problems, spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, encode_json, redirect_if_asked, route, stream_response
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.api.transactions import MAX_INTEGER, MAX_KEY_BYTES, DocumentWriter, key_too_long
-from raftq_k8s.node.errors import NoLeader
+from raftq_k8s.api.transactions import MAX_INTEGER, DocumentWriter
+from raftq_k8s.node.errors import KeyTooLong, NoLeader
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import NO_INDEX
 from raftq_k8s.state import commands
@@ -43,7 +43,11 @@ _ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
 _WRITTEN = spec.fields(revision=spec.NUMBER)
 _KEY_IN_PATH = spec.parameter(
-    "path", "key", spec.KEY, "name of the key, which is the rest of the path and may contain slashes"
+    "path",
+    "key",
+    spec.KEY,
+    "name of the key, which is the rest of the path and may contain slashes; a longer key is accepted if an earlier "
+    "release has stored it",
 )
 _CONSISTENCY = spec.parameter(
     "query",
@@ -94,8 +98,7 @@ _WRITE_RESPONSES = (
     )
     | spec.REDIRECTED
 )
-_LONG_KEY = {414: "the key is too long"}
-_KEY_PROBLEMS = {404: "the key does not exist", **_LONG_KEY}
+_KEY_PROBLEMS = {404: "the key does not exist", 414: spec.NEVER_RETURNED}
 
 
 class DataApi:
@@ -136,7 +139,7 @@ class DataApi:
         "PUT /v1/data/{key}",
         Access.WRITE,
         _WRITE_RESPONSES,
-        spec.WRITE_PROBLEMS | _LONG_KEY,
+        spec.WRITE_PROBLEMS | {414: "the key is new and too long"},
         (_KEY_IN_PATH, *_WRITE),
         spec.body(spec.ANY),
     )
@@ -149,7 +152,10 @@ class DataApi:
             value = validate_value(body)
         except InvalidJson as error:
             raise problems.not_json(error) from None
-        return await self._write(request, key, commands.PutKey(key, value))
+        try:
+            return await self._write(request, key, commands.PutKey(key, value))
+        except KeyTooLong as error:
+            raise problems.key_too_long(error, 414) from None
 
     @route(
         "DELETE /v1/data/{key}",
@@ -290,19 +296,17 @@ class DataApi:
 def key_of(request: web.BaseRequest) -> str:
     """Return the key: everything in the path after `/v1/data/`, percent-decoded.
 
-    `a/b` and `a%2Fb` are the same key, and dots have no special meaning. Raise `Problem` if the key is empty, too long
-    or not UTF-8.
+    `a/b` and `a%2Fb` are the same key, and dots have no special meaning. Raise `Problem` if the key is empty or not
+    UTF-8.
     """
     raw = request.rel_url.raw_path.split("/", 3)[3]
     if not raw:
         raise Problem(
             400, "bad-key", "Invalid key", "the key must not be empty; to access the whole document, use /v1/data"
         )
-    if "%" not in raw and raw.isascii() and len(raw) <= MAX_KEY_BYTES:
+    if "%" not in raw and raw.isascii():
         return raw
     encoded = unquote_to_bytes(raw.encode("utf-8", "surrogateescape"))
-    if len(encoded) > MAX_KEY_BYTES:
-        raise key_too_long(414)
     try:
         return encoded.decode()
     except UnicodeDecodeError:

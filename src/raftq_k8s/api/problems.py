@@ -122,6 +122,10 @@ def no_such_key(headers: Mapping[str, str], members: Mapping[str, object] | None
     return Problem(404, "no-such-key", "No such key", "the document has no such key", headers=headers, members=members)
 
 
+def key_too_long(error: errors.KeyTooLong, status: int) -> Problem:
+    return Problem(status, "key-too-long", "Key too long", f"{error}; nothing was done")
+
+
 def from_error(error: Exception) -> Problem:
     """Convert an exception raised by `Raftq` to an HTTP error. An unexpected exception becomes status 500."""
     match error:
@@ -136,6 +140,8 @@ def from_error(error: Exception) -> Problem:
         case errors.TooLarge():
             detail = "the write is too large to replicate: send less data in each request; nothing was done"
             return Problem(413, "value-too-large", "Value too large", detail)
+        case errors.KeyTooLong():
+            return key_too_long(error, 422)
         case errors.VolumeFull():
             detail = (
                 "the leader's disk is full, or too few voters have free disk space to form a quorum; nothing was "

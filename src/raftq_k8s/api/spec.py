@@ -5,6 +5,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
+from raftq_k8s.state.key_limit import MAX_KEY_BYTES
+
 Json: TypeAlias = dict[str, Any]
 Schema: TypeAlias = Json | type[msgspec.Struct]
 
@@ -59,7 +61,9 @@ ANY: Json = {}
 TEXT: Json = {"type": "string"}
 NUMBER: Json = {"type": "integer", "minimum": 0, "maximum": (1 << 63) - 1}
 TEXT_OR_NULL: Json = {"type": ["string", "null"]}
-KEY: Json = {"type": "string", "minLength": 1, "maxLength": 512}
+KEY: Json = {"type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES}
+STORED_KEY: Json = {"type": "string", "minLength": 1}
+"""A key that an earlier release has stored may exceed the limit."""
 REDIRECT = parameter(
     "query",
     "redirect",
@@ -80,19 +84,20 @@ REDIRECTED: dict[int, Json] = {
         "headers": {"Location": {"description": "URL of the same request at the leader", "schema": TEXT}},
     }
 }
+NEVER_RETURNED = "never returned; listed only for compatibility with earlier versions of this API description"
 SEQUENCE_REUSED = "this Idempotency-Key was already used for a different write"
 WRITE_PROBLEMS = {
-    404: "never returned; listed only for compatibility with earlier versions of this API description",
+    404: NEVER_RETURNED,
     409: "the write conflicts with the current state, for example because its session has expired or the document is "
     "not a JSON object",
     412: "a precondition was not met; nothing was changed",
-    422: SEQUENCE_REUSED,
+    422: f"a new key is too long, or {SEQUENCE_REUSED}",
     507: (
         "the document would exceed its size limit, the leader's disk is full, or too few voters have free disk space "
         "to form a quorum; nothing was changed"
     ),
 }
-INVALID_WRITE = {422: f"the request body is invalid, or {SEQUENCE_REUSED}"}
+INVALID_WRITE = {422: f"the request body is invalid, {WRITE_PROBLEMS[422]}"}
 EXPENSIVE_PATCH = {413: "the request body is too large, or the objects that a patch would merge are too large"}
 REFUSED = {409: "the agent refused the request for the reason given in `detail`; nothing was done"}
 PLAIN = response(TEXT, content_type="text/plain")

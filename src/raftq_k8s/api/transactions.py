@@ -33,7 +33,6 @@ from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_v
 from raftq_k8s.state.sessions import KEPT_REPLIES, SESSION_TIMEOUT_MS
 from raftq_k8s.util.text_input import to_utf8
 
-MAX_KEY_BYTES = 512
 MAX_INTEGER = (1 << 63) - 1
 IDEMPOTENCY_KEY = "Idempotency-Key"
 
@@ -114,7 +113,7 @@ _TRANSACTION: spec.Json = {
             "maxItems": MAX_TRANSACTION_SIZE,
             "items": {
                 "type": "object",
-                "properties": {"key": spec.KEY, "revision": spec.NUMBER, "exists": {"type": "boolean"}},
+                "properties": {"key": spec.STORED_KEY, "revision": spec.NUMBER, "exists": {"type": "boolean"}},
                 "oneOf": [{"required": ["revision"]}, {"required": ["key", "exists"]}],
                 "additionalProperties": False,
             },
@@ -125,7 +124,7 @@ _TRANSACTION: spec.Json = {
             "items": {
                 "oneOf": [
                     spec.only_fields(put=spec.KEY, value=spec.ANY),
-                    spec.only_fields(delete=spec.KEY),
+                    spec.only_fields(delete=spec.STORED_KEY),
                     spec.only_fields(patch=spec.ANY),
                     spec.only_fields(replace=spec.ANY),
                 ]
@@ -284,12 +283,6 @@ def _operation(body: OperationBody) -> commands.Operation:
 def _check_key(key: str) -> None:
     if not key:
         raise Problem(422, "bad-key", "Invalid key", "the key must not be empty")
-    if len(key.encode()) > MAX_KEY_BYTES:
-        raise key_too_long(422)
-
-
-def key_too_long(status: int) -> Problem:
-    return Problem(status, "key-too-long", "Key too long", f"the key must not be longer than {MAX_KEY_BYTES} bytes")
 
 
 def header_value(text: str) -> str:

@@ -25,6 +25,7 @@ from raftq_k8s.models.node import Failover
 from raftq_k8s.models.services import ServiceList
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S
 from raftq_k8s.state.json_text import encode_value
+from raftq_k8s.state.key_limit import MAX_KEY_BYTES
 from raftq_k8s.util.renamed import deprecated_aliases
 from raftq_k8s.util.text_input import trim
 
@@ -109,6 +110,8 @@ class Client(WriteMethods):
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> Value | None:
         """Return the value of a key with its revision, or `None` if the key does not exist."""
+        if not http.fits_in_url(key):
+            return (await self.keys(key[:MAX_KEY_BYTES], consistency=consistency)).keys.get(key)
         try:
             response = await self._read(key_path(key), consistency=consistency)
         except RequestRejected as error:

@@ -25,6 +25,8 @@ from raftq_k8s.util.text_input import read_text, trim
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 DEFAULT_ENDPOINT = "http://127.0.0.1:7480"
+_MAX_PATH_LENGTH = 8000
+"""An agent limits the whole request line to 8,190 bytes."""
 DATA_PATH = "/v1/data"
 UPLOAD_PATH = "/v1/upload"
 SERVICE_ACCOUNT_HEADER = "Raftq-Service-Account-Token"
@@ -364,6 +366,11 @@ def key_path(key: str) -> str:
         return f"{DATA_PATH}/{path_segment(key)}"
     except UnicodeEncodeError:
         raise ValueError(f"the key {key!r} is not valid Unicode") from None
+
+
+def fits_in_url(key: str) -> bool:
+    """Return whether agents accept the URL of a key. Earlier releases could store longer keys. Raises `ValueError`."""
+    return len(key_path(key)) <= _MAX_PATH_LENGTH
 
 
 def path_segment(text: str) -> str:

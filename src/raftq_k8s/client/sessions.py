@@ -19,7 +19,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from raftq_k8s.client.errors import ClientError, InvalidResponse, RequestRejected
-from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse, key_path
+from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse, fits_in_url, key_path
 from raftq_k8s.client.models import TransactionResult, WriteResult, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety
 from raftq_k8s.client.shared_transport import LoopIdentity, current_loop
@@ -109,6 +109,9 @@ class WriteMethods(ABC):
 
     async def delete(self, key: str, *, if_revision: ExpectedRevision = None) -> bool:
         """Delete a key. Returns whether the key existed."""
+        if not fits_in_url(key):
+            conditions = [] if if_revision is None else [Condition(key, if_revision)]
+            return (await self.transact([Delete(key)], conditions)).existed[0]
         try:
             await self.send(HttpRequest("DELETE", key_path(key), headers=_key_condition_headers(if_revision)))
         except RequestRejected as error:

@@ -45,6 +45,7 @@ from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Index, Instant, MemberId, Term
 from raftq_k8s.state import commands
 from raftq_k8s.state.json_text import InvalidJson, encode_value, validate_document
+from raftq_k8s.state.key_limit import find_new_long_key
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.persist_agent import PersistAgentVolume
 from raftq_k8s.storage.volume import Volume
@@ -321,8 +322,8 @@ class Raftq:
     ) -> errors.SubmitResult:
         """Submit a command to the leader, wait until it is committed, and return its result.
 
-        JSON values in the command must be valid UTF-8 JSON without surrounding whitespace. If `only_in` is set, the
-        command is accepted only if this node is the leader in that term.
+        JSON values in the command must be valid UTF-8 JSON without surrounding whitespace, and a new key must not
+        exceed 512 bytes. If `only_in` is set, the command is accepted only if this node is the leader in that term.
 
         Raises `NoLeader`, `Overloaded`, `TooLarge`, `VolumeFull`, `BadMessage` or `NotStarted` if this call had no
         effect. Raises `OutcomeUnknown` if it may have had one, for example after `timeout_s` seconds without a result.
@@ -339,6 +340,12 @@ class Raftq:
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise arguments.invalid("command", command, _EXPECTED_COMMAND) from error
         running = self._running or errors.raise_not_started()
+        if find_new_long_key(encoded, self.state.document) is not None:
+            began = self._clock()
+            await self.read(timeout_s)  # the key may be stored, although this node has not applied it yet
+            if (key := find_new_long_key(encoded, self.state.document)) is not None:
+                raise errors.KeyTooLong(key)
+            timeout_s = max(0.0, timeout_s - (self._clock() - began) / 1000.0)
         token, deadline, outcome = running.new_call(timeout_s, ProposalUnknown())
         running.submit(Proposal(token, encoded, deadline, only_in))
         try:

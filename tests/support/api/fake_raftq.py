@@ -19,6 +19,7 @@ from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
+from raftq_k8s.node.errors import KeyTooLong
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.raft.membership import ConfigurationChange
@@ -26,6 +27,7 @@ from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Command
+from raftq_k8s.state.key_limit import find_new_long_key
 from raftq_k8s.state.machine import StateMachine
 
 ME = MemberId("raftq-0")
@@ -146,6 +148,8 @@ class FakeRaftq:
         return result
 
     async def submit(self, command: Command, timeout_s: float) -> Any:
+        if (key := find_new_long_key(commands.encode(command), self.state.document)) is not None:
+            raise KeyTooLong(key)
         self.submitted.append(command)
         await asyncio.sleep(0)
         if self.error is not None:

@@ -96,7 +96,7 @@ async def test_key_is_the_percent_decoded_rest_of_the_path(
     assert json.loads(raftq.state.document.whole()[0]) == {key: 1}
 
 
-@pytest.mark.parametrize(("path", "status"), [("", 400), ("%FF", 400), ("%ED%A0%80", 400), ("x" * 513, 414)])
+@pytest.mark.parametrize(("path", "status"), [("", 400), ("%FF", 400), ("%ED%A0%80", 400)])
 async def test_invalid_keys_are_refused(http: ClientSession, raftq: FakeRaftq, path: str, status: int) -> None:
     url = URL(f"{http._base_url}/v1/data/{path}".replace("//v1", "/v1"), encoded=True)
     for method in "GET", "PUT", "DELETE":

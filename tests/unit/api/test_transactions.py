@@ -191,7 +191,7 @@ async def test_invalid_json_is_refused(http: ClientSession, raftq: FakeRaftq, bo
         {"do": [{"drop": "a"}]},
         {"do": [], "else": []},
         {"do": [{"delete": ""}]},
-        {"do": [{"delete": "é" * 257}]},
+        {"do": [{"put": "é" * 257, "value": 1}]},
         {"do": [], "if": [{"key": "a"}]},
         {"do": [], "if": [{"key": "a", "revision": 1, "exists": True}]},
         {"do": [], "if": [{"key": "a", "revision": -1}]},

@@ -107,6 +107,16 @@ async def test_backup_starts_a_cluster_above_its_term_and_index(reopened: Callab
     await raft.destroy()
 
 
+async def test_backup_with_a_key_above_the_limit_is_restored(reopened: Callable[[], Volume], tmp_path: Path) -> None:
+    file = tmp_path / "saved"
+    file.write_bytes(backup(HEADING, b'{"%s":1}' % (b"k" * 5120)))
+    await asyncio.to_thread(start_from_backup, reopened(), *read_backup(file), NEW)
+    raft = await started(reopened())
+    await raft.dispatch("replicateData", raft.get_data() | {"colour": "blue"})
+    assert raft.get_data() == {"k" * 5120: 1, "colour": "blue"}
+    await raft.destroy()
+
+
 def paused_state() -> StateMachine:
     state = StateMachine()
     state.apply(Index(69), encode(PauseCluster("before the maintenance")))
