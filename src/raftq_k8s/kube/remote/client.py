@@ -60,14 +60,9 @@ class RemoteClient(KubeApi):
                     "the kubeconfig's tls-server-name is not supported with a SOCKS proxy; if the command needs only "
                     "the agents, run kubectl port-forward to an agent pod, and pass the local address to --server"
                 )
-            import aiohttp_socks  # installed by the pip extra `kubectl`
+            from raftq_k8s.kube.remote import socks  # needs the pip extra `kubectl`
 
-            host, port, login = self._proxy.host, self._proxy.port or 1080, (self._proxy.user, self._proxy.password)
-            self._connector = lambda: aiohttp_socks.ProxyConnector(
-                host or "", port, aiohttp_socks.ProxyType.SOCKS5, *login, rdns=True, limit=0
-            )
-            errors = aiohttp_socks.ProxyError, aiohttp_socks.ProxyConnectionError, aiohttp_socks.ProxyTimeoutError
-            self._socks_errors = errors
+            self._connector, self._socks_errors = partial(socks.create_connector, self._proxy), socks.ERRORS
         is_private = self._server.scheme == "https" or is_loopback(self._server.host or "")
         self._credentials = UserCredentials(access if is_private else msgspec.structs.replace(access, user=User()))
 

@@ -12,8 +12,9 @@ import subprocess
 import sys
 import tempfile
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote
@@ -24,7 +25,8 @@ from aiohttp import encode_basic_auth
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.api_certificate import create_context
 from raftq_k8s.kube.errors import KubeconfigUnusable
-from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, Plugin, User
+from raftq_k8s.kube.remote.kubeconfig import AuthProvider, Cluster, ClusterAccess, Plugin, User, UserEntry
+from raftq_k8s.kube.remote.oidc import OidcLogin
 
 _PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 """Name of the kubeconfig cluster extension that holds configuration for the credential plugin."""
@@ -55,7 +57,7 @@ class UserCredentials:
         self._asking = asyncio.Lock()
         self._issued: _Issued | None = None
         self._tls: ssl.SSLContext | None = None
-        self._provider: Callable[[], str] | None = None
+        self._provider: Callable[[], Awaitable[str]] | None = None
 
     async def identify(self) -> RequestIdentity:
         """Return the headers and the TLS context that authenticate a request to the Kubernetes API.
@@ -68,11 +70,11 @@ class UserCredentials:
             if user.exec is not None and not is_known and self._has_expired():
                 self._issued = await asyncio.to_thread(_run_plugin, user.exec, self._access.cluster)
                 self._tls = None
-            if user.auth_provider is not None and self._provider is None:
-                self._provider = await asyncio.to_thread(_load_auth_provider, self._access)
+            if user.auth_provider is not None and not is_known and self._provider is None:
+                self._provider = await asyncio.to_thread(_load_auth_provider, user.auth_provider, self._access.entry)
             if self._tls is None:
                 self._tls = _create_tls(self._access.cluster, user, self._issued or _Issued())
-            authorization = await asyncio.to_thread(self._provider) if self._provider else self._authorization()
+            authorization = f"Bearer {await self._provider()}" if self._provider else self._authorization()
         headers = _impersonation(user)
         if authorization:
             headers.append(("Authorization", authorization))
@@ -228,23 +230,36 @@ def _describe_cluster(cluster: Cluster) -> dict[str, Any]:
     return {name: value for name, value in described.items() if value}
 
 
-def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
-    """Load the kubeconfig user's `auth-provider`. Return a function that produces the current Authorization header.
+def _load_auth_provider(provider: AuthProvider, entry: UserEntry | None) -> Callable[[], Awaitable[str]]:
+    """Return a function that produces the current token of a user's `auth-provider`. Raises `KubeconfigUnusable`."""
+    assert entry is not None  # only a kubeconfig file can define a provider
+    if provider.name == "oidc":
+        return OidcLogin(provider, entry).token
+    return partial(asyncio.to_thread, _legacy_provider_token, msgspec.to_builtins(provider))
 
-    The `kubernetes` package refreshes OpenID Connect tokens and stores them in the kubeconfig. Raises
-    `KubeconfigUnusable`.
+
+def _legacy_provider_token(provider: dict[str, Any]) -> str:
+    """Return the token of a provider that kubectl no longer has, such as `gcp`. Raises `KubeconfigUnusable`.
+
+    The `kubernetes` package gets only this provider, so that it cannot choose another user. It keeps a refreshed token
+    in `provider`.
     """
     from kubernetes.client import Configuration
-    from kubernetes.config import load_kube_config
+    from kubernetes.config import load_kube_config_from_dict
 
-    name = (access.user.auth_provider or {}).get("name")
+    kubeconfig = {
+        "contexts": [{"name": "only", "context": {"cluster": "only", "user": "only"}}],
+        "clusters": [{"name": "only", "cluster": {}}],
+        "users": [{"name": "only", "user": {"auth-provider": provider}}],
+    }
+    name = provider["name"]
     configuration: Any = Configuration()
     try:
-        load_kube_config(os.pathsep.join(access.files), access.context, configuration)
+        load_kube_config_from_dict(kubeconfig, "only", configuration, persist_config=False)
     except Exception as error:  # several libraries raise errors here, and some of them quote the user's secrets
         raise KubeconfigUnusable(f"the kubeconfig's auth-provider {name} failed: {type(error).__name__}") from None
     if "BearerToken" not in configuration.api_key:
         raise KubeconfigUnusable(
             f"the kubeconfig's auth-provider {name} returned no token; use an exec credential plugin instead"
         )
-    return lambda: str(configuration.get_api_key_with_prefix("BearerToken"))
+    return str(configuration.api_key["BearerToken"]).removeprefix("Bearer ")

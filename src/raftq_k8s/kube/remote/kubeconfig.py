@@ -2,7 +2,7 @@
 
 KUBECONFIG is a list of files. Missing and empty files are ignored. If several files define the same entry or a current
 context, the first file wins. Relative paths are resolved against the directory of the file that contains them. In a
-pod, the service account is used if no file selects a cluster.
+pod, the service account is used if no file selects a cluster and no user is requested.
 """
 
 import os
@@ -16,6 +16,7 @@ import yaml
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import SERVICE_ACCOUNT, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeconfigUnusable
+from raftq_k8s.kube.yaml_text import as_yaml
 
 _DEFAULT_FILE = "~/.kube/config"
 
@@ -61,6 +62,11 @@ class Plugin(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     provide_cluster_info: bool = False
 
 
+class AuthProvider(msgspec.Struct, frozen=True):
+    name: str = ""
+    config: dict[str, Any] = {}
+
+
 class User(msgspec.Struct, frozen=True, kw_only=True, rename="kebab"):
     token: str = ""
     token_file: str = msgspec.field(default="", name="tokenFile")
@@ -71,7 +77,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, rename="kebab"):
     client_key: str = ""
     client_key_data: str = ""
     exec: Plugin | None = None
-    auth_provider: dict[str, Any] | None = None
+    auth_provider: AuthProvider | None = None
     impersonate: str = msgspec.field(default="", name="as")
     impersonate_uid: str = msgspec.field(default="", name="as-uid")
     impersonate_groups: tuple[str, ...] = msgspec.field(default=(), name="as-groups")
@@ -106,6 +112,13 @@ class _KubeconfigFile(msgspec.Struct, frozen=True, rename="kebab"):
     contexts: tuple[_NamedContext, ...] = ()
 
 
+class UserEntry(msgspec.Struct, frozen=True):
+    """The name of a user, and the first kubeconfig file that defines this name."""
+
+    name: str
+    file: Path
+
+
 class ClusterAccess(msgspec.Struct, frozen=True):
     """The Kubernetes cluster, user and namespace to use for API requests.
 
@@ -115,14 +128,13 @@ class ClusterAccess(msgspec.Struct, frozen=True):
     cluster: Cluster
     user: User
     namespace: str
-    context: str = ""
-    files: tuple[str, ...] = ()
-    """Paths of the non-empty kubeconfig files that were read."""
+    entry: UserEntry | None = None
+    """Where `user` is stored. It is `None` for a service account, and if the context names no user."""
 
 
 def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
     """Return the cluster, user and namespace that the kubeconfig and `options` select. Raises `KubeconfigUnusable`."""
-    account = _service_account(options)
+    account = None if options.user else _service_account(options)  # never stand in for the requested user
     files = _read_files(options.kubeconfig, is_needed=account is None)
     contexts = _first_of_each_name((each.name, each.context) for file in files.values() for each in file.contexts)
     name = options.context or next((file.current_context for file in files.values() if file.current_context), "")
@@ -139,9 +151,37 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
         _choose("cluster", options.cluster or context.cluster, clusters),
         _impersonate(_choose("user", user, users) if user else User(), options),
         options.namespace or context.namespace or "default",
-        name,
-        tuple(map(str, files)),
+        next((UserEntry(user, path) for path, file in files.items() for each in file.users if each.name == user), None),
     )
+
+
+def read_user(entry: UserEntry) -> User:
+    """Read a user from its file again. Raises `KubeconfigUnusable`."""
+    file = _read_file(entry.file) or _KubeconfigFile()
+    return _choose("user", entry.name, _first_of_each_name((each.name, each.user) for each in file.users))
+
+
+def update_auth_provider(entry: UserEntry, changes: Mapping[str, str]) -> None:
+    """Save `changes` in the configuration of a user's `auth-provider`. Raises `KubeconfigUnusable`.
+
+    Like kubectl, this drops comments, and writes in place, so that the file keeps its owner, mode, links and mounts.
+    """
+    problem = f"cannot save the refreshed token of the user {entry.name} in {entry.file}"
+    try:
+        with entry.file.open("r+b") as file:
+            contents = yaml.load(file.read(), _Loader)
+            named = next(each for each in contents["users"] if each and each.get("name") == entry.name)
+            provider = named["user"]["auth-provider"]
+            # Change copies, because other users may share these objects through YAML aliases.
+            named["user"] = named["user"] | {"auth-provider": provider | {"config": provider["config"] | dict(changes)}}
+            text = as_yaml(contents) + "\n"
+            file.seek(0)
+            file.write(text.encode())
+            file.truncate()
+    except OSError as error:
+        raise KubeconfigUnusable(f"{problem}: {error.strerror}") from error
+    except (yaml.YAMLError, LookupError, TypeError, AttributeError, StopIteration):
+        raise KubeconfigUnusable(f"{problem}: the file has changed in the meantime; log in again") from None
 
 
 def _read_files(only: str, *, is_needed: bool) -> dict[Path, _KubeconfigFile]:

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.credentials import UserCredentials
-from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, Plugin, User
+from raftq_k8s.kube.remote.kubeconfig import AuthProvider, Cluster, ClusterAccess, Plugin, User, UserEntry
 from tests.support.kube.cluster_authority import ClusterAuthority
 
 VERSION = "client.authentication.k8s.io/v1"
@@ -127,21 +127,14 @@ async def test_line_break_in_a_token_is_explained(snapshot):
     assert "geheim" not in str(raised.value)
 
 
-async def test_token_of_openid_connect_is_sent(tmp_path, monkeypatch):
-    claims = b64encode(b'{"exp": 4070908800}').decode().rstrip("=")
-    provider = {"name": "oidc", "config": {"id-token": f"e30.{claims}.c2ln"}}
-    file = tmp_path / "config"
-    file.write_text(
-        json.dumps(
-            {
-                "clusters": [{"name": "c", "cluster": {"server": "https://api"}}],
-                "contexts": [{"name": "x", "context": {"cluster": "c", "user": "me"}}],
-                "users": [{"name": "me", "user": {"auth-provider": provider}}],
-            }
-        )
-    )
-    access = ClusterAccess(Cluster(), User(auth_provider=provider), "shop", "x", (str(file),))
-    assert await authorization(UserCredentials(access)) == f"Bearer e30.{claims}.c2ln"
+async def test_legacy_provider_is_asked_once_while_its_token_is_valid(tmp_path):
+    issued = json.dumps({"credential": {"access_token": "of-gcloud", "token_expiry": "2099-01-01T00:00:00Z"}})
+    command = tmp_path / "gcloud"
+    command.write_text(f"#!/bin/sh\necho '{issued}'\nrm {command}\n")
+    command.chmod(0o700)
+    user = User(auth_provider=AuthProvider("gcp", {"cmd-path": str(command)}))
+    credentials = UserCredentials(ClusterAccess(Cluster(), user, "shop", UserEntry("me", tmp_path / "config")))
+    assert [await authorization(credentials) for _ in range(2)] == ["Bearer of-gcloud"] * 2
 
 
 async def test_verification_can_be_switched_off():

@@ -101,6 +101,15 @@ def test_pod_without_a_kubeconfig_uses_its_service_account(tmp_path):
 
 
 @pytest.mark.usefixtures("pod")
+def test_service_account_does_not_stand_in_for_the_requested_user(write):
+    with pytest.raises(KubeconfigUnusable):
+        read_kubeconfig(ClusterOptions(user="viewer"))
+    write(".kube/config", contents("viewer"))
+    with pytest.raises(KubeconfigUnusable, match="--context"):
+        read_kubeconfig(ClusterOptions(user="viewer"))
+
+
+@pytest.mark.usefixtures("pod")
 def test_kubeconfig_comes_before_the_service_account(write):
     write(".kube/config", contents("here", **{"current-context": "here"}))
     assert read_kubeconfig(ClusterOptions()).cluster.server == "https://here"
