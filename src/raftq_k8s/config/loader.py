@@ -33,6 +33,8 @@ from raftq_k8s.util.text_input import read_text, suggest, trim
 PREFIX = "RAFTQ_"
 CONFIG = "RAFTQ_CONFIG"
 _HELP_WIDTH = 100
+_MAX_NESTING = 10
+"""No setting takes an array or a table. Up to this depth, the error message still shows the setting and its value."""
 _OTHER_VARIABLES = frozenset(
     {
         CONFIG,
@@ -229,10 +231,25 @@ def _from_file(path: Path) -> dict[str, Any]:
         raise ConfigError(f"cannot read the settings file {path}: {error.strerror}") from error
     except ValueError as error:
         raise ConfigError(f"settings file {path} is not valid TOML: {error}") from error
+    except RecursionError:
+        table = None
+    if table is None or _is_nested_deeper(table, _MAX_NESTING):
+        raise ConfigError(
+            f"settings file {path} nests arrays or tables more than {_MAX_NESTING} levels deep; give each setting a "
+            "single string or number"
+        )
     for key in table:
         if key not in _readable_settings():
             raise ConfigError(f"settings file {path}: unknown setting {key}{suggest(key, all_settings())}")
     return _converted({f"settings file {path}: {key}": (key, value) for key, value in table.items()})
+
+
+def _is_nested_deeper(value: object, levels: int) -> bool:
+    """Return whether `value` contains more than `levels` levels of arrays and tables, not counting itself."""
+    if not isinstance(value, dict | list):
+        return False
+    inner = value.values() if isinstance(value, dict) else value
+    return levels < 0 or any(_is_nested_deeper(each, levels - 1) for each in inner)
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:

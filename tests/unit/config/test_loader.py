@@ -216,3 +216,25 @@ def test_time_limit_is_a_number_or_unlimited(text, value):
 def test_invalid_time_limit_is_rejected_with_both_forms(text):
     with pytest.raises(ConfigError, match=r"RAFTQ_LABEL_HOLD_S.*number.*unlimited"):
         load_config([], {"RAFTQ_LABEL_HOLD_S": text})
+
+
+NESTINGS = {
+    "arrays": lambda depth: "data = " + "[" * depth + "]" * depth,
+    "inline tables": lambda depth: "data = " + "{a = " * depth + "1" + "}" * depth,
+    "dotted keys": lambda depth: "data" + ".a" * depth + " = 1",
+    "headers": lambda depth: "[data" + ".a" * (depth - 1) + "]",
+}
+
+
+@pytest.mark.parametrize("kind", NESTINGS)
+def test_nesting_of_the_file_is_limited(config, kind):
+    messages = []
+    for depth in 10, 11, 1000:
+        with pytest.raises(ConfigError) as refusal:
+            load_config(["--config", config(NESTINGS[kind](depth))], {})
+        messages.append(str(refusal.value))
+    within, beyond, far_beyond = messages
+    assert ": data: " in within
+    assert beyond == far_beyond
+    assert " 10 " in beyond
+    assert "\n" not in beyond
