@@ -32,7 +32,7 @@ from aiohttp import web
 
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import split_lines
 
 TOKEN_CHECK_INTERVAL_S = 1.0
 _MAX_TOKEN_FILE_BYTES = 64 << 10
@@ -244,8 +244,8 @@ def _read_digests(path: Path) -> tuple[bytes, ...]:
     Digests all have the same length, so the time of a comparison reveals nothing about a token.
     """
     with path.open("rb") as file:
-        lines = to_utf8(file.read(_MAX_TOKEN_FILE_BYTES)).splitlines()
-    digests = tuple(sha256(line.strip()).digest() for line in lines if line.strip())
+        lines = split_lines(file.read(_MAX_TOKEN_FILE_BYTES))
+    digests = tuple(sha256(line).digest() for line in lines)
     if not digests:
         raise ValueError("the file contains no token")
     return digests

@@ -33,7 +33,7 @@ from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.release import release
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import split_lines
 
 _TIMEOUT_S = 3.0
 _MIN_SECRET_LENGTH = 8
@@ -238,7 +238,7 @@ def find_secrets(token_file: Path | None) -> set[str]:
     words = set(os.environ.get("RAFTQ_TOKEN", "").split())
     for file in filter(None, files):
         with contextlib.suppress(OSError):
-            words |= set(to_utf8(file.read_bytes()).decode(errors="replace").split())
+            words |= set(b" ".join(split_lines(file.read_bytes())).decode(errors="replace").split())
     return {word for word in words if len(word) >= _MIN_SECRET_LENGTH and "-----" not in word}
 
 

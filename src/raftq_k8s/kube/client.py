@@ -43,6 +43,7 @@ from raftq_k8s.kube.verbs import KubeApi, KubeRequest
 from raftq_k8s.kube.watch_events import WatchEvent, WatchFailed, read_events
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.text_input import read_text, trim
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -297,7 +298,7 @@ def create_api_socket(address: aiohttp.AddrInfoType, probes: Mapping[int, int] =
 
 def _token(path: Path) -> ReloadingFile[str]:
     def load() -> str:
-        token = path.read_text().strip()
+        token = trim(read_text(path))
         if not all("!" <= letter <= "~" for letter in token):
             raise ValueError("the token contains characters that are not allowed in an HTTP header")
         return token

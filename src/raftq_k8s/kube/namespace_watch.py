@@ -27,6 +27,7 @@ from raftq_k8s.kube.api_certificate import TlsOption, api_tls
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, create_api_socket
 from raftq_k8s.kube.resources import Resource
 from raftq_k8s.util.control_loop import ControlLoop
+from raftq_k8s.util.text_input import read_text, trim
 
 if TYPE_CHECKING:
     import kopf
@@ -249,7 +250,7 @@ class _KopfThread(threading.Thread):
             If the token has not changed, return the same object as before, which makes kopf exit.
             """
             nonlocal credentials, last_token
-            token = self._config.token.read_text().strip() if self._config.token is not None else ""
+            token = trim(read_text(self._config.token)) if self._config.token is not None else ""
             if credentials is None or token != last_token:
                 last_token = token
                 credentials = kopf.AiohttpSession(server=self._config.url, aiohttp_session=self._create_session(token))

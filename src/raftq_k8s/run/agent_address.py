@@ -79,7 +79,7 @@ def describe_other_server(status: int, body: bytes) -> str:
 
 def current_token(text: str) -> str:
     """Return the first line of `text`, which is the current API token. A second line exists during a token rotation."""
-    return trim(trim(text).partition("\n")[0])
+    return trim(trim(text).replace("\r", "\n").partition("\n")[0])
 
 
 def read_token(file: Path) -> str:
@@ -97,6 +97,6 @@ def authorization(token_file: Path | None) -> dict[str, str]:
     Return no header if there is neither. Raise `ValueError` if the file cannot be read or the token is invalid.
     """
     token = current_token(environ.get("RAFTQ_TOKEN", "")) if token_file is None else read_token(token_file)
-    if "\r" in token or "\0" in token:
+    if "\0" in token:
         raise ValueError("the token contains a control character: remove it from the token file or from RAFTQ_TOKEN")
     return {"Authorization": f"Bearer {token}"} if token or token_file is not None else {}

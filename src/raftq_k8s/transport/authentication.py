@@ -16,6 +16,10 @@ dialer verifies that HMAC and answers with its own. Each HMAC covers a label for
 proof cannot be reflected, and both challenges, so that it cannot be replayed. Only then does either side send its
 hello message. The secret controls who may connect. It does not protect later traffic from being read or modified, which
 requires TLS.
+
+Earlier releases split the secret file only at line feeds, so for them a file whose lines end with carriage returns is
+one long secret. A member that splits at both begins its challenge with a fixed prefix. It proves that it knows the
+first line if both challenges have the prefix, and otherwise the secret that an earlier release reads from its file.
 """
 
 import codecs
@@ -34,7 +38,7 @@ from aiohttp.web import WebSocketResponse
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.frames import CloseCode
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import split_lines, to_utf8
 from raftq_k8s.util.tls_context import create_tls_context
 from raftq_k8s.util.tls_files import (
     SELF_SIGNED_PROBLEM,
@@ -54,6 +58,8 @@ A listener always accepts this prefix. A dialer tries it after a listener has re
 """
 
 _CHALLENGE_BYTES = 32
+_CHALLENGE_PREFIX = b"lines:"
+"""Tells the peer that this member accepts any line ending in the secret file. The other 26 bytes are random."""
 _MIN_SECRET_BYTES = 16
 
 _FAILURE_KINDS = {
@@ -225,6 +231,12 @@ class SecretMismatch(Exception):
     """The other side has not proved that it knows the shared secret."""
 
 
+class _Secrets(NamedTuple):
+    first: bytes
+    first_of_earlier_releases: bytes
+    accepted: frozenset[bytes]
+
+
 class SharedSecret:
     """The shared secrets that members use to authenticate each other. They are read from a file, one per line.
 
@@ -247,7 +259,12 @@ class SharedSecret:
 
         `side` is `LISTENER`, `DIALER` or `LEGACY_DIALER`.
         """
-        return _proof(self._secrets.get_last_valid()[0], side, challenges)
+        known = self._secrets.get_last_valid()
+        of_dialer, of_listener = challenges[:-_CHALLENGE_BYTES], challenges[-_CHALLENGE_BYTES:]
+        is_current = of_dialer.startswith(_CHALLENGE_PREFIX.hex().encode()) and of_listener.startswith(
+            _CHALLENGE_PREFIX
+        )
+        return _proof(known.first if is_current else known.first_of_earlier_releases, side, challenges)
 
     def verify(self, side: bytes, challenges: bytes, proof: bytes) -> bool:
         """Return whether the peer's HMAC `proof` shows that it knows one of the shared secrets.
@@ -256,15 +273,18 @@ class SharedSecret:
 
         The comparison takes constant time.
         """
-        matches = [
-            hmac.compare_digest(_proof(secret, side, challenges), proof) for secret in self._secrets.get_last_valid()
-        ]
+        accepted = self._secrets.get_last_valid().accepted
+        matches = [hmac.compare_digest(_proof(secret, side, challenges), proof) for secret in accepted]
         return any(matches)
 
 
 def new_challenge() -> str:
     """Return a random challenge to send in `CHALLENGE_HEADER`."""
-    return secrets.token_hex(_CHALLENGE_BYTES)
+    return _new_challenge_bytes().hex()
+
+
+def _new_challenge_bytes() -> bytes:
+    return _CHALLENGE_PREFIX + secrets.token_bytes(_CHALLENGE_BYTES - len(_CHALLENGE_PREFIX))
 
 
 def is_challenge(text: str) -> bool:
@@ -276,7 +296,7 @@ async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret
 
     Raises `SecretMismatch` or `ConnectionError`. The caller must apply a timeout.
     """
-    challenge = secrets.token_bytes(_CHALLENGE_BYTES)
+    challenge = _new_challenge_bytes()
     challenges = dialer_challenge.encode() + challenge
     await websocket.send_bytes(challenge + secret.prove(LISTENER, challenges))
     proof = await _receive_bytes(websocket)
@@ -317,13 +337,8 @@ def _proof(secret: bytes, side: bytes, challenges: bytes) -> bytes:
     return hmac.digest(secret, side + challenges, "sha256")
 
 
-def _read_secrets(path: Path) -> tuple[bytes, ...]:
-    """Return the shared secrets in a file.
-
-    This member authenticates itself with the first returned secret, and accepts any of them from its peers.
-
-    Raises `UnusableFile` if the file contains no secret or one that is too short.
-    """
+def _read_secrets(path: Path) -> _Secrets:
+    """Return the shared secrets in a file. Raises `UnusableFile` if it contains none, or one that is too short."""
     content = path.read_bytes()
     found = tuple(filter(None, map(bytes.strip, to_utf8(content).split(b"\n"))))
     if not found:
@@ -333,7 +348,15 @@ def _read_secrets(path: Path) -> tuple[bytes, ...]:
             f"{path} contains a shared secret that is too short; use at least {_MIN_SECRET_BYTES} characters"
         )
     # Earlier releases treat a byte order mark as part of the first secret, and accept only that form. If the file has
-    # the mark, this member therefore authenticates with the mark included. It accepts the first secret both with and
+    # the mark, this member therefore includes the mark in its proofs for them. It accepts the first secret with and
     # without the mark, because a peer's file may have either form.
     marked = codecs.BOM_UTF8 + found[0]
-    return (marked, *found) if content.startswith(codecs.BOM_UTF8) else (*found, marked)
+    lines = [line for each in found for line in _split_secret(each)]
+    earlier = marked if content.startswith(codecs.BOM_UTF8) else found[0]
+    return _Secrets(lines[0], earlier, frozenset((*lines, *found, marked)))
+
+
+def _split_secret(secret: bytes) -> list[bytes]:
+    """Split a secret at carriage returns, unless a part would be too short: random bytes may contain one."""
+    lines = split_lines(secret)
+    return lines if min(map(len, lines), default=0) >= _MIN_SECRET_BYTES else [secret]

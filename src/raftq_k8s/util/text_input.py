@@ -1,8 +1,8 @@
 """Normalizes the encoding and surrounding whitespace of user input, such as settings, tokens, secrets and JSON.
 
 Editors and shells on Windows may write a byte order mark or UTF-16. A value from a file, a ConfigMap or the clipboard
-may be surrounded by spaces or line breaks. Use `to_utf8` for the content of files and request bodies, `trim` for a
-single value, and `suggest` for a misspelled name.
+may be surrounded by spaces or line breaks. Use `to_utf8` for the content of files and request bodies, `split_lines`
+for tokens and secrets, `trim` for a single value, and `suggest` for a misspelled name.
 """
 
 import codecs
@@ -46,6 +46,15 @@ def read_text(path: Path) -> str:
         return to_utf8(path.read_bytes()).decode()
     except UnicodeDecodeError as error:
         raise ValueError(f"the file is not valid UTF-8 at byte {error.start + 1}; save the file as UTF-8") from None
+
+
+def split_lines(data: bytes) -> list[bytes]:
+    """Return the non-empty lines of a file with tokens or secrets as UTF-8, without surrounding whitespace.
+
+    A line ends with LF, CRLF or CR. Any line may have a byte order mark, because the file may be a concatenation.
+    """
+    lines = (line.removeprefix(codecs.BOM_UTF8).strip() for line in to_utf8(data).splitlines())
+    return list(filter(None, lines))
 
 
 def suggest(name: str, names: Iterable[str]) -> str:

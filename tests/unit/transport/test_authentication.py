@@ -22,6 +22,7 @@ from raftq_k8s.transport.authentication import (
     SharedSecret,
     TlsFiles,
     is_certificate_of,
+    new_challenge,
 )
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.transport.websocket import WebsocketTransport
@@ -559,3 +560,43 @@ def test_member_of_an_earlier_release_takes_the_byte_order_mark_for_a_part_of_th
     current = shared_secret(tmp_path, secret)
     assert current.prove(DIALER, b"challenges") == earlier
     assert current.verify(DIALER, b"challenges", earlier)
+
+
+OLD, NEW = b"the old shared secret", b"the new shared secret"
+
+
+def secret_of(folder, name, content):
+    (folder / name).write_bytes(content)
+    return SharedSecret(folder / name)
+
+
+@pytest.mark.parametrize("ending", [b"\n", b"\r\n", b"\r", b"\r\xef\xbb\xbf"])
+@pytest.mark.parametrize(
+    "files", [([OLD], [OLD, NEW]), ([OLD, NEW], [NEW, OLD]), ([NEW, OLD], [NEW])], ids=["add", "swap", "remove"]
+)
+async def test_secret_can_be_rotated_with_any_line_ending(start, tmp_path, ending, files):
+    first, second = (secret_of(tmp_path, str(number), ending.join(lines)) for number, lines in enumerate(files))
+    await connect_both(await start(A, secret=first), await start(B, secret=second))
+
+
+@pytest.mark.parametrize(
+    ("content", "earlier_secret"),
+    [
+        (OLD + b"\r", OLD),
+        (OLD + b"\r\n" + NEW, OLD),
+        (OLD + b"\r" + NEW + b"\r", OLD + b"\r" + NEW),
+        (b"\xef\xbb\xbf" + OLD + b"\r" + NEW, b"\xef\xbb\xbf" + OLD + b"\r" + NEW),
+        (b"\xff\r" + OLD, b"\xff\r" + OLD),
+    ],
+)
+def test_member_of_an_earlier_release_derives_the_same_secret(tmp_path, content, earlier_secret):
+    current, challenge = secret_of(tmp_path, "secret", content), new_challenge()
+    for challenges in (b"0" * 64 + bytes.fromhex(challenge), challenge.encode() + bytes(32)):
+        earlier = hmac.digest(earlier_secret, DIALER + challenges, "sha256")
+        assert current.prove(DIALER, challenges) == earlier
+        assert current.verify(DIALER, challenges, earlier)
+
+
+def test_short_part_of_a_secret_with_a_carriage_return_is_not_accepted(tmp_path):
+    current = secret_of(tmp_path, "secret", b"x\r" + OLD)
+    assert not current.verify(DIALER, b"challenges", hmac.digest(b"x", DIALER + b"challenges", "sha256"))

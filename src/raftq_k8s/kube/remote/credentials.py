@@ -27,6 +27,7 @@ from raftq_k8s.kube.api_certificate import create_context
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.kubeconfig import AuthProvider, Cluster, ClusterAccess, Plugin, User, UserEntry
 from raftq_k8s.kube.remote.oidc import OidcLogin
+from raftq_k8s.util.text_input import read_text, trim
 
 _PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 """Name of the kubeconfig cluster extension that holds configuration for the credential plugin."""
@@ -102,11 +103,10 @@ class UserCredentials:
         user = self._access.user
         # Read the file for every request, because Kubernetes rotates service account tokens.
         try:
-            token = Path(user.token_file).read_text().strip() if user.token_file else user.token
-        except OSError as error:
-            raise KubeconfigUnusable(
-                f"cannot read the Kubernetes token file {user.token_file}: {error.strerror}"
-            ) from error
+            token = trim(read_text(Path(user.token_file))) if user.token_file else user.token
+        except (OSError, ValueError) as error:
+            reason = error.strerror if isinstance(error, OSError) else error
+            raise KubeconfigUnusable(f"cannot read the Kubernetes token file {user.token_file}: {reason}") from error
         if not token and self._issued is not None:
             token = self._issued.token
         if token:
