@@ -30,6 +30,10 @@ scrape_configs:
     target_label: pod
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
     target_label: cluster
+    action: replace
+  - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
+    target_label: raftq_cluster
+    action: replace
 - job_name: raftq/raftq/proxy-metrics
   scrape_interval: 15s
   metrics_path: /metrics
@@ -56,3 +60,4 @@ scrape_configs:
     target_label: pod
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
     target_label: proxy_cluster
+    action: replace

@@ -1,14 +1,18 @@
 """Tests of when each alert fires and when it stays quiet. promtool evaluates the rules on synthetic series."""
 
+import re
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 import yaml
 
-from tests.support.deploy.prometheus_server import ALERTS
-from tests.support.deploy.promtool import RELEASE_LABELS, check_query, promtool
-from tests.support.prerequisites import PROMETHEUS
+from tests.support import processes
+from tests.support.deploy.prometheus_server import ALERTS, recording_rules
+from tests.support.deploy.promtool import RELEASE_LABELS, check_query, check_situations, promtool, with_labels
+from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, RENAMED, of_neighbour, relabelled
+from tests.support.paths import REPOSITORY
+from tests.support.prerequisites import HISTORY, PROMETHEUS
 
 pytestmark = PROMETHEUS.mark
 
@@ -121,6 +125,92 @@ DROPPING = "RaftqProxyDroppingClients"
 def dropped(values: str, reason: str = "limit", pod: str = "0", release: str = "raftq") -> dict[str, str]:
     return {f'raftq_proxy_failures_total{{proxy_cluster="{release}",pod="{pod}",port="80",reason="{reason}"}}': values}
 
+
+def member(name: str, instance: str, *, start: int = 0, scrapes: int = 40, **others: str) -> dict[str, str]:
+    """Return the series of a healthy follower. They end without a staleness marker, as when Prometheus is down."""
+    series = {
+        "raftq_term{": "1",
+        "raftq_is_leader{": "0",
+        "raftq_leaderless_seconds{": "0",
+        "raftq_pod_ready{": "1",
+        "raftq_api_last_success_timestamp_seconds{": f"{15 * start}+15",
+        'raftq_members{kind="voter",': "3",
+        'raftq_members{kind="connected",': others.pop("connected", "2"),
+    } | {f"{metric}{{": values for metric, values in others.items()}
+    gap = "_ " * start
+    return {f'{key}pod="{name}",instance="{instance}"}}': f"{gap}{each}x{scrapes - 1}" for key, each in series.items()}
+
+
+def old_pod(**others: str) -> dict[str, str]:
+    """Return the series of a pod whose last scrape is at 15s."""
+    return member("0", "old", scrapes=2, **others)
+
+
+def cut_off(name: str, start: int) -> dict[str, str]:
+    return member(name, "new", start=start, connected="0", raftq_leaderless_seconds="15+15")
+
+
+FAULTS = {
+    "RaftqVolumeFull": {"raftq_volume_full": "1"},
+    "RaftqLabelPending": {"raftq_label_pending": "1"},
+    "RaftqKubernetesApiUnreachable": {"raftq_api_last_success_timestamp_seconds": "0"},
+    "RaftqLabelledLeadersNotOne": {"raftq_is_leader": "1", "raftq_labelled_leaders": "0"},
+}
+CURED = {"raftq_volume_full": "0", "raftq_label_pending": "0"}
+AFTER_A_RESTART_OF_PROMETHEUS = [
+    fires("RaftqNoLeader", "although a replaced pod knew a leader", "1m15s", old_pod() | cut_off("0", 3)),
+    fires("RaftqQuorumLost", "although a replaced pod knew a leader", "1m45s", old_pod() | cut_off("0", 3)),
+    fires("RaftqNoLeader", "although a vanished pod knew a leader", "2m15s", old_pod() | cut_off("1", 3)),
+    fires("RaftqQuorumLost", "although a vanished pod knew a leader", "2m45s", old_pod() | cut_off("1", 3)),
+    fires("RaftqNoLeader", "when all pods have vanished", "3m15s", old_pod()),
+    fires(
+        *("RaftqNoReadyStandby", "although a replaced pod was Ready", "10m45s"),
+        old_pod() | member("0", "new", start=3, scrapes=60, raftq_pod_ready="0"),
+    ),
+    fires(
+        *("RaftqMetricsAbsent", "although a replaced pod has left a second series", "10m45s"),
+        old_pod(connected="1") | member("0", "new", start=3, scrapes=60, connected="1"),
+    ),
+    *(
+        fires(
+            alert,
+            "although a vanished leader saw no problem",
+            at,
+            old_pod(**{metric: "1"}) | {f"{metric}{{}}": "_x3 0x60"},
+        )
+        for alert, metric, at in (
+            ("RaftqDirectRouteEmpty", ROUTE, "3m45s"),
+            ("RaftqProgramNotRunning", "raftq_election_held", "3m45s"),
+            ("RaftqProgramNoSpare", "raftq_election_waiting", "11m45s"),
+            ("RaftqLeaderServiceNoLeader", "raftq_leader_service_led", "2m45s"),
+            ("RaftqLeaderServiceNoSpare", "raftq_leader_service_spares", "11m45s"),
+        )
+    ),
+    *(
+        quiet(
+            alert,
+            "for a replaced pod",
+            "6m",
+            member("0", "old", scrapes=1, **fault) | member("0", "new", start=1, **CURED),
+        )
+        for alert, fault in FAULTS.items()
+    ),
+    quiet("RaftqKubernetesApiUnreachable", "for a vanished pod", "6m", old_pod()),
+    quiet(
+        *("RaftqLeaderPodNotReady", "for an unhealthy leader that was replaced", "12m"),
+        member("0", "old", scrapes=24, raftq_is_leader="1")
+        | {'raftq_application_healthy{pod="0",instance="old"}': "1x22 0"}
+        | member("0", "new", start=25, raftq_is_leader="1"),
+    ),
+    quiet(
+        *("RaftqVolumeFillingUp", "for a replaced pod", "20m"),
+        {
+            'raftq_volume_bytes{pod="0",instance="old",kind="free"}': "900000000 800000000",
+            'raftq_volume_bytes{pod="0",instance="new",kind="free"}': "_x3 800000000x80",
+        },
+    ),
+    quiet(DROPPING, "for a replaced pod", "20m", dropped("0 500", pod="old") | dropped("_x3 0x77")),
+]
 
 CASES = [
     *(
@@ -592,6 +682,7 @@ CASES = [
             'raftq_members{pod="0",kind="connected"}': "1x60",
         },
     ),
+    *AFTER_A_RESTART_OF_PROMETHEUS,
 ]
 
 
@@ -599,12 +690,62 @@ def test_prometheus_accepts_the_rules() -> None:
     promtool("check", "rules", ALERTS)
 
 
+def first_case(alert: str, *, fires: bool) -> Case:
+    return next(case for case in CASES if (case.alert, case.fires) == (alert, fires))
+
+
+def scrapes(duration: str) -> int:
+    parts = re.findall(r"(\d+)(\w)", duration)
+    return sum(int(number) * {"h": 3600, "m": 60, "s": 1}[unit] for number, unit in parts) // 15
+
+
+def in_other_surroundings(case: Case) -> dict[str, tuple[dict[str, str], str]]:
+    """Return the series of `case` with other labels, and the labels that its alert must then have.
+
+    A second Helm release in the namespace has the opposite condition, which must neither raise nor silence the alert.
+    """
+    opposite = first_case(case.alert, fires=not case.fires).series
+    series = case.series
+    if not any(name.startswith("raftq_term") for name in series):  # every real agent exports it
+        series = series | {'raftq_term{pod="0"}': f"1x{scrapes(case.at)}"}
+
+    def beside(labels: str) -> dict[str, str]:
+        return with_labels(series, labels) | of_neighbour(opposite, labels)
+
+    # These alerts come from absent series, or from the series of the proxy, whose labels these tests do not change.
+    overwritten = CHART_LABELS if case.alert in ("RaftqMetricsAbsent", DROPPING) else OVERWRITTEN
+    upgraded = relabelled(series, scrapes(case.at) // 2)
+    situations = {
+        "during the upgrade": (upgraded | of_neighbour(opposite, RELEASE_LABELS), CHART_LABELS),
+        "with an overwritten label": (beside(OVERWRITTEN), overwritten),
+    }
+    if case.fires:
+        situations["with the chart's labels"] = (beside(CHART_LABELS), CHART_LABELS)
+    if case.alert in ("RaftqNoLeader", "RaftqMetricsAbsent", "RaftqVolumeFull"):  # the others select like the last one
+        situations["with a renamed label"] = (beside(RENAMED), overwritten)
+    return situations
+
+
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_alert(case: Case, tmp_path: Path) -> None:
+    """All cases run with the labels of version 0.4.0. The first two of each alert also run with other labels."""
+    situations = {"with the labels of 0.4.0": (case.series, CHART_LABELS)}
+    if case is first_case(case.alert, fires=case.fires):
+        situations |= in_other_surroundings(case)
     firing = f'ALERTS{{alertname="{case.alert}",alertstate="firing"}}'
-    query = f"max by (namespace, cluster) ({firing if case.fires else f'max_over_time({firing}[{case.at}])'})"
-    expected = {RELEASE_LABELS: 1} if case.fires else {}
-    check_query(tmp_path, case.series, query, case.at, expected, [RULES[case.alert]])
+    query = firing if case.fires else f"max_over_time({firing}[{case.at}])"
+    expected = {name: (series, {labels: 1} if case.fires else {}) for name, (series, labels) in situations.items()}
+    rules = [RULES[case.alert], *(recording_rules() if case.alert == "RaftqNoLeader" else ())]
+    query = f"max by (namespace, cluster, raftq_cluster) ({query})"
+    check_situations(tmp_path, expected, query, case.at, rules, every="5m" if scrapes(case.at) >= 240 else "15s")
+
+
+@HISTORY.mark
+def test_each_alert_of_version_0_4_0_still_exists_with_its_labels() -> None:
+    command = ["git", "show", "97e02f09:deploy/monitoring/alerts.yaml"]
+    released = yaml.safe_load(processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout)
+    labels = {rule["alert"]: rule["labels"] | {"raftq_cluster": "raftq"} for rule in released["groups"][0]["rules"]}
+    assert {alert: RULES[alert]["labels"] for alert in labels} == labels
 
 
 @pytest.mark.parametrize("alert", ROUTING_ALERTS)
@@ -620,19 +761,20 @@ def test_alert_resolves_about_two_minutes_after_the_repair(alert: str, tmp_path:
 
 
 PAGES = 'count by (alertname) (max_over_time(ALERTS{severity="critical",alertstate="firing"}[15m]))'
+CRITICAL = [rule for rule in RULES.values() if rule["labels"]["severity"] == "critical"]
 KNOWN_LEADER = {'raftq_leaderless_seconds{pod="0"}': "0x80"}
 
 
 @pytest.mark.parametrize("series", [UNREADY_LEADER, UNREADY_IN_TURN], ids=["stays", "moves"])
 def test_unready_leader_raises_one_critical_alert(series: dict[str, str], tmp_path: Path) -> None:
     expected = {'alertname="RaftqNoLeaderEndpoint"': 1}
-    check_query(tmp_path, series | KNOWN_LEADER, PAGES, "15m", expected, list(RULES.values()))
+    check_query(tmp_path, series | KNOWN_LEADER, PAGES, "15m", expected, CRITICAL)
 
 
 @pytest.mark.parametrize("alert", ONE_PAGE)
 def test_empty_direct_route_raises_one_critical_alert(alert: str, tmp_path: Path) -> None:
     before = {'raftq_leaderless_seconds{pod="replaced"}': "0x19 stale"}
-    check_query(tmp_path, ONE_PAGE[alert] | before, PAGES, "15m", {f'alertname="{alert}"': 1}, list(RULES.values()))
+    check_query(tmp_path, ONE_PAGE[alert] | before, PAGES, "15m", {f'alertname="{alert}"': 1}, CRITICAL)
 
 
 @pytest.mark.parametrize(
@@ -646,7 +788,7 @@ def test_empty_direct_route_raises_one_critical_alert(alert: str, tmp_path: Path
 )
 def test_dropped_clients_raise_one_critical_alert(alert: str, series: dict[str, str], tmp_path: Path) -> None:
     before = {'raftq_leaderless_seconds{pod="replaced"}': "0x19 stale"}
-    check_query(tmp_path, series | before, PAGES, "15m", {f'alertname="{alert}"': 1}, list(RULES.values()))
+    check_query(tmp_path, series | before, PAGES, "15m", {f'alertname="{alert}"': 1}, CRITICAL)
 
 
 def test_proxy_alert_resolves_twelve_minutes_after_the_last_drop(tmp_path: Path) -> None:
@@ -669,7 +811,7 @@ def test_held_label_does_not_hide_a_lost_quorum(tmp_path: Path) -> None:
         'raftq_members{pod="0",kind="voter"}': "3x100",
     }
     expected = {'alertname="RaftqNoLeader"': 1, 'alertname="RaftqQuorumLost"': 1}
-    check_query(tmp_path, series, PAGES, "8m", expected, list(RULES.values()))
+    check_query(tmp_path, series, PAGES, "8m", expected, CRITICAL)
 
 
 @pytest.mark.parametrize(
@@ -699,6 +841,37 @@ def test_certificate_alert_says_whether_the_certificate_has_expired(
     series = {f'raftq_{metric}_expiry_timestamp_seconds{{pod="0"}}': f"{expires_at}x20"}
     query = f'count(ALERTS{{summary=~".* {state}.*",description=~".* {state}.*"}})'
     check_query(tmp_path, series, query, "2m", {"": 1}, [as_labels])
+
+
+@pytest.mark.parametrize(
+    ("first_scrape", "expected"), [("0x20", {}), ("_", {"": 1})], ids=["pods run", "pods are gone"]
+)
+def test_restart_of_prometheus_pages_only_if_the_pods_are_gone(
+    first_scrape: str, expected: dict[str, int], tmp_path: Path
+) -> None:
+    """Prometheus is down from 1m to 3m. It scrapes once a minute, so it may have no new sample until 4m."""
+    series = {
+        'raftq_leaderless_seconds{pod="0"}': f"0 _x15 {first_scrape}",
+        f"raftq:alerts:installed{{{CHART_LABELS}}}": "1x4 _x7 1x20",
+    }
+    query = 'count(max_over_time(ALERTS{alertstate="firing"}[5m]))'
+    check_query(tmp_path, series, query, "4m45s", expected, [RULES["RaftqNoLeader"]])
+
+
+def test_new_label_raises_no_alert_in_a_healthy_cluster(tmp_path: Path) -> None:
+    counted = {"raftq_leader_changes_total": "9", "raftq_event_loop_stalls_total": "99", "raftq_leader_endpoints": "1"}
+    series = member("0", "a", raftq_is_leader="1", raftq_labelled_leaders="1", **{ROUTE: "1"}, **counted)
+    series |= member("1", "b", **counted) | member("2", "c", **counted) | dropped("500x40")
+    rules = [*RULES.values(), *recording_rules()]
+    check_query(tmp_path, relabelled(series, 24), "max_over_time(ALERTS[9m])", "9m", {}, rules)
+
+
+@pytest.mark.parametrize("alert", RULES)
+def test_alert_ignores_the_last_samples_of_a_pod_that_is_gone(alert: str) -> None:
+    """A selector needs a time range, a limit on the age of its samples, or a join with a selector that has one."""
+    for selector in re.findall(r"\b(raftq_\w+\{[^}]*\})(?!\[)", RULES[alert]["expr"].split("absent(")[0]):
+        is_joined = re.search(r"and \(raftq_is_leader", RULES[alert]["expr"])
+        assert is_joined or f"timestamp({selector})) > time() - 90" in RULES[alert]["expr"]
 
 
 def test_each_alert_has_a_firing_and_a_quiet_case() -> None:

@@ -305,15 +305,16 @@ monitoring:
   podMonitor:
     # Create the PodMonitor. This needs the CRDs of the Prometheus Operator.
     enabled: false
-    # Scrape interval, for example `15s`. The alerts need an interval of at most one minute. Default: the global scrape
-    # interval of Prometheus.
+    # Scrape interval, for example `15s`. The alerts and dashboards need an interval of at most one minute. Default: the
+    # global scrape interval of Prometheus.
     interval: ""
     # Scrape timeout. Default: the global scrape timeout of Prometheus.
     scrapeTimeout: ""
     # Labels of the PodMonitor. Set the labels by which your Prometheus selects PodMonitors, for example `{release:
     # kube-prometheus-stack}`.
     labels: {}
-    # Additional target relabelings. They run after the chart's own relabeling, which sets the label `cluster` to NAME.
+    # Additional target relabelings. They run after the chart's own relabelings, which set the labels `cluster` and
+    # `raftq_cluster` to NAME.
     relabelings: []
     # Metric relabelings, which Prometheus applies to the scraped samples.
     metricRelabelings: []

@@ -11,14 +11,20 @@ spec:
       path: /metrics
       scheme: http
       relabelings:
-        # Alerts and dashboards use the label `cluster` to distinguish raftq clusters.
+        # These two labels distinguish raftq clusters. Some monitoring systems overwrite `cluster`.
+        # `action` is the CRD's default, without which Argo CD reports a difference after a server-side apply.
         - sourceLabels: [__meta_kubernetes_pod_label_raftq_io_sidecar]
           targetLabel: cluster
+          action: replace
+        - sourceLabels: [__meta_kubernetes_pod_label_raftq_io_sidecar]
+          targetLabel: raftq_cluster
+          action: replace
     # This endpoint has no targets unless you add the proxy.
     - port: proxy-metrics
       path: /metrics
       scheme: http
       relabelings:
-        # A proxy does not get the label `cluster`, so that no alert or dashboard counts it as a member.
+        # A proxy does not get the agents' labels, so that no alert or dashboard counts it as a member.
         - sourceLabels: [__meta_kubernetes_pod_label_raftq_io_sidecar]
           targetLabel: proxy_cluster
+          action: replace

@@ -18,7 +18,7 @@ from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
 from tests.support.paths import REPOSITORY
 
-RELEASE = {"namespace": "raftq", "cluster": "raftq"}
+RELEASE = {"namespace": "raftq", "cluster": "raftq", "raftq_cluster": "raftq"}
 ALERTS = REPOSITORY / "deploy" / "monitoring" / "alerts.yaml"
 SCRAPE_INTERVAL = "500ms"
 
@@ -54,7 +54,7 @@ class PrometheusServer:
         self._address = f"{HOST}:{free_ports(1)[0]}"
         self._http = ClientSession(f"http://{self._address}")
         targets = [{"targets": [f"{HOST}:{port}"], "labels": {**labels, "pod": pod}} for pod, port in ports.items()]
-        of_proxy = {name.replace("cluster", "proxy_cluster"): value for name, value in labels.items()}
+        of_proxy = {"namespace": labels["namespace"], "proxy_cluster": labels["cluster"]}
         for pod, port in proxy_ports.items():
             targets.append({"targets": [f"{HOST}:{port}"], "labels": {**of_proxy, "pod": pod}})
         configuration = {

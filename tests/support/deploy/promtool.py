@@ -1,6 +1,8 @@
 """Evaluates queries and alerts on recorded series, with Prometheus' `promtool`."""
 
 import json
+import os
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -8,17 +10,24 @@ from typing import Any
 from tests.support import processes
 
 RELEASE_LABELS = 'namespace="raftq",cluster="raftq"'
+"""The labels that every scrape configuration sets. Those of version 0.4.0 set no others."""
 
 
 def promtool(*words: str | Path) -> None:
-    done = processes.run(["promtool", *words], capture_output=True, text=True, check=False)
+    environment = os.environ | {"GOGC": "800", "GOMAXPROCS": "1"}  # garbage collection would take much of the time
+    done = processes.run(["promtool", *words], env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def _in_release(series: str) -> str:
-    """Add the labels that the PodMonitor sets. A proxy has the label `proxy_cluster` instead of `cluster`."""
-    labels = 'namespace="raftq"' if "proxy_cluster=" in series else RELEASE_LABELS
-    return series.replace("{", f"{{{labels},", 1)
+def with_labels(series: Mapping[str, str], labels: str = RELEASE_LABELS) -> dict[str, str]:
+    """Add the target's labels to each series that has no namespace yet. A proxy gets only the namespace."""
+
+    def labelled(name: str) -> str:
+        if re.search(r"\bnamespace=", name):
+            return name
+        return name.replace("{", '{namespace="raftq",' if "proxy_cluster=" in name else f"{{{labels},", 1)
+
+    return {labelled(name): values for name, values in series.items()}
 
 
 def check_query(
@@ -32,13 +41,31 @@ def check_query(
     """Assert that `query` returns exactly `expected` at the time `at`. Its keys are labels, such as `pod="a"`.
 
     `series` has a value every 15 s from time 0, in promtool's notation: `0x3 5+1x2` is 0 0 0 0 5 6 7. The labels of
-    the Helm release are added to each series.
+    the Helm release are added to each series that has no namespace.
     """
-    inputs = [{"series": _in_release(name), "values": each} for name, each in series.items()]
-    samples = [{"labels": f"{{{labels}}}", "value": value} for labels, value in expected.items()]
-    check = {"eval_time": at, "expr": query, "exp_samples": samples}
-    test = {"interval": "15s", "input_series": inputs, "promql_expr_test": [check]}
+    check_situations(folder, {"": (series, expected)}, query, at, rules)
+
+
+def check_situations(
+    folder: Path,
+    situations: Mapping[str, tuple[Mapping[str, str], Mapping[str, float]]],
+    query: str,
+    at: str,
+    rules: Sequence[Mapping[str, Any]] = (),
+    every: str = "15s",
+) -> None:
+    """Run `check_query` for several named pairs of series and expected result, in one process.
+
+    `every` is the interval at which the rules are evaluated.
+    """
+    tests = []
+    for situation, (series, expected) in situations.items():
+        inputs = [{"series": name, "values": each} for name, each in with_labels(series).items()]
+        samples = [{"labels": f"{{{labels}}}", "value": value} for labels, value in expected.items()]
+        # promtool prints the query of a failed test, so the comment names the situation.
+        check = {"eval_time": at, "expr": f"{query} # {situation}", "exp_samples": samples}
+        tests.append({"interval": "15s", "input_series": inputs, "promql_expr_test": [check]})
     rule_file, test_file = folder / "rules.json", folder / "test.json"
     rule_file.write_text(json.dumps({"groups": [{"name": "raftq", "rules": rules}]}))
-    test_file.write_text(json.dumps({"rule_files": [str(rule_file)], "evaluation_interval": "15s", "tests": [test]}))
+    test_file.write_text(json.dumps({"rule_files": [str(rule_file)], "evaluation_interval": every, "tests": tests}))
     promtool("test", "rules", test_file)

@@ -83,6 +83,7 @@ def test_proxy_is_scraped_without_the_label_by_which_queries_select_members(
     pod["metadata"] = pod["metadata"] | {"name": "raftq-0", "namespace": "here"}
     [agent], [proxy] = (scraped(scrape_config(chart.one("PodMonitor"), index), [pod], tmp_path) for index in (0, 1))
     assert (agent["cluster"], proxy.get("cluster"), proxy["proxy_cluster"]) == ("raftq", None, "raftq")
+    assert "raftq_cluster" not in proxy
     assert agent["job"] != proxy["job"]
 
 

@@ -46,6 +46,7 @@ def test_each_pod_is_scraped_once_even_with_an_application_in_it(deployment: Dep
         ("here", "orders", "orders-0", "10.0.0.1:7480"),
         ("here", "orders", "orders-1", "10.0.0.1:7480"),
     ]
+    assert {each["raftq_cluster"] for each in targets} == {"orders"}
 
 
 def test_network_policy_lets_prometheus_in(deployment: Deployment) -> None:
@@ -69,18 +70,31 @@ def test_pod_monitor_carries_the_given_settings(deployment: Deployment) -> None:
     monitor = deployment.template(monitoring=given).one("PodMonitor")
     assert monitor["metadata"]["labels"]["release"] == "prometheus"
     [endpoint] = monitor["spec"]["podMetricsEndpoints"]
-    [own, *others] = endpoint.pop("relabelings")
-    assert own["targetLabel"] == "cluster"
-    assert others == values.pop("relabelings")
+    *own, other = endpoint.pop("relabelings")
+    assert [each["targetLabel"] for each in own] == ["cluster", "raftq_cluster"]
+    assert [other] == [each | {"action": "replace"} for each in values.pop("relabelings")]
     assert values.items() <= endpoint.items()
+
+
+def test_each_relabeling_names_its_action(deployment: Deployment) -> None:
+    """The CRD adds a missing action, which Argo CD reports as a difference after a server-side apply."""
+    given = dict.fromkeys(("relabelings", "metricRelabelings"), ({"targetLabel": "region", "replacement": "eu"},))
+    proxy = {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]}
+    chart = deployment.template(monitoring={"podMonitor": {"enabled": True, **given}}, proxy=proxy)
+    sidecar = yaml.safe_load((REPOSITORY / "deploy/sidecar/pod-monitor/pod-monitor.yaml").read_text())
+    endpoints = [*chart.one("PodMonitor")["spec"]["podMetricsEndpoints"], *sidecar["spec"]["podMetricsEndpoints"]]
+    actions = [each.get("action") for endpoint in endpoints for key in given for each in endpoint.get(key, ())]
+    assert actions == ["replace"] * 10
 
 
 def test_alerts_of_a_release_look_at_this_release_alone(deployment: Deployment) -> None:
     """Several Helm releases can share one Prometheus, and each has its own rules."""
     for rule in rules(deployment).values():
-        for metric, rest in re.findall(r"\b(raftq_\w+)(?=(.*))", re.sub(r"{\s+", "{", rule["expr"])):
-            label = "proxy_cluster" if metric.startswith("raftq_proxy_") else "cluster"
-            assert rest.startswith(f'{{namespace="here",{label}="raftq"'), rule["alert"]
+        expression = re.sub(r"{\s+", "{", rule["expr"])
+        for metric, rest in re.findall(r"\b(?!raftq_cluster\b)(raftq[_:][\w:]+|ALERTS)(?=(.*))", expression):
+            label = "proxy_cluster" if metric.startswith("raftq_proxy_") else "(raftq_|exported_)?cluster"
+            assert re.match(rf'{{namespace="here",{label}(="raftq"|=~"raftq\|")', rest), rule["alert"]
+        assert "$" not in expression
 
 
 @pytest.mark.parametrize("file", ALERTS, ids=lambda file: file.stem)
@@ -109,7 +123,7 @@ def test_unknown_alert_cannot_be_left_out(deployment: Deployment) -> None:
 
 def test_alerts_get_the_given_labels_and_links(deployment: Deployment) -> None:
     alerts = rules(deployment, additionalLabels={"team": "storage"}, runbookUrl="https://docs.example/ALERT.html")
-    assert alerts["RaftqNoLeader"]["labels"] == {"severity": "critical", "team": "storage"}
+    assert alerts["RaftqNoLeader"]["labels"] == {"severity": "critical", "raftq_cluster": "raftq", "team": "storage"}
     assert alerts["RaftqNoLeader"]["annotations"]["runbook_url"] == "https://docs.example/RaftqNoLeader.html"
 
 
@@ -136,6 +150,12 @@ def test_sidecar_of_grafana_finds_each_dashboard(deployment: Deployment, with_da
     assert config_map["metadata"]["labels"]["grafana_dashboard"] == "1"
     assert config_map["metadata"]["annotations"] == {"grafana_folder": "Raftq"}
     assert json.loads(config_map["data"]["raftq-example.json"]) == {"title": "{{pod}}", "panels": []}
+
+
+def test_each_dashboard_fits_into_the_annotation_of_a_client_side_apply(deployment: Deployment) -> None:
+    """Kubernetes limits annotations to 256 KiB. kubectl escapes `<`, `>` and `&` in 6 bytes each."""
+    for each in deployment.template(monitoring=ALL_ON):
+        assert len(re.sub("[<>&]", "escape", json.dumps(each))) < 1 << 18
 
 
 def test_release_record_of_helm_fits_into_its_secret(deployment: Deployment) -> None:

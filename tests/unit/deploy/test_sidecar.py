@@ -151,6 +151,8 @@ def test_proxy_is_scraped_with_the_label_that_its_alert_selects(tmp_path: Path) 
     pod["metadata"] = pod["metadata"] | {"name": "store-0", "namespace": "shop"}
     [target] = scraped(scrape_config(objects.one("PodMonitor"), 1), [pod], tmp_path)
     assert (target["__address__"], target["proxy_cluster"], target.get("cluster")) == ("10.0.0.1:7481", "store", None)
+    [agent] = scraped(scrape_config(objects.one("PodMonitor")), [pod], tmp_path)
+    assert (agent["cluster"], agent["raftq_cluster"], target.get("raftq_cluster")) == ("store", "store", None)
 
 
 def filtered(objects: Objects, image: str, **options: object) -> Objects:

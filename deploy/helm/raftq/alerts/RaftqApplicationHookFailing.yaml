@@ -5,7 +5,7 @@ expr: |
 labels:
   severity: warning
 annotations:
-  summary: Application hooks are failing in raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }}
+  summary: Application hooks are failing in raftq cluster {{ $labels.namespace }}/$name
   description: Hooks that start or stop the application failed {{ $value | printf "%.0f" }} times in the last 15
     minutes. The application may not be running in the leader's pod.
   runbook_url: docs/runbooks/RaftqApplicationHookFailing.md

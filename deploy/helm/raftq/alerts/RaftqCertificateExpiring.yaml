@@ -1,15 +1,15 @@
 alert: RaftqCertificateExpiring
 expr: |
   min by (namespace, cluster, certificate) (
-    label_replace(raftq_certificate_expiry_timestamp_seconds{$release}, "certificate", "members", "", "")
+    label_replace($current(raftq_certificate_expiry_timestamp_seconds{$release}), "certificate", "members", "", "")
     or
-    label_replace(raftq_http_certificate_expiry_timestamp_seconds{$release}, "certificate", "http", "", "")
+    label_replace($current(raftq_http_certificate_expiry_timestamp_seconds{$release}), "certificate", "http", "", "")
   ) - time() < 7 * 86400
 for: 10m
 labels:
   severity: warning
 annotations:
-  summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} {{ if lt $value 0.0 }}has
+  summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/$name {{ if lt $value 0.0 }}has
     expired{{ else }}expires soon{{ end }}
   description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API{{ else }}A member''s certificate{{
     end }}, or one of its CAs,

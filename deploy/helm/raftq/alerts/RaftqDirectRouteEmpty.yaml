@@ -6,17 +6,18 @@ alert: RaftqDirectRouteEmpty
 # their state instead of repeating their conditions, so that this alert still fires if they are excluded.
 expr: |
   (
-    max by (namespace, cluster) (raftq_direct_route_endpoints{$release})
+    max by (namespace, cluster) ($current(raftq_direct_route_endpoints{$release}))
     or
     max by (namespace, cluster) (last_over_time(raftq_direct_route_endpoints{$release}[2m]))
   ) == 0
-  unless on (namespace, cluster)
-    ALERTS{alertname=~"RaftqNoLeader|RaftqLabelledLeadersNotOne|RaftqNoLeaderEndpoint",alertstate="firing"}
+  unless on (namespace, cluster) $current(ALERTS{
+    $release,alertname=~"RaftqNoLeader|RaftqLabelledLeadersNotOne|RaftqNoLeaderEndpoint",alertstate="firing"
+  })
 for: 2m
 labels:
   severity: critical
 annotations:
-  summary: The direct route of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no endpoint
+  summary: The direct route of raftq cluster {{ $labels.namespace }}/$name has no endpoint
   description: For 2 minutes, the leader has been unable to keep its address in the EndpointSlices of the Service
     NAME-leader-direct. New connections to that Service fail. Run `raftq doctor` to find the cause.
   runbook_url: docs/runbooks/RaftqDirectRouteEmpty.md

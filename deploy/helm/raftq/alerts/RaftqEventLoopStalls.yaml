@@ -5,7 +5,7 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: An agent of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} keeps stalling
+  summary: An agent of raftq cluster {{ $labels.namespace }}/$name keeps stalling
   description: The agent's event loop stalls {{ $value | printf "%.0f" }} times per minute for more than 25% of the
     minimum election timeout. A leader that stalls for a whole election timeout is replaced. The usual causes are CPU
     throttling and swapping.

@@ -3,7 +3,7 @@ expr: max by (namespace, cluster) (increase(raftq_leader_changes_total{$release}
 labels:
   severity: warning
 annotations:
-  summary: The leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} keeps changing
+  summary: The leader of raftq cluster {{ $labels.namespace }}/$name keeps changing
   description: The leader changed {{ $value | printf "%.0f" }} times in the last 15 minutes. Each change delays writes,
     and open connections stay on the former leader.
   runbook_url: docs/runbooks/RaftqFrequentLeaderChanges.md

@@ -4,14 +4,14 @@ alert: RaftqLabelledLeadersNotOne
 expr: |
   max by (namespace, cluster) (
     raftq_labelled_leaders{$release} != 1
-    and on (namespace, pod) raftq_is_leader{$release} == 1
-    and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+    and $current(raftq_is_leader{$release}) == 1
+    and time() - raftq_api_last_success_timestamp_seconds{$release} < 60
   )
 for: 30s
 labels:
   severity: critical
 annotations:
-  summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have the leader label'
+  summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/$name have the leader label'
   description: Exactly one pod should have the leader label. Services that select the label have no endpoint, or may
     send some of their traffic to a follower.
   runbook_url: docs/runbooks/RaftqLabelledLeadersNotOne.md

@@ -8,17 +8,17 @@ expr: |
     max by (namespace, cluster) (
       (
         raftq_pod_ready{$release} == 0
-        and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+        and time() - raftq_api_last_success_timestamp_seconds{$release} < 60
         or raftq_application_healthy{$release} == 0
       )
-      and on (namespace, pod) raftq_is_leader{$release} == 1
+      and $current(raftq_is_leader{$release}) == 1
       and on (namespace, cluster) last_over_time(raftq_term{$release}[10m] offset 5m)
     )[3m:15s]
   ) > 4
 labels:
   severity: warning
 annotations:
-  summary: The leader's pod of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is not ready
+  summary: The leader's pod of raftq cluster {{ $labels.namespace }}/$name is not ready
   description: For more than 1 of the last 3 minutes, the leader's pod was not Ready or its application failed the
     health check. Leadership has not moved to a pod that stays healthy. Run `raftq status` to see why.
   runbook_url: docs/runbooks/RaftqLeaderPodNotReady.md

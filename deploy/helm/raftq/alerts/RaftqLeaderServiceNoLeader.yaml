@@ -3,7 +3,7 @@ alert: RaftqLeaderServiceNoLeader
 # reset the `for` timer.
 expr: |
   (
-    max by (namespace, cluster, leader_service) (raftq_leader_service_led{$release})
+    max by (namespace, cluster, leader_service) ($current(raftq_leader_service_led{$release}))
     or
     max by (namespace, cluster, leader_service) (last_over_time(raftq_leader_service_led{$release}[2m]))
   ) == 0

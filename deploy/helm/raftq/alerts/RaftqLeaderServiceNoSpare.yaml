@@ -3,7 +3,7 @@ alert: RaftqLeaderServiceNoSpare
 # reset the `for` timer.
 expr: |
   (
-    max by (namespace, cluster, leader_service) (raftq_leader_service_spares{$release})
+    max by (namespace, cluster, leader_service) ($current(raftq_leader_service_spares{$release}))
     or
     max by (namespace, cluster, leader_service) (last_over_time(raftq_leader_service_spares{$release}[2m]))
   ) == 0

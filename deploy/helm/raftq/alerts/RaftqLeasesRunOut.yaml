@@ -1,7 +1,8 @@
 alert: RaftqLeasesRunOut
-# Sums over all agents, because each one counts only while it is the Raft leader.
+# Sums over all agents, because each one counts only while it is the Raft leader. `increase` extrapolates, so two
+# expiries can count as slightly more than 2.
 expr: |
-  sum by (namespace, cluster, lease) (increase(raftq_leases_ran_out_total{$release}[1d])) > 2
+  sum by (namespace, cluster, lease) (increase(raftq_leases_ran_out_total{$release}[1d])) > 2.5
   and
   sum by (namespace, cluster, lease) (increase(raftq_leases_ran_out_total{$release}[1d]))
   > sum by (namespace, cluster, lease) (increase(raftq_leases_released_total{$release}[1d]))

@@ -6,7 +6,7 @@ for: 5m
 labels:
   severity: warning
 annotations:
-  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} refuses requests because of a limit
+  summary: The raftq cluster {{ $labels.namespace }}/$name refuses requests because of a limit
   description: '{{ with $labels.limited_namespace }}The namespace {{ . }}{{ else }}A client{{ end }} has reached the
     limit {{ $labels.limit }}, and the agents refuse {{ $value | printf "%.2f" }} requests per second. The singletons
     concerned may be unable to start or fail over.'

@@ -6,7 +6,7 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot tolerate another failure
+  summary: The raftq cluster {{ $labels.namespace }}/$name cannot tolerate another failure
   description: The cluster has a quorum, but needs every remaining voter for it. If one more voter fails, the cluster
     loses its leader and rejects writes.
   runbook_url: docs/runbooks/RaftqNoFaultTolerance.md

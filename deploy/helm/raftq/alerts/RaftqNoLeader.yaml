@@ -1,17 +1,26 @@
 alert: RaftqNoLeader
 # Uses the minimum over all members, because a single isolated member also reports that it has no leader. `absent`
 # covers the case that no pod is scraped, which includes the time before the first scrape of a new installation.
+#
+# `absent` needs 5 minutes to notice pods that vanished while Prometheus was down. The comparison of timestamps notices
+# them sooner: a minute ago, Prometheus was running and had already missed a scrape. A comparison with the current time
+# would page whenever Prometheus restarts.
+#
 # kube-state-metrics, if it is installed, shows that the cluster was stopped on purpose.
 expr: |
-  min by (namespace, cluster) (raftq_leaderless_seconds{$release}) > 10
+  min by (namespace, cluster) ($current(raftq_leaderless_seconds{$release})) > 10
   or
-  absent(raftq_leaderless_seconds{$release})
-    unless on () kube_statefulset_replicas{$statefulset} == 0
+  (
+    $absent(raftq_leaderless_seconds)
+    or
+    max by (namespace, cluster) (timestamp(raftq_leaderless_seconds{$release})) + 75
+      < scalar(max(timestamp(raftq:alerts:installed{$release} offset 1m)))
+  ) unless on () kube_statefulset_replicas{$statefulset} == 0
 for: 30s
 labels:
   severity: critical
 annotations:
-  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no leader
+  summary: The raftq cluster {{ $labels.namespace }}/$name has no leader
   description: Prometheus cannot scrape any member, or none of those that it scrapes has a leader. Without a leader,
     writes are rejected. Services that select the leader label have no endpoint, unless the former leader still holds
     the label (`labelHoldSeconds`).

@@ -11,29 +11,29 @@ expr: |
       (
         min by (namespace, cluster) (
           raftq_leader_endpoints{$release}
-          and on (namespace, pod) raftq_is_leader{$release} == 1
-          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+          and $current(raftq_is_leader{$release}) == 1
+          and time() - raftq_api_last_success_timestamp_seconds{$release} < 60
         ) == 0
         or
         max by (namespace, cluster) (
           raftq_leader_endpoints{$release}
-          and on (namespace, pod) raftq_is_leader{$release} == 0
-          and on (namespace, pod) raftq_leaderless_seconds{$release} == 0
-          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+          and $current(raftq_is_leader{$release}) == 0
+          and raftq_leaderless_seconds{$release} == 0
+          and time() - raftq_api_last_success_timestamp_seconds{$release} < 60
         ) == 0
       )
       and on (namespace, cluster) last_over_time(raftq_term{$release}[10m] offset 5m)
       unless on (namespace, cluster) (
         raftq_labelled_leaders{$release} != 1
-        and on (namespace, pod) raftq_is_leader{$release} == 1
-        and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+        and $current(raftq_is_leader{$release}) == 1
+        and time() - raftq_api_last_success_timestamp_seconds{$release} < 60
       )
     )[3m:15s]
   ) > 4
 labels:
   severity: critical
 annotations:
-  summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have no
+  summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/$name have no
     Ready endpoint
   description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. New connections to Services
     that select the label fail.

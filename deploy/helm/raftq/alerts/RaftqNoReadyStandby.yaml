@@ -7,15 +7,15 @@ expr: |
       raftq_application_healthy{$release} == 0
       or
       raftq_pod_ready{$release}
-      and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{$release} < 60
+      and time() - raftq_api_last_success_timestamp_seconds{$release} < 60
     )
-    and on (namespace, pod) raftq_is_leader{$release,pod!~"$nofailover"} == 0
+    and $current(raftq_is_leader{$release,pod!~"$nofailover"}) == 0
   ) == 0
 for: 10m
 labels:
   severity: warning
 annotations:
-  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no Ready standby pod
+  summary: The raftq cluster {{ $labels.namespace }}/$name has no Ready standby pod
   description: For 10 minutes, no follower that may lead has had a Ready pod and a healthy application. If the leader's
     pod fails or is evicted, Services that select the leader label have no working endpoint.
   runbook_url: docs/runbooks/RaftqNoReadyStandby.md

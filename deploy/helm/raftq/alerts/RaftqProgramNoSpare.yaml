@@ -3,7 +3,7 @@ alert: RaftqProgramNoSpare
 # reset the `for` timer.
 expr: |
   (
-    max by (namespace, cluster, election) (raftq_election_waiting{$release})
+    max by (namespace, cluster, election) ($current(raftq_election_waiting{$release}))
     or
     max by (namespace, cluster, election) (last_over_time(raftq_election_waiting{$release}[2m]))
   ) == 0

@@ -3,7 +3,7 @@ alert: RaftqProgramNotRunning
 # reset the `for` timer. So would the brief runs of a singleton that keeps crashing, which the second part covers.
 expr: |
   (
-    max by (namespace, cluster, election) (raftq_election_held{$release})
+    max by (namespace, cluster, election) ($current(raftq_election_held{$release}))
     or
     max by (namespace, cluster, election) (last_over_time(raftq_election_held{$release}[2m]))
   ) == 0

@@ -12,6 +12,6 @@ for: 5m
 labels:
   severity: warning
 annotations:
-  summary: Writes to raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are failing
+  summary: Writes to raftq cluster {{ $labels.namespace }}/$name are failing
   description: More than 5% of the write requests fail with HTTP status 429 or 5xx.
   runbook_url: docs/runbooks/RaftqProposalsFailing.md

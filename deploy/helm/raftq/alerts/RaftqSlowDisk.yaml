@@ -1,12 +1,12 @@
 alert: RaftqSlowDisk
 expr: |
   histogram_quantile(0.99, sum by (namespace, cluster, le) (rate(raftq_persist_seconds_bucket{$release}[5m])))
-    > 0.1 * min by (namespace, cluster) (raftq_minimum_election_timeout_seconds{$release})
+    > 0.1 * min by (namespace, cluster) ($current(raftq_minimum_election_timeout_seconds{$release}))
 for: 10m
 labels:
   severity: warning
 annotations:
-  summary: Disk writes of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are slow
+  summary: Disk writes of raftq cluster {{ $labels.namespace }}/$name are slow
   description: The 99th percentile of the disk write latency is {{ $value | humanizeDuration }}, which is more than 10%
     of the minimum election timeout. Slow disks delay client writes and Raft elections.
   runbook_url: docs/runbooks/RaftqSlowDisk.md

@@ -11,6 +11,9 @@
 {{- end -}}
 {{- end -}}
 {{- range $key, $value := .tlsConfig }}{{ $_ := set $tlsConfig $key $value }}{{ end -}}
+{{- /* The user's relabelings get the CRD's default action too. */ -}}
+{{- $relabelings := pick . "relabelings" "metricRelabelings" | deepCopy -}}
+{{- range $relabelings }}{{ range . }}{{ $_ := set . "action" (.action | default "replace") }}{{ end }}{{ end -}}
 # Only the agent's container has a port named `http`, so Prometheus scrapes each agent once.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -45,29 +48,35 @@ spec:
           key: metrics-token
       {{- end }}
       relabelings:
-        # Alerts and dashboards use the label `cluster` to distinguish raftq clusters.
+        # These two labels distinguish raftq clusters. Some monitoring systems overwrite `cluster`.
+        # `action` is the CRD's default, without which Argo CD reports a difference after a server-side apply.
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
           targetLabel: cluster
-        {{- with .relabelings }}
+          action: replace
+        - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
+          targetLabel: raftq_cluster
+          action: replace
+        {{- with $relabelings.relabelings }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- with .metricRelabelings }}
+      {{- with $relabelings.metricRelabelings }}
       metricRelabelings:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- if $.Values.proxy.ports }}
     - port: proxy-metrics
       path: /metrics
-      {{- range $key, $value := pick . "interval" "scrapeTimeout" "metricRelabelings" }}
+      {{- range $key, $value := merge (pick . "interval" "scrapeTimeout") (pick $relabelings "metricRelabelings") }}
       {{- if $value }}
       {{- dict $key $value | toYaml | nindent 6 }}
       {{- end }}
       {{- end }}
       relabelings:
-        # A proxy does not get the label `cluster`, so that no alert or dashboard counts it as a member.
+        # A proxy does not get the agents' labels, so that no alert or dashboard counts it as a member.
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
           targetLabel: proxy_cluster
-        {{- with .relabelings }}
+          action: replace
+        {{- with $relabelings.relabelings }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     {{- end }}

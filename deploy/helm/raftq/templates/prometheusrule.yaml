@@ -2,8 +2,8 @@
 {{- include "raftq.earlierValues" . -}}
 {{- with .Values.monitoring.prometheusRule -}}
 {{- if .enabled -}}
-{{- $release := printf "namespace=%q,cluster=%q" $.Release.Namespace (include "raftq.instance" $) -}}
-{{- $proxies := printf "namespace=%q,proxy_cluster=%q" $.Release.Namespace (include "raftq.instance" $) -}}
+{{- $name := include "raftq.instance" $ -}}
+{{- $proxies := printf "namespace=%q,proxy_cluster=%q" $.Release.Namespace $name -}}
 {{- $excluded := .excludeRules | default list -}}
 {{- $statefulSet := printf "namespace=%q,statefulset=%q" $.Release.Namespace (include "raftq.name" $) -}}
 {{- $nofailover := list -}}
@@ -30,27 +30,29 @@ spec:
     - name: {{ printf "raftq/%s/%s" $.Release.Namespace (include "raftq.name" $) | quote }}
       rules:
         {{- range $path, $_ := $.Files.Glob "alerts/*.yaml" }}
-        {{- $rule := $.Files.Get $path | replace "$release" $release | replace "$proxies" $proxies | replace "$statefulset" $statefulSet | replace "$nofailover" (join "|" $nofailover) | fromYaml }}
+        {{- $rule := $.Files.Get $path | replace "$name" $name | replace "$proxies" $proxies | replace "$statefulset" $statefulSet | replace "$nofailover" (join "|" $nofailover) | fromYaml }}
         {{- if $isStopped }}
         {{- /* A rule that tests for absent metrics does so in its last alternative. */}}
-        {{- $_ := set $rule "expr" (splitList "or\nabsent(" $rule.expr | first) }}
+        {{- $_ := set $rule "expr" (splitList "or\n(\n  $absent(" $rule.expr | first) }}
         {{- end }}
+        {{- $_ := set $rule "expr" (include "raftq.alertExpression" (list $ $rule.expr)) }}
         {{- $alerts = append $alerts $rule.alert }}
         {{- if not (has $rule.alert $excluded) }}
-        {{- $_ := mergeOverwrite $rule.labels ($.Values.monitoring.prometheusRule.additionalLabels | default dict) }}
+        {{- $_ := mergeOverwrite $rule.labels (dict "raftq_cluster" $name) ($.Values.monitoring.prometheusRule.additionalLabels | default dict) }}
         {{- with $.Values.monitoring.prometheusRule.runbookUrl }}
         {{- $_ := set $rule.annotations "runbook_url" (replace "ALERT" $rule.alert .) }}
         {{- end }}
         - {{- toYaml $rule | nindent 10 }}
         {{- end }}
         {{- end }}
-    # This series lets the dashboards distinguish "no alert fires" from "the alerts are not installed".
+    # This series lets the dashboards distinguish "no alert fires" from "the alerts are not installed". It also
+    # tells RaftqNoLeader when Prometheus was running.
     - name: {{ printf "raftq/%s/%s/installed" $.Release.Namespace (include "raftq.name" $) | quote }}
       rules:
         - record: raftq:alerts:installed
           expr: vector(1)
           labels:
-            {{- merge (dict "namespace" $.Release.Namespace "cluster" (include "raftq.instance" $)) (.additionalLabels | default dict) | toYaml | nindent 12 }}
+            {{- merge (dict "namespace" $.Release.Namespace "cluster" $name "raftq_cluster" $name) (.additionalLabels | default dict) | toYaml | nindent 12 }}
 {{- range $excluded -}}
 {{- if not (has . $alerts) -}}
 {{- fail (printf "monitoring.prometheusRule.excludeRules: there is no alert named %q; the available alerts are %s" . (join ", " $alerts)) -}}
