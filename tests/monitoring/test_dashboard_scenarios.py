@@ -14,13 +14,16 @@ from tests.support.deploy.dashboard_files import (
     target,
     with_variables,
 )
-from tests.support.deploy.promtool import RELEASE_LABELS, check_query
+from tests.support.deploy.promtool import RELEASE_LABELS, check_situations, with_labels
+from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, of_neighbour, relabelled
 from tests.support.prerequisites import PROMETHEUS
 
 pytestmark = PROMETHEUS.mark
 
 SCRAPES = 40
 """Each situation lasts ten minutes, after which the queries are evaluated."""
+IN_OVERVIEW, IN_FLEET = 'namespace="raftq"', 'namespace="raftq",raftq_release="raftq"'
+"""The labels of a result that describes the whole Helm release."""
 COLLAPSED_ROWS = [each for each in DASHBOARDS["overview"]["panels"] if each.get("collapsed")]
 
 
@@ -47,9 +50,15 @@ def cluster(*roles: str, **options) -> dict[str, str]:
 
 @pytest.fixture
 def shows(tmp_path: Path):
+    """Check a query with the labels of version 0.4.0, and with an overwritten `cluster` beside another Helm release."""
+
     def check(series, query, expected, at="10m"):
         filled = with_variables(query["expr"], time_range="10m", interval="15s", rate_interval="1m")
-        check_query(tmp_path, series, filled, at, expected)
+        neighbour = cluster("follower", "leader", term=99) | voters(9, connected=0) | alert("firing") | RULES
+        overwritten = with_labels(series, OVERWRITTEN)
+        if "$cluster" in query["expr"]:  # Fleet would show the other Helm release too
+            overwritten |= of_neighbour(neighbour, OVERWRITTEN)
+        check_situations(tmp_path, {"0.4.0": (series, expected), "overwritten": (overwritten, expected)}, filled, at)
 
     return check
 
@@ -141,11 +150,121 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
 )
 def test_fleet_shows_the_state_of_a_release(shows, series, state):
     timeline = panel("Releases over time", "fleet")
-    shows(series, target(timeline), as_values({RELEASE_LABELS: state}, timeline))
+    shows(series, target(timeline), as_values({IN_FLEET: state}, timeline))
 
 
 def test_leader_is_the_one_with_the_highest_term(shows):
     shows(agent(0, "leader", term=7) | agent(1, "leader", term=8), target(panel("Leader")), {'pod="raftq-1"': 8})
+
+
+def unmarked(series: dict[str, str]) -> dict[str, str]:
+    """Remove the staleness markers, which Prometheus does not write for series that end while it is down."""
+    return {name: each.removesuffix(" stale") for name, each in series.items()}
+
+
+def follows(leader: int, ordinal: int, *, first=0, last=SCRAPES) -> dict[str, str]:
+    labels = f'pod="raftq-{ordinal}",instance="{ordinal}-0",leader="raftq-{leader}"'
+    return {f"raftq_leader_info{{{labels}}}": values(1, first, last)}
+
+
+def version(number: str, *, first=0, last=SCRAPES) -> dict[str, str]:
+    labels = f'pod="raftq-0",instance="0-{first}"'
+    started = {f"process_start_time_seconds{{{labels}}}": values(15 * first, first, last)}
+    return started | {f'raftq_build_info{{{labels},version="{number}"}}': values(1, first, last)}
+
+
+SUCCESSORS = agent(1, "leader", term=8) | agent(2, "follower", term=8)
+REPLACED = unmarked(agent(0, "leader", last=37, ready=0, raftq_leader_endpoints=0) | version("1", last=37))
+REPLACED |= agent(0, "follower", first=40, term=8, raftq_leader_endpoints=1) | version("2", first=40) | SUCCESSORS
+VANISHED = unmarked(agent(0, "leader", last=33, raftq_leaderless_seconds=0, raftq_tolerable_failures=1))
+
+
+@pytest.mark.parametrize(
+    ("title", "column", "shown"),
+    [
+        ("Leader", None, {'pod="raftq-1"': 8}),
+        ("Pods", "Role", by_pod(1, 3, 1)),
+        ("Pods", "Readiness", by_pod(1, 1, 1)),
+        ("Pods", "Uptime", {'pod="raftq-0",version="2"': 0}),
+        ("Agents up", None, {"": 3}),
+        ("Leader endpoints", None, {"": 1}),
+    ],
+)
+def test_pod_that_was_replaced_while_prometheus_was_down_is_ignored(shows, title, column, shown):
+    shows(REPLACED, target(panel(title), column), shown)
+
+
+@pytest.mark.parametrize(
+    ("title", "column", "shown"),
+    [
+        ("Leader", None, {'pod="no leader"': 0}),
+        ("Pods", "Role", by_pod(0, 2, 0)),
+        ("Failure tolerance", None, {}),
+        ("No leader for", None, {"": 30}),
+    ],
+)
+def test_pod_that_vanished_while_prometheus_was_down_is_ignored(shows, title, column, shown):
+    shows(VANISHED | agent(1, "candidate", first=40, raftq_leaderless_seconds=20), target(panel(title), column), shown)
+
+
+@pytest.mark.parametrize(("title", "column"), [("Releases", "State"), ("Releases over time", None)])
+def test_vanished_leader_does_not_hide_an_outage_in_fleet(shows, title, column):
+    shown_in = panel(title, "fleet")
+    expected = as_values({IN_FLEET: "no leader"}, shown_in, column)
+    shows(VANISHED | agent(1, "candidate"), target(shown_in, column), expected)
+
+
+def test_follower_names_only_the_leader_of_its_latest_scrape(shows):
+    series = agent(2, "follower", term=8) | unmarked(follows(0, 2, last=38))
+    shows(series, target(panel("Leader")), {'pod="no leader"': 0})
+    shows(series | follows(1, 2, first=40), target(panel("Leader")), {'pod="raftq-1"': 8})
+
+
+def test_connections_of_a_replaced_proxy_are_not_counted(shows):
+    name = 'raftq_proxy_connections{{proxy_cluster="raftq",pod="a",instance="{}"}}'.format
+    series = unmarked({name("old"): values(50, last=38), name("new"): values(2, first=40)})
+    shows(series, target(panel("Open connections")), {'pod="a"': 2})
+
+
+@pytest.mark.parametrize(
+    ("query", "shown"),
+    [
+        (target(panel("Agents up")), {"": 3}),
+        (target(panel("Leader changes")), {IN_OVERVIEW: 0}),
+        (target(panel("Singleton starts"), "{{election}}"), {}),
+        (target(panel("Releases", "fleet"), "Agents up"), {IN_FLEET: 3}),
+        (target(panel("Releases", "fleet"), "Term"), {f'{IN_FLEET},pod="raftq-0"': 7}),
+    ],
+    ids=["agents", "leader changes", "events", "agents in Fleet", "leader in Fleet"],
+)
+def test_series_that_gain_the_label_raftq_cluster_count_once(shows, query, shown):
+    series = cluster(*THREE) | follows(0, 1) | {'raftq_election_starts_total{election="a"}': values(5)}
+    shows(relabelled(series, SCRAPES), query, shown)
+
+
+@pytest.mark.parametrize("labels", [RELEASE_LABELS, OVERWRITTEN], ids=["own scrape configuration", "VictoriaMetrics"])
+@pytest.mark.parametrize(
+    ("title", "dashboard", "row"), [("State", "overview", IN_OVERVIEW), ("Releases over time", "fleet", IN_FLEET)]
+)
+def test_rules_and_agents_with_different_labels_are_one_release(shows, labels, title, dashboard, row):
+    series = with_labels(cluster(*THREE), labels) | with_labels(RULES, CHART_LABELS)
+    shown_in = panel(title, dashboard)
+    shows(series, target(shown_in), as_values({row: "healthy"}, shown_in))
+
+
+def test_fleet_tells_releases_apart_whose_label_cluster_is_overwritten(shows):
+    series = with_labels(cluster(*THREE), OVERWRITTEN) | of_neighbour(cluster("candidate"), OVERWRITTEN)
+    rows, timeline = (
+        {IN_FLEET: "healthy", 'namespace="raftq",raftq_release="other"': "no leader"},
+        panel("Releases over time", "fleet"),
+    )
+    shows(series, target(timeline), as_values(rows, timeline))
+
+
+@pytest.mark.parametrize("series", [cluster("leader"), RULES], ids=["only agents", "only rules"])
+def test_variable_offers_the_release(shows, series):
+    *_, variable = DASHBOARDS["overview"]["templating"]["list"]
+    shows(series, {"expr": variable["query"].removeprefix("query_result")}, {'raftq_release="raftq"': 1})
 
 
 def test_missing_leader_is_shown(shows):
@@ -187,8 +306,8 @@ def test_leader_change_has_the_best_reason_that_any_agent_reported(shows, reason
 
 
 def test_fleet_has_one_row_for_a_release_with_two_versions(shows):
-    versions = {f'raftq_build_info{{pod="raftq-{n}",version="{n}"}}': values(1) for n in range(2)}
-    row = f'{RELEASE_LABELS},pod="raftq-0",version="0"'
+    versions = {f'raftq_build_info{{pod="raftq-{n}",instance="{n}-0",version="{n}"}}': values(1) for n in range(2)}
+    row = f'{IN_FLEET},pod="raftq-0",version="0"'
     shows(cluster(*THREE) | versions, target(panel("Releases", "fleet"), "Term"), {row: 7})
 
 
@@ -236,7 +355,7 @@ def test_band_of_a_singleton_continues_only_during_an_outage(shows, role, shown)
 def test_leader_changes_are_counted_across_replaced_pods_and_failed_elections(shows):
     series = agent(0, "leader", last=9) | agent(1, "leader", first=10, last=19, term=8)
     series |= agent(2, "candidate", first=20, last=24, term=9) | agent(0, "leader", first=25, term=11)
-    shows(series, target(panel("Leader changes")), {RELEASE_LABELS: 2})
+    shows(series, target(panel("Leader changes")), {IN_OVERVIEW: 2})
 
 
 @pytest.mark.parametrize(("next_leader_at", "changes"), [(10, 1), (11, 2)])
@@ -244,7 +363,7 @@ def test_leader_is_counted_only_if_it_has_the_highest_term_at_one_step(shows, ne
     """The pods are scraped at different times, so the next leader can appear while the last sample is still current."""
     series = agent(0, "leader", last=9) | agent(1, "leader", first=10, last=10, term=8)
     series |= agent(2, "leader", first=next_leader_at, term=9)
-    shows(series, target(panel("Leader changes")), {RELEASE_LABELS: changes})
+    shows(series, target(panel("Leader changes")), {IN_OVERVIEW: changes})
 
 
 @pytest.mark.parametrize(

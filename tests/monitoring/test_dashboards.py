@@ -238,8 +238,9 @@ async def values(server, query):
 @pytest.mark.parametrize("name", DASHBOARDS)
 async def test_variables_offer_the_release(prometheus, name):
     for variable in DASHBOARDS[name]["templating"]["list"][1:]:
-        series, label = re.fullmatch(r"label_values\((.+), (\w+)\)", filled_in(variable["query"], prometheus)).groups()
-        assert await prometheus.get(f"label/{label}/values", **{"match[]": series}) == [RELEASE[variable["name"]]]
+        [series] = await prometheus.now(filled_in(variable["query"], prometheus).removeprefix("query_result"))
+        text = ",".join(f'{label}="{value}"' for label, value in series["metric"].items())  # as Grafana formats it
+        assert re.findall(variable["regex"].strip("/"), text) == [RELEASE[variable["name"]]]
 
 
 async def test_alerts_are_evaluated_without_errors(prometheus):

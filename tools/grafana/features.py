@@ -17,6 +17,7 @@ from tools.grafana.panels import (
     table,
     timeline,
 )
+from tools.grafana.queries import HAS_LEADER
 
 
 def feature_rows() -> list[Section]:
@@ -66,7 +67,7 @@ def _proxy() -> Panels:
 def _over_time(title: str, description: str, state: str, label: str, states: States) -> StateTimeline:
     """Build a timeline of a state that only the Raft leader reports. The bands continue while there is no leader."""
     known = f"group by ({label}) (last_over_time(({state})[$__range:$__interval]))"
-    query = f"{state} or ({known} * 3 unless on () (raftq_is_leader == 1 or raftq_leader_info))"
+    query = f"{state} or ({known} * 3 unless on () {HAS_LEADER})"
     return timeline(title, description, {f"{{{{{label}}}}}": query}, {**states, 3: ("no Raft leader", BAD)})
 
 

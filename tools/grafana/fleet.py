@@ -2,8 +2,9 @@
 
 from grafana_foundation_sdk.models import dashboard
 
-from tools.grafana.panels import BAD, NEUTRAL, RULES_INSTALLED, WARNING, Column, Section, table, timeline
+from tools.grafana.panels import BAD, NEUTRAL, WARNING, Column, Section, table, timeline
 from tools.grafana.queries import (
+    BUILDS,
     BY_RELEASE,
     LEADER_ENDPOINTS,
     LEADER_TERM,
@@ -14,6 +15,7 @@ from tools.grafana.queries import (
     leader_changes,
     with_label,
 )
+from tools.grafana.selection import RELEASE, RULES_INSTALLED
 
 _TO_OVERVIEW = {
     "title": "Overview of this Helm release",
@@ -26,10 +28,10 @@ def fleet() -> list[Section]:
     # Grafana omits the column of a label that no result has, so a release without a leader gets placeholders.
     unknown, dash = f"-{RELEASES}", {-1: ("-", NEUTRAL)}
     term = first_of(
-        f"{LEADER_TERM} * on (namespace, pod) group_left (version) topk by (namespace, pod) (1, raftq_build_info)",
+        f"{LEADER_TERM} * on (namespace, pod) group_left (version) topk by (namespace, pod) (1, {BUILDS})",
         LEADER_TERM,
         with_label(with_label(unknown, "pod", "-"), "version", "-"),
-        on="namespace, cluster",
+        on=f"namespace, {RELEASE}",
     )
     tolerance = f"min {BY_RELEASE} (raftq_tolerable_failures) or {unknown}"
     alerts = (
@@ -39,7 +41,7 @@ def fleet() -> list[Section]:
     columns = [
         Column("State", 150, query=STATE, states=STATES),
         Column("Namespace", label="namespace"),
-        Column("Release", label="cluster"),
+        Column("Release", label=RELEASE),
         Column("Leader", 215, label="pod"),
         Column("Alerts", 75, query=alerts, states={-1: ("no rules", NEUTRAL)}, colours={1: WARNING}),
         Column("Endpoints", 90, query=f"{LEADER_ENDPOINTS} or {unknown}", states=dash | {0: ("0", BAD)}),
@@ -58,7 +60,7 @@ def fleet() -> list[Section]:
     history = timeline(
         "Releases over time",
         "The most serious problem of each Helm release. An agent is down if Prometheus cannot scrape it.",
-        {"{{namespace}}/{{cluster}}": STATE},
+        {"{{namespace}}/{{" + RELEASE + "}}": STATE},
         STATES,
     )
     return [Section("", [releases.no_value("No metrics: Prometheus scrapes no agent"), history.height(8)])]

@@ -11,7 +11,6 @@ from tools.grafana.features import feature_rows
 from tools.grafana.panels import (
     BAD,
     GOOD,
-    RULES_INSTALLED,
     WARNING,
     Column,
     Panels,
@@ -26,6 +25,7 @@ from tools.grafana.panels import (
     value_map,
 )
 from tools.grafana.queries import (
+    BUILDS,
     LEADER_ENDPOINTS,
     LEADER_TERM,
     ON_LEADER,
@@ -39,6 +39,7 @@ from tools.grafana.queries import (
     leader_changes,
     with_label,
 )
+from tools.grafana.selection import RULES_INSTALLED
 
 _RUNBOOK = "/alerting/list?search=${__field.labels.alertname}"
 """Grafana's page of an alert rule, which names the runbook. The chart replaces this with `runbookUrl`, if set."""
@@ -141,7 +142,7 @@ def _summary() -> Panels:
 
 def _pods() -> Table:
     started = "max by (pod) (process_start_time_seconds)"
-    uptime = f"max by (pod, version) (raftq_build_info) * on (pod) group_left () (time() - {started})"
+    uptime = f"max by (pod, version) ({BUILDS}) * on (pod) group_left () (time() - {started})"
     restarts = f"changes({started}[1h:15s]) and on (pod) ({POD_ROLES})"
     columns = [
         Column("Pod", label="pod"),

@@ -1,10 +1,5 @@
-"""Builders for the Grafana panels, which give all dashboards the same appearance.
+"""Builders for the Grafana panels, which give all dashboards the same appearance."""
 
-Queries are written without the label matchers that select a Helm release. `select` adds the matchers to every metric,
-so that they cannot be forgotten, and rejects metrics that the agents do not export.
-"""
-
-import re
 from collections.abc import Mapping, Sequence
 from string import ascii_uppercase
 from typing import Any, Final, NamedTuple, TypeVar
@@ -20,12 +15,7 @@ from grafana_foundation_sdk.cog.builder import Builder
 from grafana_foundation_sdk.models import common, dashboard
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
-from raftq_k8s.agent.features import METRICS
-from raftq_k8s.proxy.metrics import render_metrics
-
 SOURCE: Final = dashboard.DataSourceRef("prometheus", "$datasource")
-RULES_INSTALLED: Final = "raftq:alerts:installed"
-"""The series that the chart's PrometheusRule records."""
 
 GOOD, NEUTRAL, WARNING, BAD = "semi-dark-blue", "#6e7b8f", "semi-dark-orange", "semi-dark-red"
 """The status colours are blue, grey, orange and red, so that people with red-green colour blindness can read them."""
@@ -41,9 +31,6 @@ States = Mapping[Any, tuple[str, str]]
 _POD_COLOURS: Final = ("green", "yellow", "blue", "purple", "orange")
 """Colours by ordinal, so that a pod looks the same in all graphs."""
 _LEGEND: Final = common_builders.VizLegendOptions().show_legend(True)
-_PROXY_SERIES: Final = frozenset(re.findall(r"# TYPE (\w+)", render_metrics(())))
-_SERIES: Final = {"ALERTS", RULES_INSTALLED}.union(_PROXY_SERIES, *(metric.series for metric in METRICS.values()))
-_NAME: Final = re.compile(r"\b(raftq[_:][\w:]+|process_\w+|ALERTS)\b(\{?)")
 _Panel = TypeVar("_Panel", Stat, StateTimeline, Table, TimeSeries)
 
 
@@ -53,19 +40,6 @@ class Section(NamedTuple):
     title: str
     panels: Panels
     collapsed: bool = False
-
-
-def select(query: str, labels: str) -> str:
-    """Add `labels`, such as `namespace="a"`, to each metric of a query. Raises `ValueError` for unknown metrics."""
-
-    def selected(found: re.Match[str]) -> str:
-        name, brace = found.groups()
-        if name not in _SERIES:
-            raise ValueError(f"{name} is not in raftq_k8s.agent.features.METRICS: {query}")
-        matchers = labels.replace("cluster=", "proxy_cluster=") if name in _PROXY_SERIES else labels
-        return f"{name}{{{matchers}{',' if brace else '}'}"
-
-    return _NAME.sub(selected, query)
 
 
 def graph(title: str, description: str, queries: Queries, unit: str = "short", *, stacked: bool = False) -> TimeSeries:
@@ -98,10 +72,12 @@ def increments(counter: str, by: str = "") -> str:
     """Return a query for the whole number by which `counter` grew in each step, summed by the labels `by`.
 
     `increase` would extrapolate to fractions, and miss the events before a process's first scrape. Here, a series
-    counts from 0 if it was reset, or if it had no sample in the hour before.
+    counts from 0 if it was reset, or if it had no sample in the hour before. A series that has only gained the
+    label `raftq_cluster` is not new.
     """
     now, before = f"last_over_time({counter}[$__interval])", f"last_over_time({counter}[1h] offset $__interval)"
-    return f"sum by ({by}) ({now} - {before} >= 0 or {now}) > 0"
+    grown, reset, new = f"{now} - {before} >= 0", f"{now} < {before}", f"{now} unless ignoring (raftq_cluster) {before}"
+    return f"sum by ({by}) ({grown} or {reset} or {new}) > 0"
 
 
 def percentiles(title: str, description: str, histogram: str) -> TimeSeries:

@@ -4,10 +4,11 @@ Each agent reports only what it has observed, and any agent may be down. Most qu
 the best to the worst. None of them derives a healthy value from a missing series.
 """
 
-from tools.grafana.panels import BAD, GOOD, NEUTRAL, RULES_INSTALLED, WARNING, States
+from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
+from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_age
 
-BY_RELEASE = "by (namespace, cluster)"
-ON_LEADER = "and on (namespace, pod) raftq_is_leader == 1"
+BY_RELEASE = f"by (namespace, {RELEASE})"
+ON_LEADER = "and on (namespace, pod, instance) raftq_is_leader == 1"
 
 
 def first_of(*queries: str, on: str = "") -> str:
@@ -27,18 +28,27 @@ def as_pod(query: str, label: str) -> str:
 def leader_changes(period: str) -> str:
     """Return a query that counts the changes of the leader's term.
 
-    `raftq_leader_changes_total` would lose changes in each rollout, because a replaced pod starts a new series.
+    `raftq_leader_changes_total` would lose changes in each rollout, because a replaced pod starts a new series. The
+    samples of a former leader do no harm here, because they have a lower term.
     """
-    return f"changes(max {BY_RELEASE} (raftq_term {ON_LEADER})[{period}:15s])"
+    terms = f"{any_age('raftq_term')} and {any_age('raftq_is_leader')} == 1"
+    return f"changes(max {BY_RELEASE} ({terms})[{period}:15s])"
 
 
-_LEADER_OF_FOLLOWERS = as_pod("raftq_leader_info * on (namespace, pod, instance) group_left () raftq_term", "leader")
+_KNOWN_LEADERS = (
+    "(raftq_leader_info unless timestamp(raftq_leader_info)"
+    " < on (namespace, pod) group_left () max by (namespace, pod) (timestamp(raftq_term)))"
+)
+"""The leaders that the pods named in their latest scrape. A former leader's series may lack a staleness marker."""
+_LEADER_OF_FOLLOWERS = as_pod(f"{_KNOWN_LEADERS} * ignoring (leader) group_left () raftq_term", "leader")
 LEADER_TERM = (
-    f"topk {BY_RELEASE} (1, max by (namespace, cluster, pod) (raftq_term {ON_LEADER} or {_LEADER_OF_FOLLOWERS}))"
+    f"topk {BY_RELEASE} (1, max by (namespace, {RELEASE}, pod) (raftq_term {ON_LEADER} or {_LEADER_OF_FOLLOWERS}))"
 )
 """The leader's term, with the leader in the label `pod`. Followers know it even if the leader is not scraped."""
 
 LEADER_ENDPOINTS = f"min {BY_RELEASE} (raftq_leader_endpoints {ON_LEADER}) or min {BY_RELEASE} (raftq_leader_endpoints)"
+BUILDS = "raftq_build_info and ignoring (version) raftq_term"
+"""The version of each pod. The join drops a replaced pod that ran another version."""
 VOTERS = f'max {BY_RELEASE} (raftq_members{{kind="voter"}})'
 
 _LAST_LISTED = "max_over_time(max by (member) (timestamp(raftq_member_info))[$__range:$__interval])"
@@ -57,13 +67,13 @@ _SEEN = "last_over_time(raftq_term[$__range])"
 RELEASES = f"group {BY_RELEASE} ({_SEEN} or {RULES_INSTALLED})"
 """1 for each Helm release that has alert rules, or that was scraped in the time range."""
 
-_UNLESS = "unless on (namespace, cluster)"
-_HAS_LEADER = "(raftq_is_leader == 1 or raftq_leader_info)"
+_UNLESS = f"unless on (namespace, {RELEASE})"
+HAS_LEADER = f"(raftq_is_leader == 1 or {_KNOWN_LEADERS})"
 _CONNECTED = f'(max {BY_RELEASE} (raftq_members{{kind="connected"}}) + 1)'
 _CONDITIONS = (
     ("all agents down", BAD, f"{_SEEN} {_UNLESS} raftq_term"),
-    ("quorum lost", BAD, f"2 * {_CONNECTED} <= {VOTERS} {_UNLESS} {_HAS_LEADER}"),
-    ("no leader", BAD, f"raftq_term {_UNLESS} {_HAS_LEADER}"),
+    ("quorum lost", BAD, f"2 * {_CONNECTED} <= {VOTERS} {_UNLESS} {HAS_LEADER}"),
+    ("no leader", BAD, f"raftq_term {_UNLESS} {HAS_LEADER}"),
     ("no leader endpoint", BAD, f"({LEADER_ENDPOINTS}) == 0"),
     ("no metrics", WARNING, f"{RULES_INSTALLED} {_UNLESS} raftq_term"),
     ("critical alert", BAD, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),

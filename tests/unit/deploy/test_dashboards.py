@@ -42,6 +42,12 @@ def test_each_variable_has_its_name_as_id(name: str) -> None:
     assert [each["id"] for each in variables] == [each["name"] for each in variables]
 
 
+@pytest.mark.parametrize("name", DASHBOARDS)
+def test_no_query_matches_metric_names_by_a_regular_expression(name: str) -> None:
+    """Google's managed Prometheus rejects such a query."""
+    assert "__name__=~" not in json.dumps(read(name))
+
+
 def test_links_of_fleet_keep_the_data_source_and_time_but_not_all_namespaces() -> None:
     fleet = read("fleet")
     assert [each["includeVars"] for each in fleet["links"]] == [False]
