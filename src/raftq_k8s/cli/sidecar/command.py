@@ -14,12 +14,23 @@ import typer
 from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail, fail_to_print
 from raftq_k8s.cli.sidecar import documents
 from raftq_k8s.cli.sidecar.filter import FIXED_SETTINGS, SidecarOptions, add_sidecar
+from raftq_k8s.cli.sidecar.parts import CREDENTIALS
 from raftq_k8s.cli.sidecar.workload import Unsuitable
 from raftq_k8s.config.loader import PREFIX, all_settings, load_config
-from raftq_k8s.config.resolve import parse_address
+from raftq_k8s.config.resolve import parse_address, resolve
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.util.text_input import suggest, trim
+
+_ANY_POD = CREDENTIALS | {
+    "name": "a-0",
+    "namespace": "a",
+    "service": "a",
+    "kubernetes": "on",
+    "pod_uid": "a",
+    "pod_ips": "::1",
+}
+"""Stands in for the settings that the filter chooses, while the user's settings are checked."""
 
 commands = typer.Typer()
 
@@ -149,7 +160,8 @@ def _settings(texts: Sequence[str]) -> dict[str, str]:
                 raise ConfigError(f"the agent has no setting {key}{suggest(key, all_settings())}")
             if key in FIXED_SETTINGS or not text:
                 raise ConfigError(f"the filter chooses the setting {key} itself" if text else f"{key} needs a value")
-        config = load_config((), {all_settings()[key].variable: text for key, text in given.items()})
+        config = load_config((), {all_settings()[key].variable: text for key, text in (_ANY_POD | given).items()})
+        resolve(config)
     except ConfigError as error:
         raise typer.BadParameter(str(error), param_hint="'--set'") from None
     return {key: str(getattr(config, key)) for key in given}

@@ -4,6 +4,7 @@ YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so t
 unchanged document keeps its text, including its comments. In a changed one, such a word stays `Unquoted`.
 """
 
+import base64
 import copy
 import json
 import re
@@ -22,7 +23,7 @@ _MAX_DEPTH: Final = 100
 _MAX_ALIASED: Final = 4 << 20
 """Characters that aliases may add to one document."""
 _SEPARATOR: Final = re.compile(r"^\ufeff?---(?:[ \t]*\n|(?=\s)|\Z)", re.MULTILINE)
-_CERTAIN: Final = {"": None, "~": None, "null": None, "true": True, "false": False}
+_CERTAIN: Final = {"": None, "~": None, "null": None, "true": True, "True": True, "false": False, "False": False}
 _DECIMAL: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 _JSON: Final = json.JSONDecoder(parse_float=Unquoted)
 
@@ -55,7 +56,7 @@ def read(data: bytes) -> list[Document]:
         except yaml.MarkedYAMLError as error:
             offset = error.problem_mark.line if error.problem_mark else 0
             raise Unreadable(f"line {line + offset} is not valid YAML: {error.problem}") from None
-        except (yaml.YAMLError, Unreadable) as error:
+        except (yaml.YAMLError, ValueError, Unreadable) as error:
             raise Unreadable(f"the document that begins in line {line} cannot be read: {error}") from None
         documents += [Document(each, text if is_yaml and values == [each] else None) for each in found]
         line += (text + separator).count("\n")
@@ -118,7 +119,9 @@ class _YamlReader:
             raise Unreadable(f"it is nested more than {_MAX_DEPTH} levels deep")
         if isinstance(event, yaml.AliasEvent):
             return self._copy(event.anchor, depth)
-        if isinstance(event, yaml.ScalarEvent):
+        if isinstance(event, yaml.ScalarEvent) and event.tag == "tag:yaml.org,2002:binary":
+            value = base64.b64decode(event.value)
+        elif isinstance(event, yaml.ScalarEvent):
             is_text = event.tag.endswith(("!", ":str")) if event.tag else bool(event.style)
             value = event.value if is_text else _unquoted(event.value)
         else:

@@ -63,7 +63,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     drain_s = math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000)
     _choose_account(workload)
     _prepare_rollout(workload)
-    _require_readiness_probe(workload, routes)
+    _require_readiness_probes(workload, routes)
     _allow_drain(workload, max(drain_s, 1))
 
     containers = [parts.agent(options.image, settings, claim, routes)]
@@ -71,8 +71,9 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
         containers.append(parts.proxy(options.image, proxied, max(drain_s, 1)))
         ports = ", ".join(dict.fromkeys(f"{each.entry} to {each.target.number}" for each in proxied))
         workload.notes.append(
-            f"The proxy forwards port {ports} of the leader, and closes connections when the leader changes. If the "
-            "application needs its clients' addresses, use --no-proxy."
+            f"The proxy forwards port {ports} of the leader, and closes connections when the leader changes. The "
+            "clients' egress policies must allow the proxy's port. If the application needs its clients' addresses, "
+            "use --no-proxy."
         )
     preparation = parts.volume_preparation(options.image, claim)
     volumes = parts.volumes(settings["auth_secret_name"])
@@ -130,7 +131,7 @@ def _check_names(workload: Workload, containers: Sequence[Manifest], volumes: Se
             *(f"a container named {each['name']}" for each in containers),
             *(f"a volume named {each['name']}" for each in volumes),
             *(f"a port named {each['name']}" for each in ports if each.get("name")),
-            *(f"the port {each['containerPort']}" for each in listening if each["containerPort"] in parts.OWN_PORTS),
+            *(f"the port {each['containerPort']}" for each in listening if each["containerPort"] in routing.OWN_PORTS),
         ]
 
     pod = workload.pod
@@ -200,17 +201,20 @@ def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifes
             "The volume claim template raftq is added. Kubernetes accepts that only in a new StatefulSet, so see "
             "docs/own-statefulset.md if yours is running."
         )
-    usable = [name_of(each) for each in templates if each["spec"].get("volumeMode") != "Block"]
+    writable = (each for each in templates if each["spec"].get("accessModes") != ["ReadOnlyMany"])
+    usable = [name_of(each) for each in writable if each["spec"].get("volumeMode") != "Block"]
     if not usable:
         raise Unsuitable(
-            f"the StatefulSet {workload.name} has no volume claim template with a file system, but each agent must "
-            "store its votes; turn on the application's persistence, or add a volume with --add-claim"
+            f"the StatefulSet {workload.name} has no volume claim template with a writable file system, but each agent "
+            "must store its votes; turn on the application's persistence, or add a volume with --add-claim"
         )
     mounts = previous["volumeMounts"] if previous else ()
     earlier = [each["name"] for each in mounts if each["mountPath"] == "/data"]
     claim: str = options.volume or next(each for each in (*earlier, "raftq", *usable) if each in usable)
     if claim not in usable:
         raise Unsuitable(f"there is no usable volume claim template {claim}; give --volume one of: {', '.join(usable)}")
+    if earlier and claim != earlier[0]:
+        raise Unsuitable(f"the agent would lose its state, which is on the volume {earlier[0]}; keep that volume")
     workload.notes.append(
         f"The agent stores its state in the directory raftq of the volume {claim}. The application must leave it alone."
     )
@@ -249,25 +253,27 @@ def _choose_account(workload: Workload) -> None:
     pod["serviceAccountName"] = pod["serviceAccount"] = account
 
 
-def _require_readiness_probe(workload: Workload, routes: Sequence[Route]) -> None:
-    """Make sure that the container with the first TCP port has a readiness probe, which triggers the failover."""
-    port = next((each.target.number for each in routes if each.target.protocol == "TCP"), None)
+def _require_readiness_probes(workload: Workload, routes: Sequence[Route]) -> None:
+    """Make sure that each container with a routed TCP port has a readiness probe, which triggers the failover."""
+    ports = [each.target.number for each in routes if each.target.protocol == "TCP"]
     containers = workload.containers()
-    serving = [each for each in containers if port in (port["containerPort"] for port in each.get("ports") or ())]
-    probed = next((each for each in serving or containers if each.get("readinessProbe")), None)
-    if probed is not None:
-        probe = probed["readinessProbe"]
-        if (seconds := (probe.get("periodSeconds") or 10) * (probe.get("failureThreshold") or 3)) > _SLOW_PROBE_S:
-            workload.notes.append(
-                f"If {probed['name']} hangs, its readiness probe delays the failover by about {seconds} s. To shorten "
-                "that, lower the probe's periodSeconds."
-            )
-    elif port is None:
-        raise Unsuitable("the application has no readiness probe, so its failure would not move the leader; add one")
-    else:
-        container = (serving or containers)[0]
-        container["readinessProbe"] = {"tcpSocket": {"port": port}, "periodSeconds": 2, "timeoutSeconds": 2}
-        workload.notes.append(f"{container['name']} gets a readiness probe, which connects to port {port}.")
+    serving = []
+    for container in containers:
+        declared = {each["containerPort"] for each in container.get("ports") or ()}
+        serving += [(container, port) for port in ports if port in declared][:1]
+    fallback = next((each for each in containers if each.get("readinessProbe")), containers[0])
+    for container, port in serving or [(fallback, next(iter(ports), 0))]:
+        if probe := container.get("readinessProbe"):
+            if (seconds := (probe.get("periodSeconds") or 10) * (probe.get("failureThreshold") or 3)) > _SLOW_PROBE_S:
+                workload.notes.append(
+                    f"If {container['name']} hangs, its readiness probe delays the failover by about {seconds} s. To "
+                    "shorten that, lower the probe's periodSeconds."
+                )
+        elif port:
+            container["readinessProbe"] = {"tcpSocket": {"port": port}, "periodSeconds": 2, "timeoutSeconds": 2}
+            workload.notes.append(f"{container['name']} gets a readiness probe, which connects to port {port}.")
+        else:
+            raise Unsuitable("the application has no readiness probe, so its failure would go unnoticed; add one")
 
 
 def _allow_drain(workload: Workload, drain_s: int) -> None:

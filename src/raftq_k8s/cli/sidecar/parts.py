@@ -5,15 +5,13 @@ from typing import Any, Final
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.sidecar.documents import Manifest
-from raftq_k8s.cli.sidecar.routing import HTTP_PORT, RAFT_PORT, Route
+from raftq_k8s.cli.sidecar.routing import HTTP_PORT, METRICS_PORT, RAFT_PORT, Route
 from raftq_k8s.cli.sidecar.workload import Workload
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bridge.plan import slice_names
 
 USER: Final = 65532
 _RBAC: Final = "rbac.authorization.k8s.io"
-_METRICS_PORT: Final = 7481
-OWN_PORTS: Final = (RAFT_PORT, HTTP_PORT, _METRICS_PORT)
 _TOKEN_DIRECTORY: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 _READ_ONLY: Final = 0o444
 _RESTRICTED: Final = {
@@ -74,10 +72,10 @@ def volume_preparation(image: str, claim: str) -> Manifest:
 
 def proxy(image: str, routes: Sequence[Route], drain_s: int) -> Manifest:
     forwarded = dict.fromkeys((f"--listen=:{each.entry}", f"--port={each.target.number}") for each in routes)
-    options = ["--close-after=1", "--follow-held-label", f"--metrics-listen=:{_METRICS_PORT}"]
+    options = ["--close-after=1", "--follow-held-label", f"--metrics-listen=:{METRICS_PORT}"]
     return _container("raftq-proxy", image, "64Mi") | {
         "args": ["proxy", *(word for pair in forwarded for word in pair), *options],
-        "ports": [*_entries(routes), {"name": "proxy-metrics", "containerPort": _METRICS_PORT}],
+        "ports": [*_entries(routes), {"name": "proxy-metrics", "containerPort": METRICS_PORT}],
         "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
         "readinessProbe": _probe("/readyz", "proxy-metrics", periodSeconds=2, timeoutSeconds=5),
         "livenessProbe": _probe("/livez", "proxy-metrics", timeoutSeconds=5, failureThreshold=6),
@@ -165,11 +163,12 @@ def _rule(group: str, resources: str, verbs: str, *names: str) -> Manifest:
 
 
 def pod_monitor(workload: Workload, labels: Mapping[str, str]) -> Manifest:
-    def endpoint(port: str, label: str) -> dict[str, Any]:
-        relabeling = {"sourceLabels": ["__meta_kubernetes_pod_label_raftq_io_sidecar"], "targetLabel": label}
-        return {"port": port, "path": "/metrics", "scheme": "http", "relabelings": [relabeling]}
+    def endpoint(port: str, *targets: str) -> dict[str, Any]:
+        source = {"sourceLabels": ["__meta_kubernetes_pod_label_raftq_io_sidecar"], "action": "replace"}
+        relabelings = [source | {"targetLabel": each} for each in targets]
+        return {"port": port, "path": "/metrics", "scheme": "http", "relabelings": relabelings}
 
-    endpoints = [endpoint("raftq-http", "cluster"), endpoint("proxy-metrics", "proxy_cluster")]
+    endpoints = [endpoint("raftq-http", "cluster", "raftq_cluster"), endpoint("proxy-metrics", "proxy_cluster")]
     spec = {"selector": {"matchLabels": {SIDECAR_LABEL: workload.name}}, "podMetricsEndpoints": endpoints}
     monitor = workload.new("monitoring.coreos.com/v1", "PodMonitor", f"{workload.name}-raftq", spec=spec)
     monitor["metadata"]["labels"] = {**labels, **monitor["metadata"]["labels"]}

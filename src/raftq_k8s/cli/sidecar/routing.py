@@ -3,13 +3,12 @@
 The clients' Services and the user's NetworkPolicies are never changed. Policies add up, so one more is enough.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from ipaddress import ip_network
-from itertools import count
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
-from raftq_k8s.cli.network_policies import HostPeer, Match, PodPeer, PolicyPort, Restriction, has_port
+from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, PolicyPort, Restriction, has_port
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
@@ -17,7 +16,12 @@ from raftq_k8s.transport.dialer import HostPort
 
 RAFT_PORT: Final = 7400
 HTTP_PORT: Final = 7480
+METRICS_PORT: Final = 7481
+OWN_PORTS: Final = (RAFT_PORT, HTTP_PORT, METRICS_PORT)
 _FIRST_PROXY_PORT: Final = 17000
+_LAST_PROXY_PORT: Final = 32768
+"""Linux takes the local ports of outgoing connections from here on."""
+_POLICY_API: Final = "networking.k8s.io/v1"
 _USUAL_API_PORTS: Final = (443, 6443)
 
 
@@ -55,21 +59,49 @@ def find_routes(workload: Workload, chosen: Sequence[int], *, proxy: bool) -> li
     for ports in candidates:
         for port in ports:
             target = _target(port, declared)
-            if target and target.number not in (RAFT_PORT, HTTP_PORT) and (not chosen or port["port"] in chosen):
-                names = {None, *(each.fields["name"] for each in found.values())}
-                name = f"{target.protocol.lower()}-{port['port']}" if port.get("name") in names else port["name"]
-                fields = {"name": name, "port": port["port"], "protocol": target.protocol}
-                fields |= {"appProtocol": port["appProtocol"]} if port.get("appProtocol") else {}
-                found.setdefault((port["port"], target.protocol), Route(fields, target, target.number))
+            is_ours = (port.get("name"), port["port"]) == ("raft", RAFT_PORT) and ports is candidates[1]
+            if target and target.protocol == "TCP" and target.number in OWN_PORTS and not is_ours:
+                raise Unsuitable(
+                    f"the sidecar needs the port {target.number}, which the application uses; change yours"
+                )
+            if target and not is_ours and (not chosen or port["port"] in chosen):
+                _add_route(found, port, target, is_strict=ports is candidates[0])
         if found and {port for port, _ in found} >= set(chosen):
             break
     else:
         raise Unsuitable("neither a Service nor a container names a port of the application; give it with --port")
     used = {each["containerPort"] for each in declared} | {each.target.number for each in found.values()}
-    free = (number for number in count(_FIRST_PROXY_PORT) if number not in used)
-    forwarded = dict.fromkeys(each.target for each in found.values() if proxy and each.target.protocol == "TCP")
-    entries = dict(zip(forwarded, free, strict=False))
+    entries: dict[PolicyPort, int] = {}
+    for target in (each.target for each in found.values() if proxy and each.target.protocol == "TCP"):
+        if target not in entries:
+            entries[target] = _choose_entry(workload, target, used | set(entries.values()))
     return [each._replace(entry=entries.get(each.target, each.entry)) for each in found.values()]
+
+
+def _add_route(found: dict[tuple[int, str], Route], port: Manifest, target: PolicyPort, *, is_strict: bool) -> None:
+    names = {None, *(each.fields["name"] for each in found.values())}
+    name = f"{target.protocol.lower()}-{port['port']}" if port.get("name") in names else port["name"]
+    fields = {"name": name, "port": port["port"], "protocol": target.protocol}
+    fields |= {"appProtocol": port["appProtocol"]} if port.get("appProtocol") else {}
+    first = found.setdefault((port["port"], target.protocol), Route(fields, target, target.number))
+    if is_strict and first.target != target:
+        raise Unsuitable(
+            f"the port {port['port']} leads to {first.target.number} in one Service and to {target.number} in "
+            f"another; choose the pod's port instead, as in --port {target.number}"
+        )
+
+
+def _choose_entry(workload: Workload, target: PolicyPort, used: Collection[int]) -> int:
+    """Return a port for the proxy that depends on few other ports, and that no rule opens wider than `target`."""
+    rules = _restriction(workload, "ingress").rules
+    others = [each["ports"] for each in rules if not has_port(each.get("ports"), target)]
+    for number in range(_FIRST_PROXY_PORT + target.number % 1000, _LAST_PROXY_PORT):
+        if number not in used and not any(has_port(each, PolicyPort(number)) for each in others):
+            return number
+    raise Unsuitable(
+        f"a NetworkPolicy admits clients to the proxy's ports from {_FIRST_PROXY_PORT} whom it keeps from the port "
+        f"{target.number}; narrow that rule, or add --no-proxy"
+    )
 
 
 def _target(port: Manifest, declared: Sequence[Manifest]) -> PolicyPort | None:
@@ -135,8 +167,9 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
     """Yield the Service that selects the leader label, unless the user has written it, and the direct route."""
     name = object_names.leader_service(workload.name)
     selectors = {name: {SIDECAR_LABEL: workload.name, label_key: "leader"}}
-    own = next((selector_of(each) for each in workload.neighbours("Service") if name_of(each) == name), {})
-    if own.get(label_key) == "leader":
+    own = next((each for each in workload.neighbours("Service") if name_of(each) == name), None)
+    if own and selector_of(own).get(label_key) == "leader":
+        _check_targets(workload, own, routes)
         workload.notes.append(f"Your own Service {name} is unchanged. Remove it from the input to get the filter's.")
         del selectors[name]
     if direct:
@@ -149,11 +182,24 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
         workload.notes.append(f"Clients reach the leader at {' or '.join(selectors)}, port {numbers}.")
 
 
+def _check_targets(workload: Workload, service: Manifest, routes: Sequence[Route]) -> None:
+    """Raise `Unsuitable` if the user's Service leads to a proxy's port that will not exist, or has another meaning."""
+    declared = [port for each in workload.containers() for port in each.get("ports") or ()]
+    for port in service["spec"].get("ports") or ():
+        target = _target(port, declared)
+        valid = {each.target.number for each in routes} | {
+            each.entry for each in routes if each.fields["port"] == port["port"]
+        }
+        if target is None or target.number not in valid:
+            raise Unsuitable(
+                f"your Service {name_of(service)} leads to the port {port.get('targetPort') or port['port']}, which "
+                "may not reach the application with this sidecar; point it at the application's port, or remove it"
+            )
+
+
 def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Sequence[HostPort]) -> Iterator[Manifest]:
     """Yield a policy for the directions in which the manifests' own policies already restrict the pods."""
-    policies = [_with_policy_types(each) for each in workload.neighbours("NetworkPolicy")]
-    pod = PodPeer(labels=workload.labels)
-    ingress, egress = Restriction(policies, pod, "ingress"), Restriction(policies, pod, "egress")
+    ingress, egress = _restriction(workload, "ingress"), _restriction(workload, "egress")
     members = {"podSelector": {"matchLabels": {SIDECAR_LABEL: workload.name}}}
     proxied = {each.target: each.entry for each in routes if each.has_proxy}
     between_members = _ports(RAFT_PORT, HTTP_PORT, *(each.number for each in proxied))
@@ -177,11 +223,25 @@ def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Seq
             )
     if rules:
         spec = members | {"policyTypes": [each.title() for each in rules]} | rules
-        yield workload.new("networking.k8s.io/v1", "NetworkPolicy", f"{workload.name}-raftq", spec=spec)
+        yield workload.new(_POLICY_API, "NetworkPolicy", f"{workload.name}-raftq", spec=spec)
         others = " and to DNS" * bool(egress.names) + " and the API server" * bool(egress.names and api_servers)
         note = f"The NetworkPolicy {workload.name}-raftq lets the pods connect to each other{others}."
         has_clients = len(rules.get("ingress", ())) > 1
         workload.notes.append(note + " The clients that your policies admit may also use the proxy." * has_clients)
+
+
+def _restriction(workload: Workload, direction: Direction) -> Restriction:
+    """Return the policies that restrict the pods. A wrong answer would block clients, so a doubt is an error."""
+    found = [each for each in workload.neighbours("NetworkPolicy") if each.get("apiVersion") == _POLICY_API]
+    pod = PodPeer(labels=workload.labels)
+    known = {None, workload.namespace, *(each["metadata"].get("namespace") for each in _services(workload))}
+    doubtful = [each for each in found if each["metadata"].get("namespace") not in known]
+    if names := Restriction(map(_with_policy_types, doubtful), pod, direction).names:
+        raise Unsuitable(
+            f"the NetworkPolicy {names[0]} names a namespace and the StatefulSet does not, so it may or may not "
+            "restrict the pods; set the StatefulSet's namespace"
+        )
+    return Restriction(map(_with_policy_types, found), pod, direction)
 
 
 def _with_policy_types(policy: Manifest) -> Manifest:

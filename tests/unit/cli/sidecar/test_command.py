@@ -64,10 +64,11 @@ def test_settings_and_labels_are_accepted_as_people_type_them(sidecar):
         (STORE, ("--set", "log_levl=debug"), 2, "did you mean log_level"),
         (STORE, ("--set", "log_level=loud"), 2, "one of debug"),
         (STORE, ("--set", "raft_port=1"), 2, "chooses the setting raft_port"),
+        (STORE, ("--set", "label_key=a/b/c"), 2, "label_key"),
         (STORE, ("--set", "log_level"), 2, "NAME=VALUE"),
         (STORE, ("--api-server", "kubernetes:443"), 2, "IP address"),
     ],
-    ids=range(12),
+    ids=range(13),
 )
 def test_refusal_is_one_line_and_prints_no_manifests(sidecar, text, words, code, cause):
     found, manifests, message = sidecar(text, *words)

@@ -14,7 +14,8 @@ SECOND = "kind: Secret\nmetadata: {name: b}\n"
 BOTH = [{"kind": "ConfigMap", "data": {"text": "größer\n---\n"}}, {"kind": "Secret", "metadata": {"name": "b"}}]
 STREAM = f"{FIRST}---\n{SECOND}"
 WORDS = """on, 'on', Off, y, "n", 0755, '0755', 0o14, 1.10, "1.10", 1e3, 0x1F, 1_000, -0, +1, 12:30, 2026-01-02, =, ~,
-  Null, True, 123456789012345678901, !!str 12, !!int "12", ! 12, 2026-01-02 03:04:05, a b, größer, "\\U0001F600\""""
+  Null, True, 123456789012345678901, !!str 12, !!int "12", ! 12, !!binary eA==,
+  2026-01-02 03:04:05, a b, größer, "\\U0001F600\""""
 AMBIGUOUS = f"""\
 apiVersion: example.com/v1
 kind: Words

@@ -17,6 +17,7 @@ from tests.support.deploy.own_statefulset import STORE
 from tests.support.deploy.rendered_chart import Objects, parse
 
 SELECTOR = {"app.kubernetes.io/name": "store"}
+LEADER = {"raftq.io/sidecar": "store", "role": "leader"}
 API = [HostPort("192.0.2.1", 6443)]
 
 
@@ -39,7 +40,8 @@ def service(name, *ports, selector=SELECTOR, **spec):
 
 
 def policy(**spec):
-    return an("NetworkPolicy", "own", spec={"podSelector": {"matchLabels": SELECTOR}, **spec})
+    fields = {"podSelector": {"matchLabels": SELECTOR}, **spec}
+    return an("NetworkPolicy", "own", apiVersion="networking.k8s.io/v1", spec=fields)
 
 
 def second(name, replicas):
@@ -131,6 +133,8 @@ def test_newer_run_replaces_the_sidecar_but_keeps_its_volume_and_names_a_lost_se
     options = {"proxy": False, "direct_route": False}
     assert filtered(earlier, **options) == filtered(original, volume="logs", **options)
     assert "--set log_level=" in notes(earlier)
+    with pytest.raises(Unsuitable, match="lose its state"):
+        filtered(earlier, volume="files")
 
 
 # ------------------------------------------------------------------------------------------------------------- Services
@@ -165,14 +169,14 @@ def test_all_ports_of_the_clients_services_are_routed_and_only_tcp_through_the_p
     of_one_pod = service("first", {"port": 1}, selector=SELECTOR | {"statefulset.kubernetes.io/pod-name": "store-0"})
     declared = [{"name": "http", "containerPort": 7000}, {"containerPort": 17000}]
     objects = filtered(store(web, dns, unused, of_one_pod, container={"ports": declared}))
-    tcp = {(80, "TCP"): (17001, 7000), (81, "TCP"): (17001, 7000), (53, "TCP"): (17002, 53)}
+    tcp = {(80, "TCP"): (17001, 7000), (81, "TCP"): (17001, 7000), (53, "TCP"): (17053, 53)}
     assert paths(objects) == tcp | {(53, "UDP"): (53, 53)}
-    assert environment(objects)["RAFTQ_DIRECT_ROUTE_PORTS"] == "http=17001/TCP,b=17001/TCP,tcp-53=17002/TCP,dns=53/UDP"
+    assert environment(objects)["RAFTQ_DIRECT_ROUTE_PORTS"] == "http=17001/TCP,b=17001/TCP,tcp-53=17053/TCP,dns=53/UDP"
 
 
 def test_chosen_ports_may_be_those_of_a_service_or_of_the_pod():
     web = service("web", {"name": "a", "port": 80, "targetPort": 7000}, {"name": "b", "port": 9000})
-    assert paths(filtered(store(web), ports=[80, 25])) == {(80, "TCP"): (17000, 7000), (25, "TCP"): (17001, 25)}
+    assert paths(filtered(store(web), ports=[80, 25])) == {(80, "TCP"): (17000, 7000), (25, "TCP"): (17025, 25)}
 
 
 def test_leader_service_reaches_old_and_new_pods_while_the_proxy_is_added():
@@ -181,8 +185,9 @@ def test_leader_service_reaches_old_and_new_pods_while_the_proxy_is_added():
     assert (paths(without), paths(proxied)) == ({(7000, "TCP"): (7000, 7000)}, {(7000, "TCP"): (17000, 7000)})
 
 
-def test_own_leader_service_is_kept():
-    own = service("store-leader", {"port": 7000}, selector={"raftq.io/sidecar": "store", "role": "leader"})
+@pytest.mark.parametrize("target", [7000, "http", 17000])
+def test_own_leader_service_is_kept(target):
+    own = service("store-leader", {"port": 7000, "targetPort": target}, selector=LEADER)
     assert filtered(store(own)).one("Service", "store-leader") == own
 
 
@@ -244,6 +249,16 @@ def test_hooks_follow_the_agents_drain_time():
 def test_container_that_serves_gets_a_probe_although_another_has_one():
     objects = store(container={"readinessProbe": None})
     objects.pod()["spec"]["containers"].insert(0, {"name": "reloader", "readinessProbe": {"exec": {}}})
+    assert containers(filtered(objects))["server"]["readinessProbe"]["tcpSocket"] == {"port": 7000}
+
+
+def test_application_gets_a_probe_although_an_exporter_with_a_probe_has_the_first_port():
+    objects = store(
+        service={"ports": [{"name": "a", "port": 9100}, {"name": "b", "port": 7000}]},
+        container={"readinessProbe": None},
+    )
+    exporter = {"name": "exporter", "ports": [{"containerPort": 9100}], "readinessProbe": {"exec": {}}}
+    objects.pod()["spec"]["containers"].insert(0, exporter)
     assert containers(filtered(objects))["server"]["readinessProbe"]["tcpSocket"] == {"port": 7000}
 
 
@@ -341,6 +356,11 @@ def test_policy_admits_the_members_and_only_those_clients_to_the_proxy_who_reach
     assert objects.one("NetworkPolicy", "store-raftq")["spec"]["policyTypes"] == ["Ingress"]
 
 
+def test_proxy_avoids_a_port_that_a_rule_opens_to_other_clients():
+    objects = filtered(store(policy(ingress=[{"ports": [{"port": 10000, "endPort": 20000}]}])))
+    assert paths(objects) == {(7000, "TCP"): (20001, 7000)}
+
+
 def test_restricted_egress_opens_only_to_the_members_dns_and_the_given_api_server():
     objects = filtered(store(policy(policyTypes=["Egress"])), api_servers=API)
     assert reachable(objects, "egress", pod_with({"raftq.io/sidecar": "store"})) == [7000, 53, 7400, 7480]
@@ -355,20 +375,24 @@ def test_policy_that_allows_all_egress_needs_no_option():
 
 def test_unrestricted_pods_get_no_policy():
     elsewhere = policy() | {"metadata": {"name": "own", "namespace": "other"}}
-    objects = filtered(store(policy(podSelector={"matchLabels": {"app": "other"}}), elsewhere), api_servers=API)
+    calico = an("NetworkPolicy", "calico", apiVersion="projectcalico.org/v3", spec={"selector": "app == 'other'"})
+    objects = filtered(store(policy(podSelector={"matchLabels": {"app": "b"}}), elsewhere, calico), api_servers=API)
     assert ("NetworkPolicy", "store-raftq") not in objects.names()
 
 
 # ------------------------------------------------------------------------------------------------------------- refusals
 
-BLOCK = [{"metadata": {"name": "disk"}, "spec": {"volumeMode": "Block"}}]
+UNUSABLE = [
+    {"metadata": {"name": "disk"}, "spec": {"volumeMode": "Block"}},
+    {"metadata": {"name": "shared"}, "spec": {"accessModes": ["ReadOnlyMany"]}},
+]
 UNSUITABLE = {
     "no StatefulSet": (store()[:1], {}, "leader-services.md"),
     "unknown name": (store(), {"statefulset": "shop"}, "one of: store"),
     "two StatefulSets": (store(second("cache", 3)), {}, "--statefulset"),
     "one replica": (store(spec={"replicas": None}), {}, "replicas: 1"),
     "no claim": (store(spec={"volumeClaimTemplates": None}), {}, "--add-claim"),
-    "only a block device": (store(spec={"volumeClaimTemplates": BLOCK}), {}, "--add-claim"),
+    "no writable files": (store(spec={"volumeClaimTemplates": UNUSABLE}), {}, "--add-claim"),
     "unknown volume": (store(), {"volume": "data"}, "one of: files"),
     "no serviceName": (store(spec={"serviceName": ""}), {}, "no serviceName"),
     "no Service": (store()[1:], {}, "lacks the Service store"),
@@ -379,6 +403,27 @@ UNSUITABLE = {
     "node's DNS": (store(pod={"dnsPolicy": "Default"}), {}, "ClusterFirst"),
     "container agent": (store(container={"name": "agent"}), {}, "container named agent"),
     "Raft port": (store(container={"ports": [{"containerPort": 7400}]}), {}, "port 7400"),
+    "Service to the API's port": (store(service("web", {"port": 80, "targetPort": 7480})), {}, "port 7480"),
+    "one port, two targets": (
+        store(*(service(f"web-{n}", {"port": 80, "targetPort": n}) for n in (1, 2))),
+        {},
+        "--port 2",
+    ),
+    "own Service to another proxy": (
+        store(service("store-leader", {"port": 7000, "targetPort": 8081}, selector=LEADER)),
+        {},
+        "port 8081",
+    ),
+    "policy that may not apply": (
+        [*parse(STORE.replace(", namespace: shop", "")), policy() | {"metadata": {"name": "a", "namespace": "jobs"}}],
+        {},
+        "StatefulSet's namespace",
+    ),
+    "all ports open to others": (
+        store(policy(ingress=[{"ports": [{"port": 8000, "endPort": 65535}]}])),
+        {},
+        "--no-proxy",
+    ),
     "name of an object": (store(an("ConfigMap", "store-bootstrap")), {}, "ConfigMap named store-bootstrap"),
     "other leader Service": (store(service("store-leader", {"port": 1})), {}, "Service named store-leader"),
     "long name": (parse(STORE.replace("store", "s" * 50)), {}, "--no-direct-route"),

@@ -73,7 +73,7 @@ class ReleaseReader:
         return ReleaseSnapshot(
             releases=tuple(releases),
             services=services,
-            lost_agents=await self._find_lost_agents(services, {installation_of(each.metadata) for each in sets}),
+            lost_agents=await self._find_lost_agents(services, {owner for owner, _ in sets}),
             helm=helm,
             elsewhere=elsewhere,
             denied=tuple(dict.fromkeys(self._denied)),
