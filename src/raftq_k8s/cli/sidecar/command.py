@@ -37,7 +37,7 @@ commands = typer.Typer()
 
 @commands.command(
     rich_help_panel=Panel.FILES,
-    epilog="With kubectl:  [bold]raftq sidecar --image IMAGE store.yaml | kubectl apply -f -[/]\n\n"
+    epilog="A file:        [bold]raftq sidecar --image IMAGE store.yaml > store-with-raftq.yaml[/]\n\n"
     "With Helm:     [bold]helm upgrade … --post-renderer raftq --post-renderer-args sidecar "
     "--post-renderer-args --image=IMAGE[/]",
 )
@@ -45,7 +45,7 @@ def sidecar(
     image: Annotated[str, typer.Option(metavar="IMAGE", help="The raftq image, as your cluster pulls it.")],
     files: Annotated[
         list[Path] | None,
-        typer.Argument(metavar="[FILE…]", help="Manifests in YAML or JSON. The default is standard input."),
+        typer.Argument(metavar="FILE…", help="Manifests in YAML or JSON. The default is standard input."),
     ] = None,
     statefulset: Annotated[
         str | None, typer.Option(metavar="NAME", help="StatefulSet that gets the agent, if there are several.")
@@ -88,6 +88,7 @@ def sidecar(
     settings: Annotated[
         list[str] | None, typer.Option("--set", metavar="SETTING=VALUE", help="Setting of the agent (repeatable).")
     ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the manifests as a List in JSON.")] = False,
 ) -> None:
     """Print a StatefulSet's manifests with the agent added, so that one of its pods gets the leader label."""
     if not re.fullmatch(r"\w[\w.:/@\[\]-]*", image := trim(image), re.ASCII):
@@ -114,8 +115,9 @@ def sidecar(
         message = f"a manifest {cause}; find it with kubectl apply --dry-run=server --filename FILE"
         raise typer.Exit(fail(message, Exit.USAGE)) from None
     _report(notes)
+    text = documents.write_json(manifests) if as_json else documents.write(manifests, originals)
     try:
-        sys.stdout.buffer.write(documents.write(manifests, originals).encode())
+        sys.stdout.buffer.write(text.encode())
         sys.stdout.flush()
     except BrokenPipeError:
         raise typer.Exit(broken_pipe_exit_code()) from None

@@ -1,12 +1,13 @@
 """Reads a stream of manifests, and writes it back without changing the meaning of any value.
 
-YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so this module never interprets them. An
-unchanged document keeps its text, including its comments. In a changed one, such a word stays `Unquoted`.
+YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so YAML output leaves them as they are.
+An unchanged document keeps its text, including its comments. In a changed one, such a word stays `Unquoted`.
 """
 
 import base64
 import copy
 import json
+import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -24,6 +25,9 @@ _MAX_ALIASED: Final = 4 << 20
 """Characters that aliases may add to one document."""
 _SEPARATOR: Final = re.compile(r"^\ufeff?---(?:[ \t]*\n|(?=\s)|\Z)", re.MULTILINE)
 _CERTAIN: Final = {"": None, "~": None, "null": None, "true": True, "True": True, "false": False, "False": False}
+_KEYWORDS: Final = (
+    dict.fromkeys(("y", "yes", "on", "true"), True) | dict.fromkeys(("n", "no", "off", "false"), False) | {"null": None}
+)
 _DECIMAL: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 _JSON: Final = json.JSONDecoder(parse_float=Unquoted)
 
@@ -68,6 +72,27 @@ def write(manifests: Iterable[Manifest], originals: Sequence[Document]) -> str:
     texts = {repr(each.manifest): each.text for each in originals}
     documents = (texts.get(repr(each)) or as_yaml(each) for each in manifests)
     return "".join("---\n" + text.removesuffix("\n") + "\n" for text in documents)
+
+
+def write_json(manifests: Sequence[Manifest]) -> str:
+    """Return the manifests as a `List` in JSON, which has no unquoted words, with the values that kubectl reads."""
+    return json.dumps({"apiVersion": "v1", "kind": "List", "items": _resolved(list(manifests))}, indent=2) + "\n"
+
+
+def _resolved(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_resolved(key): _resolved(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_resolved(each) for each in value]
+    if not isinstance(value, Unquoted):
+        return value.decode(errors="replace") if isinstance(value, bytes) else value
+    if value in (value.lower(), value.upper(), value.title()) and value.lower() in _KEYWORDS:
+        return _KEYWORDS[value.lower()]
+    digits = value if value.startswith("_") else value.replace("_", "")
+    if re.fullmatch(r"[-+]?(0x[0-9a-f]+|0o?[0-7]+|0b[01]+|0|[1-9][0-9]{0,19})", digits, re.IGNORECASE):
+        return int(digits, 8 if re.fullmatch(r"[-+]?0[0-7]+", digits) else 0)
+    is_float = re.fullmatch(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", digits)
+    return float(digits) if is_float and math.isfinite(float(digits)) else value
 
 
 def _manifests(values: Iterable[Any]) -> Iterator[Manifest]:

@@ -1,6 +1,7 @@
 """`raftq sidecar` as a command, and as a post-renderer of Helm 3 and Helm 4."""
 
 import io
+import json
 import os
 import sys
 from pathlib import Path
@@ -32,6 +33,7 @@ def test_files_and_standard_input_give_the_same_manifests_and_the_notes_go_to_st
     assert (code, parse(manifests).agent()["image"]) == (0, "raftq:1")
     assert "store-leader" in notes
     assert sidecar(manifests)[:2] == (0, manifests)
+    assert json.loads(sidecar(STORE, "--json")[1])["items"] == list(parse(manifests))
 
 
 def test_options_omit_the_proxy_and_the_direct_route(sidecar):

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from raftq_k8s.cli.sidecar import documents
-from raftq_k8s.cli.sidecar.documents import Unreadable, read, write
+from raftq_k8s.cli.sidecar.documents import Unreadable, read, write, write_json
 from tests.support import processes
 from tests.support.prerequisites import KUBECTL
 
@@ -14,7 +14,7 @@ SECOND = "kind: Secret\nmetadata: {name: b}\n"
 BOTH = [{"kind": "ConfigMap", "data": {"text": "größer\n---\n"}}, {"kind": "Secret", "metadata": {"name": "b"}}]
 STREAM = f"{FIRST}---\n{SECOND}"
 WORDS = """on, 'on', Off, y, "n", 0755, '0755', 0o14, 1.10, "1.10", 1e3, 0x1F, 1_000, -0, +1, 12:30, 2026-01-02, =, ~,
-  Null, True, 123456789012345678901, !!str 12, !!int "12", ! 12, !!binary eA==,
+  Null, True, yEs, NO, _1, 08, .5, 1e999, -0b1, 123456789012345678901, !!str 12, !!int "12", ! 12, !!binary eA==,
   2026-01-02 03:04:05, a b, größer, "\\U0001F600\""""
 AMBIGUOUS = f"""\
 apiVersion: example.com/v1
@@ -76,6 +76,7 @@ def test_kubectl_reads_a_rewritten_document_like_the_original(text):
     rewritten = write(manifests(text.encode()), originals=())
     assert text not in rewritten
     assert as_kubectl_reads(rewritten) == as_kubectl_reads(text)
+    assert as_kubectl_reads(write_json(manifests(text.encode()))) == as_kubectl_reads(text)
 
 
 def test_alias_is_a_copy_so_that_a_new_pod_label_does_not_reach_the_selector():
