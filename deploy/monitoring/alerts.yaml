@@ -35,9 +35,9 @@ groups:
     expr: |
       (
         min by (namespace, cluster, certificate) (
-          label_replace((raftq_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90), "certificate", "members", "", "")
+          label_replace((raftq_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150), "certificate", "members", "", "")
           or
-          label_replace((raftq_http_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_http_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90), "certificate", "http", "", "")
+          label_replace((raftq_http_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_http_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_http_certificate_expiry_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150), "certificate", "http", "", "")
         ) - time() < 7 * 86400
       )
       and on (cluster) (
@@ -58,15 +58,17 @@ groups:
     expr: |
       (
         (
-          max by (namespace, cluster) ((raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          max by (namespace, cluster) ((raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
           or
           max by (namespace, cluster) (last_over_time(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
         ) == 0
         unless on (namespace, cluster) (ALERTS{
           namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",alertname=~"RaftqNoLeader|RaftqLabelledLeadersNotOne|RaftqNoLeaderEndpoint",alertstate="firing"
-        } and topk without (instance, raftq_cluster) (1, timestamp(ALERTS{
+        } and (topk without (instance, raftq_cluster) (1, timestamp(ALERTS{
           namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",alertname=~"RaftqNoLeader|RaftqLabelledLeadersNotOne|RaftqNoLeaderEndpoint",alertstate="firing"
-        })) > time() - 90)
+        })) or timestamp(ALERTS{
+          namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",alertname=~"RaftqNoLeader|RaftqLabelledLeadersNotOne|RaftqNoLeaderEndpoint",alertstate="firing"
+        ,pod=""})) > time() - 150)
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -126,7 +128,7 @@ groups:
       (
         max by (namespace, cluster) (
           timestamp(raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})
-            - (raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90)
+            - (raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)
         ) > 120
       )
       and on (cluster) (
@@ -146,7 +148,7 @@ groups:
       summary: The role labels of raftq cluster {{ $labels.namespace }}/raftq cannot be updated
     expr: |
       (
-        max by (namespace, cluster) ((raftq_label_pending{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_label_pending{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90)) == 1
+        max by (namespace, cluster) ((raftq_label_pending{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_label_pending{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_label_pending{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)) == 1
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -167,7 +169,7 @@ groups:
       (
         max by (namespace, cluster) (
           raftq_labelled_leaders{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} != 1
-          and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90) == 1
+          and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) == 1
           and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
         )
       )
@@ -195,7 +197,7 @@ groups:
               and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
               or raftq_application_healthy{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} == 0
             )
-            and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90) == 1
+            and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) == 1
             and on (namespace, cluster) last_over_time(raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[10m] offset 5m)
           )[3m:15s]
         ) > 4
@@ -235,7 +237,7 @@ groups:
     expr: |
       (
         (
-          max by (namespace, cluster, leader_service) ((raftq_leader_service_led{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_leader_service_led{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          max by (namespace, cluster, leader_service) ((raftq_leader_service_led{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_leader_service_led{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_leader_service_led{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
           or
           max by (namespace, cluster, leader_service) (last_over_time(raftq_leader_service_led{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
         ) == 0
@@ -258,7 +260,7 @@ groups:
     expr: |
       (
         (
-          max by (namespace, cluster, leader_service) ((raftq_leader_service_spares{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_leader_service_spares{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          max by (namespace, cluster, leader_service) ((raftq_leader_service_spares{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_leader_service_spares{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_leader_service_spares{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
           or
           max by (namespace, cluster, leader_service) (last_over_time(raftq_leader_service_spares{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
         ) == 0
@@ -322,8 +324,8 @@ groups:
       summary: A voting member of raftq cluster {{ $labels.namespace }}/raftq is unreachable
     expr: |
       (
-        min by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) > time() - 90)) + 1
-          < max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"})) > time() - 90))
+        min by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected",pod=""})) > time() - 150)) + 1
+          < max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter",pod=""})) > time() - 150))
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -342,8 +344,8 @@ groups:
       summary: Metrics of raftq cluster {{ $labels.namespace }}/raftq are missing
     expr: |
       (
-        count by (namespace, cluster) ((raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
-          < max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) > time() - 90)) + 1
+        count by (namespace, cluster) ((raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
+          < max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected",pod=""})) > time() - 150)) + 1
         or
         (
           absent(raftq_term{namespace="raftq",cluster="raftq"}) unless on () (raftq_term{namespace="raftq",raftq_cluster="raftq"} or raftq_term{namespace="raftq",exported_cluster="raftq"})
@@ -386,13 +388,13 @@ groups:
       summary: The raftq cluster {{ $labels.namespace }}/raftq has no leader
     expr: |
       (
-        min by (namespace, cluster) ((raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90)) > 10
+        min by (namespace, cluster) ((raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)) > 10
         or
         (
           absent(raftq_leaderless_seconds{namespace="raftq",cluster="raftq"}) unless on () (raftq_leaderless_seconds{namespace="raftq",raftq_cluster="raftq"} or raftq_leaderless_seconds{namespace="raftq",exported_cluster="raftq"})
           or
           max by (namespace, cluster) (timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) + 75
-            < scalar(max(timestamp(raftq:alerts:installed{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} offset 1m)))
+            < scalar(max(timestamp(up{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} offset 1m)))
         ) unless on () kube_statefulset_replicas{namespace="raftq",statefulset="raftq"} == 0
       )
       and on (cluster) (
@@ -417,13 +419,13 @@ groups:
             (
               min by (namespace, cluster) (
                 raftq_leader_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}
-                and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90) == 1
+                and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) == 1
                 and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
               ) == 0
               or
               max by (namespace, cluster) (
                 raftq_leader_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}
-                and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90) == 0
+                and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) == 0
                 and raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} == 0
                 and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
               ) == 0
@@ -431,7 +433,7 @@ groups:
             and on (namespace, cluster) last_over_time(raftq_term{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[10m] offset 5m)
             unless on (namespace, cluster) (
               raftq_labelled_leaders{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} != 1
-              and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90) == 1
+              and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) == 1
               and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
             )
           )[3m:15s]
@@ -460,7 +462,7 @@ groups:
             raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}
             and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
           )
-          and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~""} and topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~""})) > time() - 90) == 0
+          and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~""} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~""})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~"",pod=""})) > time() - 150) == 0
         ) == 0
       )
       and on (cluster) (
@@ -480,7 +482,7 @@ groups:
       summary: The raftq cluster {{ $labels.namespace }}/raftq has been paused for 2 hours
     expr: |
       (
-        max by (namespace, cluster) ((raftq_paused{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_paused{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90)) == 1
+        max by (namespace, cluster) ((raftq_paused{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_paused{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_paused{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)) == 1
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -500,7 +502,7 @@ groups:
     expr: |
       (
         (
-          max by (namespace, cluster, election) ((raftq_election_waiting{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_election_waiting{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          max by (namespace, cluster, election) ((raftq_election_waiting{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_election_waiting{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_election_waiting{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
           or
           max by (namespace, cluster, election) (last_over_time(raftq_election_waiting{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
         ) == 0
@@ -523,7 +525,7 @@ groups:
     expr: |
       (
         (
-          max by (namespace, cluster, election) ((raftq_election_held{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_election_held{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          max by (namespace, cluster, election) ((raftq_election_held{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_election_held{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_election_held{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
           or
           max by (namespace, cluster, election) (last_over_time(raftq_election_held{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
         ) == 0
@@ -603,10 +605,10 @@ groups:
       summary: The raftq cluster {{ $labels.namespace }}/raftq has lost its quorum
     expr: |
       (
-        min by (namespace, cluster) ((raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90)) > 0
+        min by (namespace, cluster) ((raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_leaderless_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)) > 0
         and
-        2 * (min by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) > time() - 90)) + 1)
-          <= max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"})) > time() - 90))
+        2 * (min by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected",pod=""})) > time() - 150)) + 1)
+          <= max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter",pod=""})) > time() - 150))
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -626,7 +628,7 @@ groups:
     expr: |
       (
         histogram_quantile(0.99, sum by (namespace, cluster, le) (rate(raftq_persist_seconds_bucket{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[5m])))
-          > 0.1 * min by (namespace, cluster) ((raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          > 0.1 * min by (namespace, cluster) ((raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -647,7 +649,7 @@ groups:
     expr: |
       (
         max by (namespace, cluster) (avg_over_time(raftq_heartbeat_rtt_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[5m]))
-          > 0.8 * min by (namespace, cluster) ((raftq_heartbeat_interval_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_heartbeat_interval_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))
+          > 0.8 * min by (namespace, cluster) ((raftq_heartbeat_interval_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_heartbeat_interval_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_heartbeat_interval_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -666,7 +668,7 @@ groups:
       summary: The raftq cluster {{ $labels.namespace }}/raftq runs {{ $value }} different versions
     expr: |
       (
-        count by (namespace, cluster) (count by (namespace, cluster, version) ((raftq_build_info{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_build_info{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90))) > 1
+        count by (namespace, cluster) (count by (namespace, cluster, version) ((raftq_build_info{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_build_info{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_build_info{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))) > 1
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -707,7 +709,7 @@ groups:
       summary: A volume of raftq cluster {{ $labels.namespace }}/raftq is full
     expr: |
       (
-        max by (namespace, cluster) ((raftq_volume_full{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and topk without (instance, raftq_cluster) (1, timestamp(raftq_volume_full{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) > time() - 90)) == 1
+        max by (namespace, cluster) ((raftq_volume_full{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_volume_full{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_volume_full{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)) == 1
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")

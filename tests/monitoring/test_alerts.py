@@ -160,9 +160,26 @@ CURED = {"raftq_volume_full": "0", "raftq_label_pending": "0"}
 AFTER_A_RESTART_OF_PROMETHEUS = [
     fires("RaftqNoLeader", "although a replaced pod knew a leader", "1m15s", old_pod() | cut_off("0", 3)),
     fires("RaftqQuorumLost", "although a replaced pod knew a leader", "1m45s", old_pod() | cut_off("0", 3)),
-    fires("RaftqNoLeader", "although a vanished pod knew a leader", "2m15s", old_pod() | cut_off("1", 3)),
-    fires("RaftqQuorumLost", "although a vanished pod knew a leader", "2m45s", old_pod() | cut_off("1", 3)),
-    fires("RaftqNoLeader", "when all pods have vanished", "3m15s", old_pod()),
+    fires("RaftqNoLeader", "although a vanished pod knew a leader", "3m15s", old_pod() | cut_off("1", 3)),
+    fires("RaftqQuorumLost", "although a vanished pod knew a leader", "3m45s", old_pod() | cut_off("1", 3)),
+    fires("RaftqNoLeader", "when no replaced pod answers", "3m15s", old_pod() | {'up{pod="0"}': "_x3 0x20"}),
+    quiet(
+        "RaftqNoLeader",
+        "while only the scraper is down",
+        "8m",
+        {'raftq_leaderless_seconds{pod="0"}': "0x3 _x16 0x20", 'up{pod="0"}': "1x3 _x16 1x20"},
+    ),
+    fires(
+        *("RaftqMemberDown", "with a scrape every two minutes", "11m"),
+        {
+            f'raftq_members{{pod="0",kind="{kind}"}}': f"{value} _x7 " * 7
+            for kind, value in (("connected", 1), ("voter", 3))
+        },
+    ),
+    quiet(
+        *("RaftqNoLeader", "for one isolated member if the targets lack the label pod", "5m"),
+        {f'raftq_leaderless_seconds{{instance="{n}"}}': "0x20" if n == 1 else "99x20" for n in range(3)},
+    ),
     fires(
         *("RaftqNoReadyStandby", "although a replaced pod was Ready", "10m45s"),
         old_pod() | member("0", "new", start=3, scrapes=60, raftq_pod_ready="0"),
@@ -179,11 +196,11 @@ AFTER_A_RESTART_OF_PROMETHEUS = [
             old_pod(**{metric: "1"}) | {f"{metric}{{}}": "_x3 0x60"},
         )
         for alert, metric, at in (
-            ("RaftqDirectRouteEmpty", ROUTE, "3m45s"),
-            ("RaftqProgramNotRunning", "raftq_election_held", "3m45s"),
-            ("RaftqProgramNoSpare", "raftq_election_waiting", "11m45s"),
-            ("RaftqLeaderServiceNoLeader", "raftq_leader_service_led", "2m45s"),
-            ("RaftqLeaderServiceNoSpare", "raftq_leader_service_spares", "11m45s"),
+            ("RaftqDirectRouteEmpty", ROUTE, "4m45s"),
+            ("RaftqProgramNotRunning", "raftq_election_held", "4m45s"),
+            ("RaftqProgramNoSpare", "raftq_election_waiting", "12m45s"),
+            ("RaftqLeaderServiceNoLeader", "raftq_leader_service_led", "3m45s"),
+            ("RaftqLeaderServiceNoSpare", "raftq_leader_service_spares", "12m45s"),
         )
     ),
     *(
@@ -850,10 +867,7 @@ def test_restart_of_prometheus_pages_only_if_the_pods_are_gone(
     first_scrape: str, expected: dict[str, int], tmp_path: Path
 ) -> None:
     """Prometheus is down from 1m to 3m. It scrapes once a minute, so it may have no new sample until 4m."""
-    series = {
-        'raftq_leaderless_seconds{pod="0"}': f"0 _x15 {first_scrape}",
-        f"raftq:alerts:installed{{{CHART_LABELS}}}": "1x4 _x7 1x20",
-    }
+    series = {'raftq_leaderless_seconds{pod="0"}': f"0 _x15 {first_scrape}", 'up{pod="other"}': "1x4 _x7 1x20"}
     query = 'count(max_over_time(ALERTS{alertstate="firing"}[5m]))'
     check_query(tmp_path, series, query, "4m45s", expected, [RULES["RaftqNoLeader"]])
 
@@ -871,7 +885,7 @@ def test_alert_ignores_the_last_samples_of_a_pod_that_is_gone(alert: str) -> Non
     """A selector needs a time range, a limit on the age of its samples, or a join with a selector that has one."""
     for selector in re.findall(r"\b(raftq_\w+\{[^}]*\})(?!\[)", RULES[alert]["expr"].split("absent(")[0]):
         is_joined = re.search(r"and \(raftq_is_leader", RULES[alert]["expr"])
-        assert is_joined or f"timestamp({selector})) > time() - 90" in RULES[alert]["expr"]
+        assert is_joined or selector.endswith('pod=""}') or f"(1, timestamp({selector}))" in RULES[alert]["expr"]
 
 
 def test_each_alert_has_a_firing_and_a_quiet_case() -> None:

@@ -3,8 +3,8 @@ alert: RaftqNoLeader
 # covers the case that no pod is scraped, which includes the time before the first scrape of a new installation.
 #
 # `absent` needs 5 minutes to notice pods that vanished while Prometheus was down. The comparison of timestamps notices
-# them sooner: a minute ago, Prometheus was running and had already missed a scrape. A comparison with the current time
-# would page whenever Prometheus restarts.
+# them sooner if the namespace has other targets, such as replacements that do not answer: a minute ago, Prometheus was
+# scraping and had already missed the members. A comparison with the current time would page whenever scraping pauses.
 #
 # kube-state-metrics, if it is installed, shows that the cluster was stopped on purpose.
 expr: |
@@ -14,7 +14,7 @@ expr: |
     $absent(raftq_leaderless_seconds)
     or
     max by (namespace, cluster) (timestamp(raftq_leaderless_seconds{$release})) + 75
-      < scalar(max(timestamp(raftq:alerts:installed{$release} offset 1m)))
+      < scalar(max(timestamp(up{$release} offset 1m)))
   ) unless on () kube_statefulset_replicas{$statefulset} == 0
 for: 30s
 labels:

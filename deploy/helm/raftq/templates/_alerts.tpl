@@ -11,9 +11,9 @@ Kubernetes cluster into `cluster`. No single selector covers all these cases, so
 
 `$absent(METRIC)` has a result if this Helm release has no series of METRIC.
 
-`$current(SELECTOR)` omits samples that are older than 90 seconds, or that a replacement of the pod has superseded.
-Prometheus would return them for 5 minutes if it was down when their series ended. tools/grafana/selection.py does the
-same for the dashboards.
+`$current(SELECTOR)` omits samples that are older than 150 seconds, or that a replacement of the pod has superseded.
+Prometheus would return them for 5 minutes if it was down when their series ended. The age allows for a scrape interval
+of 2 minutes. Without the label `pod`, only the age counts. tools/grafana/selection.py does the like for the dashboards.
 */}}
 {{- define "raftq.alertExpression" -}}
 {{- $root := first . -}}
@@ -26,9 +26,9 @@ same for the dashboards.
 {{- end -}}
 {{- $nameOrEmpty := printf "%s|" (regexQuoteMeta $name) -}}
 {{- $release := printf "%s,raftq_cluster=~%q,exported_cluster=~%q" $namespace $nameOrEmpty $nameOrEmpty -}}
-{{- $current := "(${1} and topk without (instance, raftq_cluster) (1, timestamp(${1})) > time() - 90)" -}}
+{{- $current := `(${1}} and (topk without (instance, raftq_cluster) (1, timestamp(${1}})) or timestamp(${1},pod=""})) > time() - 150)` -}}
 {{- $absent := printf "absent(${1}%s) unless on () (${1}%s or ${1}%s)" $named.cluster $named.raftq_cluster $named.exported_cluster -}}
-{{- $expression = regexReplaceAll `\$current\((\w+\{[^}]*\})\)` $expression $current -}}
+{{- $expression = regexReplaceAll `\$current\((\w+\{[^}]*)\}\)` $expression $current -}}
 {{- $expression = regexReplaceAll `\$absent\((\w+)\)` $expression $absent -}}
 (
   {{- replace "$release" $release $expression | nindent 2 }}
