@@ -16,7 +16,7 @@ import yaml
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import SERVICE_ACCOUNT, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeconfigUnusable
-from raftq_k8s.kube.yaml_text import as_yaml
+from raftq_k8s.kube.yaml_text import Unquoted, as_yaml
 
 _DEFAULT_FILE = "~/.kube/config"
 
@@ -169,14 +169,18 @@ def update_auth_provider(entry: UserEntry, changes: Mapping[str, str]) -> None:
     problem = f"cannot save the refreshed token of the user {entry.name} in {entry.file}"
     try:
         with entry.file.open("r+b") as file:
-            contents = yaml.load(file.read(), _Loader)
+            original = file.read()
+            contents = yaml.load(original, _VerbatimLoader)
             named = next(each for each in contents["users"] if each and each.get("name") == entry.name)
             provider = named["user"]["auth-provider"]
             # Change copies, because other users may share these objects through YAML aliases.
             named["user"] = named["user"] | {"auth-provider": provider | {"config": provider["config"] | dict(changes)}}
-            text = as_yaml(contents) + "\n"
+            text = f"{as_yaml(contents)}\n".encode()
+            # Grow the file first, so that a full disk cannot end the write after a part of the entries.
+            file.write(b"\n" * (len(text) - len(original)))
+            file.flush()
             file.seek(0)
-            file.write(text.encode())
+            file.write(text)
             file.truncate()
     except OSError as error:
         raise KubeconfigUnusable(f"{problem}: {error.strerror}") from error
@@ -231,6 +235,14 @@ class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[mi
         **yaml.SafeLoader.yaml_constructors,
         "tag:yaml.org,2002:timestamp": yaml.SafeLoader.construct_yaml_str,
     }
+
+
+class _VerbatimLoader(_Loader):
+    """A YAML loader for a file that will be saved again. It does not interpret unquoted words, such as `y`."""
+
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        is_word = isinstance(node, yaml.ScalarNode) and not node.style and node.value
+        return Unquoted(node.value) if is_word else super().construct_object(node, deep)
 
 
 def _with_absolute_paths(file: _KubeconfigFile, folder: Path) -> _KubeconfigFile:

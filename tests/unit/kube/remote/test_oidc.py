@@ -1,6 +1,7 @@
 """OpenID Connect against a mock issuer. `test_like_kubectl.py` compares the requests with those of kubectl."""
 
 import json
+import sys
 import time
 
 import aiohttp
@@ -10,6 +11,7 @@ import yaml
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
+from tests.support import processes
 from tests.support.kube.login_servers import FRESH, id_token, login_server
 
 
@@ -63,9 +65,23 @@ async def test_refreshed_tokens_are_saved_only_for_the_requested_user(server, fi
     assert await token_of(as_viewer()) == FRESH
     refreshed = server.oidc_user(id_token=FRESH, refresh_token="geheim-next")
     assert yaml.safe_load(real.read_text()) == kubeconfig(twin=shared, viewer=refreshed)
-    assert "current-context: 'y'" in real.read_text()
+    assert "current-context: y\n" in real.read_text()  # quotes would change what kubectl reads
     assert real.stat().st_mode & 0o777 == 0o640
     assert (file.read_text(), last.read_text()) == others
+
+
+def test_full_disk_leaves_the_kubeconfig_whole(server, file):
+    """A limit on the size of files stands in for the full disk."""
+    file.write_text(yaml.safe_dump(before := kubeconfig(viewer=server.oidc_user(), last=server.oidc_user())))
+    script = f"""
+import pathlib, resource
+from raftq_k8s.kube.remote.kubeconfig import UserEntry, update_auth_provider
+resource.setrlimit(resource.RLIMIT_FSIZE, ({file.stat().st_size + 10},) * 2)
+update_auth_provider(UserEntry("viewer", pathlib.Path({str(file)!r})), {{"id-token": "a" * 2000}})
+"""
+    done = processes.run([sys.executable, "-B", "-c", script], capture_output=True, text=True)
+    assert "KubeconfigUnusable" in done.stderr
+    assert yaml.safe_load(file.read_text()) == before
 
 
 async def test_token_that_another_command_has_refreshed_is_used(server, file):
