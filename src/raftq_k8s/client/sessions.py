@@ -102,6 +102,9 @@ class WriteMethods(ABC):
 
     async def put(self, key: str, value: Any, *, if_revision: ExpectedRevision = None) -> WriteResult:
         """Set a key to a JSON value. Returns the new revision and whether the key existed before."""
+        if not fits_in_url(key):
+            done = await self.transact([Put(key, value)], [] if if_revision is None else [Condition(key, if_revision)])
+            return WriteResult(done.revision, done.existed[0])
         headers = _key_condition_headers(if_revision)
         return _write_result(
             await self.send(HttpRequest("PUT", key_path(key), headers=headers, body=encode_value(value)))

@@ -114,6 +114,12 @@ async def test_stored_long_key_can_be_changed(node, client, store, way):
     assert node.get_data()[TOO_LONG] == 1
 
 
+async def test_stored_key_beyond_a_url_can_be_changed(node, client, store):
+    await store(BEYOND_A_URL)
+    assert (await client.put(BEYOND_A_URL, 1, if_revision=Presence.PRESENT)).existed
+    assert node.get_data()[BEYOND_A_URL] == 1
+
+
 DELETIONS = {
     "delete": lambda client, key: client.delete(key),
     "conditional delete": lambda client, key: client.delete(key, if_revision=Presence.PRESENT),
