@@ -21,7 +21,7 @@ from tests.support import processes, timeouts
 from tests.support.cluster.admission import admission_policies
 from tests.support.cluster.cluster_access import Access, CommandFailed, Image, kubectl, run
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import Release
+from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.cluster.route_history import leaders
 from tests.support.deploy.dashboard_files import PLACEHOLDER, panel, with_variables
 from tests.support.deploy.own_statefulset import (
@@ -159,9 +159,14 @@ class GuideReader:
 
 
 @pytest.fixture
-def release(access: Access, own_namespace: str, faults: Faults) -> Iterator[Release]:
+def release(access: Access, faults: Faults) -> Iterator[Release]:
     """Watch the namespace, and show the store's pods after a failure. The raftq chart is not installed."""
-    with faults.enforced_policies(), admission_policies(own_namespace), Release(access, own_namespace) as release:
+    with (
+        namespace("store") as name,
+        faults.enforced_policies(),
+        admission_policies(name),
+        Release(access, name) as release,
+    ):
         release.members = PODS
         yield release
         release.watch.assert_never_two_leaders("store-leader")

@@ -16,7 +16,8 @@ from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.led_workload import LedWorkload
-from tests.support.cluster.raftq_release import NAME, Release, namespace, serving
+from tests.support.cluster.raftq_release import DIRECT, NAME, Release, namespace, serving
+from tests.support.cluster.web_example import Visitors, WebExample
 from tests.support.releases.released_main import RELEASED, source_of
 from tests.support.waiting import eventually
 
@@ -78,6 +79,25 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
     release.assert_never_two_leaders()
     assert cluster(release) == before
     eventually(lambda: recorded(release) == before, "the record of this cluster")
+
+
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+@pytest.mark.parametrize(("main", "target"), [released("97e02f09", "web"), released("97e02f09", "web-proxy")])
+def test_upgrade_fails_no_request_to_the_application_through_the_direct_route(
+    access: Access, extra_image: Image, image: Image, main: str, target: str, figures: list[str]
+) -> None:
+    values = [f'--set-json=service.extraPorts=[{{"name": "web", "port": 80, "targetPort": "{target}"}}]']
+    if target == "web-proxy":
+        values.append('--set-json=proxy.ports=[{"name": "web-proxy", "port": 8081, "targetPort": 8080}]')
+    with namespace(f"web-{main}") as name, Release(access, name) as release:
+        example = WebExample(release, extra_image, *values, chart=chart_of(main))
+        example.wait_routed_to_leader_only()
+        with Visitors(access, release.services[DIRECT]._replace(port=80)) as visitors:
+            release.upgrade(image, "--reuse-values")
+            release.wait_rolled_out()
+            example.wait_routed_to_leader_only()
+        figures.append(f"upgrade from {main}, {target}: {len(visitors.failed_at)} of {len(visitors.attempts)} failed")
+        assert visitors.failed_at == []
 
 
 def wait_replaced(release: Release, clients: CheckedClients) -> None:
