@@ -379,7 +379,9 @@ def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a
     assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
 
     user.shell(f"{without_filter} --set cpu=50m")
+    assert "--post-renderer" in user.shell("raftq --namespace shop doctor || true")
     user.follow("rm -r", FILTER_GUIDE)
+    assert "--post-renderer" not in user.shell("raftq --namespace shop doctor || true")
     assert user.describe_workload() == original
 
 

@@ -2,7 +2,8 @@
 
 Such a StatefulSet no longer has any of raftq's labels, and other software uses the label `role=leader` too. Two traces
 show that it had the agent: a Service that still selects `raftq.io/sidecar`, and the StatefulSet's earlier
-ControllerRevisions, to which Kubernetes has copied the labels of the pod template.
+ControllerRevisions, to which Kubernetes has copied the labels of the pod template. A finished removal is no problem, so
+something must also remain: an empty Service, or the agents' Secret, which Helm keeps.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -62,4 +63,6 @@ def describe_lost_agent(lost: LostAgent) -> Finding:
     if lost.empty_services:
         found += f". These Services have no endpoint: {', '.join(lost.empty_services)}"
         advice += ". If you removed the agent on purpose, delete these Services or change their selectors"
+    else:
+        advice += ". If you removed the agent on purpose, delete the agents' Secret as that guide describes"
     return Finding.error(CHECK, found, advice)

@@ -122,8 +122,12 @@ class ReleaseReader:
                 continue
             with suppress(KubeNotFound, KubeForbidden):
                 if SIDECAR_LABEL not in (await self._api.get(STATEFUL_SETS.metadata, name)).labels:
-                    empty = find_empty_services(labels, services, await self._api.list(ENDPOINT_SLICES))
-                    found.append(LostAgent(name, tuple(empty)))
+                    empty = tuple(find_empty_services(labels, services, await self._api.list(ENDPOINT_SLICES)))
+                    secrets = (
+                        None if empty else await self._api.list(SECRETS.metadata, labels=f"{SIDECAR_LABEL}={name}")
+                    )
+                    if empty or secrets:
+                        found.append(LostAgent(name, empty))
         return tuple(found)
 
     async def _find_pods(self, names: list[str]) -> tuple[Pod, ...]:

@@ -15,6 +15,7 @@ from tests.support.cli.stuck_objects import SHOP, metadata, ready_pod
 
 APP, SIDECAR, LEADER = {"app": "store"}, {"raftq.io/sidecar": "store"}, {"role": "leader"}
 REVISION = {"metadata": metadata("store-5eed", labels=APP | SIDECAR)}
+SECRET = {"metadata": metadata("store-raftq-auth", labels=SIDECAR)}
 CHART_PODS = [ready_pod(0)]
 
 
@@ -53,7 +54,11 @@ def test_selector_alone_shows_that_the_statefulset_had_the_agent():
 
 
 def test_removal_explains_the_missing_installation_even_if_the_service_is_gone_too():
-    assert [each.check for each in findings()] == ["sidecar"]
+    assert [each.check for each in findings(secrets=[SECRET])] == ["sidecar"]
+
+
+def test_finished_removal_is_not_reported():
+    assert "sidecar" not in [each.check for each in findings(secrets=[])]
 
 
 @pytest.mark.parametrize(
