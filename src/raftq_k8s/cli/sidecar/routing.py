@@ -183,7 +183,7 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
 
 
 def _check_targets(workload: Workload, service: Manifest, routes: Sequence[Route]) -> None:
-    """Raise `Unsuitable` if the user's Service leads to a proxy's port that will not exist, or has another meaning."""
+    """Raise `Unsuitable` if the user's Service routes to a proxy's port that will not exist, or has another meaning."""
     declared = [port for each in workload.containers() for port in each.get("ports") or ()]
     for port in service["spec"].get("ports") or ():
         target = _target(port, declared)

@@ -75,7 +75,7 @@ def environment(objects):
 
 
 def paths(objects, name="store-leader"):
-    """Return the pod's port to which each port of a Service leads, and the application's port behind it."""
+    """Return the pod's port to which each port of a Service routes, and the application's port behind it."""
     declared = {port.get("name"): port for each in containers(objects).values() for port in each.get("ports", ())}
     words = containers(objects).get("raftq-proxy", {}).get("args", ())
     numbers = [int(each.rpartition("=")[2].lstrip(":")) for each in words if each.startswith(("--listen", "--port"))]
