@@ -100,14 +100,14 @@ def ports_open_to_stranger(release: Release) -> set[str]:
 def test_only_the_allowed_client_reaches_the_leader(release: Release, image: Image, tmp_path: Path) -> None:
     values, policies = (each.text for each in blocks() if each[:2] == ("docs/network-policies.md", "yaml"))
     (tmp_path / "values.yaml").write_text(values)
-    release.kubectl("apply", "--filename=-", feed=policies)
+    release.kubectl("apply", "--filename=-", feed=policies.replace(str(PROXY_PORT), str(PORT)))  # without the proxy
     WebExample(release, image, "--values", str(tmp_path / "values.yaml"))
     assert_client_follows_a_transfer(release, "web")
     assert not ports_open_to_stranger(release)
 
     # A new pod is unrestricted for a moment. The rollout ends all connections from that moment of the installation.
     release.upgrade(image, *PROXY)
-    release.kubectl("apply", "--filename=-", feed=policies.replace(str(PORT), str(PROXY_PORT)))
+    release.kubectl("apply", "--filename=-", feed=policies)
     release.kubectl("patch", "service", "web", "--patch", '{"spec":{"ports":[{"port":80,"targetPort":"web-proxy"}]}}')
     release.wait_rolled_out()
     assert_client_follows_a_transfer(release, "web", *on_all_members(release, PROXY_PORT))
