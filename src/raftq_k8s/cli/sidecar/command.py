@@ -112,7 +112,7 @@ def sidecar(
         raise typer.Exit(fail(f"cannot add the sidecar: {error}", Exit.FAILURE)) from None
     except (AttributeError, KeyError, TypeError, ValueError) as error:  # Kubernetes validates manifests, and we do not
         cause = f"lacks the field {error}" if isinstance(error, KeyError) else "has a field of the wrong type"
-        message = f"a manifest {cause}; find it with kubectl apply --dry-run=server --filename FILE"
+        message = f"a manifest {cause}; a server-side dry run of your manifests shows which one"
         raise typer.Exit(fail(message, Exit.USAGE)) from None
     _report(notes)
     text = documents.write_json(manifests) if as_json else documents.write(manifests, originals)

@@ -8,6 +8,7 @@ from ipaddress import ip_network
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, PolicyPort, Restriction, has_port
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
@@ -219,7 +220,7 @@ def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Seq
         if not api_servers and not is_open:
             raise Unsuitable(
                 f"the NetworkPolicy {egress.names[0]} may keep the agents from the Kubernetes API; give each address "
-                "that `kubectl --namespace default get endpointslice kubernetes` shows with --api-server ADDRESS:PORT"
+                f"with --api-server ADDRESS:PORT (see: {kubectl_in('default', 'get endpointslice kubernetes')})"
             )
     if rules:
         spec = members | {"policyTypes": [each.title() for each in rules]} | rules
