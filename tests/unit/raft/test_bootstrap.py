@@ -102,6 +102,15 @@ def test_disconnected_peer_is_missing() -> None:
     assert node.record is None
 
 
+def test_blank_nodes_are_those_that_are_connected_until_there_is_a_cluster() -> None:
+    node = blank("raftq-1")
+    node.handshake(hello("raftq-0"))
+    node.handshake(hello("raftq-2", "second"))
+    node.peer_lost(NAMES[0])
+    assert node.blank_nodes == {Member(NAMES[1], Incarnation("first")), Member(NAMES[2], Incarnation("second"))}
+    assert bootstrapped().blank_nodes == frozenset()
+
+
 def test_record_names_present_incarnations() -> None:
     node = blank("raftq-0")
     node.handshake(hello("raftq-1", "wiped meanwhile"))
