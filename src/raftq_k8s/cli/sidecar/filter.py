@@ -19,6 +19,7 @@ from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
 from raftq_k8s.transport.dialer import HostPort
 
 FIXED_SETTINGS: Final = frozenset(
@@ -60,15 +61,15 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     routing.prepare_discovery(workload)
     settings = _settings(workload, routes, options, previous)
     claim = _choose_claim(workload, options, previous)
-    drain_s = math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000)
+    drain_s = max(1, math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000))
     _choose_account(workload)
     _prepare_rollout(workload)
     _require_readiness_probes(workload, routes)
-    _allow_drain(workload, max(drain_s, 1))
+    _allow_drain(workload, drain_s)
 
     containers = [parts.agent(options.image, settings, claim, routes)]
     if proxied := [each for each in routes if each.has_proxy]:
-        containers.append(parts.proxy(options.image, proxied, max(drain_s, 1)))
+        containers.append(parts.proxy(options.image, proxied, drain_s))
         ports = ", ".join(dict.fromkeys(f"{each.entry} to {each.target.number}" for each in proxied))
         workload.notes.append(
             f"The proxy forwards port {ports} of the leader, and closes connections when the leader changes. The "
@@ -102,11 +103,10 @@ def _check_pod(workload: Workload, options: SidecarOptions) -> None:
         raise Unsuitable("the pods have dnsPolicy: Default, but the agents need the cluster's DNS; use ClusterFirst")
     service = object_names.direct_leader_service if options.direct_route else object_names.leader_service
     if len(service(workload.name)) > _MAX_SERVICE_NAME or "." in workload.name or not workload.name[:1].isalpha():
+        alternative = ", or shorten the name with --no-direct-route" if options.direct_route else ""
         raise Unsuitable(
             f"{service(workload.name)} is not a valid name for a Service, which must begin with a letter, and have no "
-            f"dot and at most {_MAX_SERVICE_NAME} characters; rename the StatefulSet"
-            + ", or shorten the name with --no-direct-route"
-            * options.direct_route
+            f"dot and at most {_MAX_SERVICE_NAME} characters; rename the StatefulSet{alternative}"
         )
 
 
@@ -153,7 +153,7 @@ def _settings(
         "profile": "steady",
         "log_format": "json",
         # Not NAME-auth, which a chart may begin to use for its own passwords at any upgrade.
-        "auth_secret_name": f"{name}-raftq-auth",
+        "auth_secret_name": f"{workload.own_name}-auth",
         **parts.CREDENTIALS,
     }
     if start := (workload.spec.get("ordinals") or {}).get("start"):
@@ -186,7 +186,7 @@ def _settings(
 def _is_label_taken(workload: Workload, key: str) -> bool:
     """Return whether the pods have this label, or a Service expects them to get it, as in `role: primary`."""
     return key in workload.labels or any(
-        selector.get(key) not in (None, "leader", "follower")
+        selector.get(key) not in (None, LEADER, FOLLOWER)
         and all(workload.labels.get(other) == value for other, value in selector.items() if other != key)
         for selector in map(routing.selector_of, workload.neighbours("Service"))
     )
@@ -230,7 +230,7 @@ def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifes
 
 def _choose_account(workload: Workload) -> None:
     """Keep an account that the user has chosen, because what depends on it may be outside of the manifests."""
-    pod, own = workload.pod, f"{workload.name}-raftq"
+    pod, own = workload.pod, workload.own_name
     account = pod.get("serviceAccountName") or pod.get("serviceAccount") or "default"
     if account == "default":
         for binding in workload.manifests:

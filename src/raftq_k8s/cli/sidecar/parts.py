@@ -9,10 +9,10 @@ from raftq_k8s.cli.sidecar.routing import HTTP_PORT, METRICS_PORT, RAFT_PORT, Ro
 from raftq_k8s.cli.sidecar.workload import Workload
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bridge.plan import slice_names
+from raftq_k8s.kube.client import SERVICE_ACCOUNT
 
 USER: Final = 65532
 _RBAC: Final = "rbac.authorization.k8s.io"
-_TOKEN_DIRECTORY: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 _READ_ONLY: Final = 0o444
 _RESTRICTED: Final = {
     "allowPrivilegeEscalation": False,
@@ -58,7 +58,7 @@ def agent(image: str, settings: Mapping[str, str], claim: str, routes: Sequence[
         "livenessProbe": _probe("/livez", "raftq-http", failureThreshold=3, periodSeconds=10, timeoutSeconds=5),
         "volumeMounts": [
             _data_mount(claim),
-            {"name": "raftq-kubernetes-api", "mountPath": _TOKEN_DIRECTORY, "readOnly": True},
+            {"name": "raftq-kubernetes-api", "mountPath": SERVICE_ACCOUNT.as_posix(), "readOnly": True},
             {"name": "raftq-auth", "mountPath": CREDENTIALS["auth_secret"], "readOnly": True},
             {"name": "raftq-credentials", "mountPath": CREDENTIALS["auth_copies"]},
         ],
@@ -121,7 +121,7 @@ def claim_template() -> Manifest:
 
 def state_and_permissions(workload: Workload, settings: Mapping[str, str], pods: Sequence[str]) -> Iterator[Manifest]:
     """Yield the Secret and the ConfigMap that the agents fill in, and their RBAC objects (docs/rbac.md)."""
-    name, own, secret = workload.name, f"{workload.name}-raftq", settings["auth_secret_name"]
+    name, own, secret = workload.name, workload.own_name, settings["auth_secret_name"]
     yield workload.new("v1", "ServiceAccount", own, automountServiceAccountToken=False)
     credentials = workload.new("v1", "Secret", secret, type="Opaque")
     # An upgrade that omits the post-renderer by mistake must not delete the only lasting copy.
@@ -170,6 +170,6 @@ def pod_monitor(workload: Workload, labels: Mapping[str, str]) -> Manifest:
 
     endpoints = [endpoint("raftq-http", "cluster", "raftq_cluster"), endpoint("proxy-metrics", "proxy_cluster")]
     spec = {"selector": {"matchLabels": {SIDECAR_LABEL: workload.name}}, "podMetricsEndpoints": endpoints}
-    monitor = workload.new("monitoring.coreos.com/v1", "PodMonitor", f"{workload.name}-raftq", spec=spec)
+    monitor = workload.new("monitoring.coreos.com/v1", "PodMonitor", workload.own_name, spec=spec)
     monitor["metadata"]["labels"] = {**labels, **monitor["metadata"]["labels"]}
     return monitor

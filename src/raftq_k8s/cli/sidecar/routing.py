@@ -13,6 +13,7 @@ from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, 
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.label.protocol import LEADER
 from raftq_k8s.transport.dialer import HostPort
 
 RAFT_PORT: Final = 7400
@@ -48,7 +49,7 @@ class Route(NamedTuple):
 
 def find_routes(workload: Workload, chosen: Sequence[int], *, proxy: bool) -> list[Route]:
     """Return the ports that clients use today: those of the ordinary Services, headless Services or containers."""
-    declared = [port for each in workload.containers() for port in each.get("ports") or ()]
+    declared = workload.declared_ports()
     services = _services(workload)
     candidates = (
         [port for each in services if not _is_headless(each) for port in each["spec"].get("ports") or ()],
@@ -139,7 +140,7 @@ def prepare_discovery(workload: Workload) -> None:
             f"the StatefulSet {workload.name} has no serviceName, so its pods have no DNS names; set that field to a "
             "headless Service, which requires recreating the StatefulSet"
         )
-    service = next((each for each in workload.neighbours("Service") if name_of(each) == name), None)
+    service = workload.find("Service", name)
     if service is None:
         raise Unsuitable(
             f"the input lacks the Service {name}, through which the agents find each other because it is the "
@@ -167,9 +168,9 @@ def prepare_discovery(workload: Workload) -> None:
 def leader_services(workload: Workload, routes: Sequence[Route], label_key: str, *, direct: bool) -> Iterator[Manifest]:
     """Yield the Service that selects the leader label, unless the user has written it, and the direct route."""
     name = object_names.leader_service(workload.name)
-    selectors = {name: {SIDECAR_LABEL: workload.name, label_key: "leader"}}
-    own = next((each for each in workload.neighbours("Service") if name_of(each) == name), None)
-    if own and selector_of(own).get(label_key) == "leader":
+    selectors = {name: {SIDECAR_LABEL: workload.name, label_key: LEADER}}
+    own = workload.find("Service", name)
+    if own and selector_of(own).get(label_key) == LEADER:
         _check_targets(workload, own, routes)
         workload.notes.append(f"Your own Service {name} is unchanged. Remove it from the input to get the filter's.")
         del selectors[name]
@@ -185,7 +186,7 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
 
 def _check_targets(workload: Workload, service: Manifest, routes: Sequence[Route]) -> None:
     """Raise `Unsuitable` if the user's Service routes to a proxy's port that will not exist, or has another meaning."""
-    declared = [port for each in workload.containers() for port in each.get("ports") or ()]
+    declared = workload.declared_ports()
     for port in service["spec"].get("ports") or ():
         target = _target(port, declared)
         valid = {each.target.number for each in routes} | {
@@ -224,11 +225,13 @@ def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Seq
             )
     if rules:
         spec = members | {"policyTypes": [each.title() for each in rules]} | rules
-        yield workload.new(_POLICY_API, "NetworkPolicy", f"{workload.name}-raftq", spec=spec)
-        others = " and to DNS" * bool(egress.names) + " and the API server" * bool(egress.names and api_servers)
-        note = f"The NetworkPolicy {workload.name}-raftq lets the pods connect to each other{others}."
-        has_clients = len(rules.get("ingress", ())) > 1
-        workload.notes.append(note + " The clients that your policies admit may also use the proxy." * has_clients)
+        yield workload.new(_POLICY_API, "NetworkPolicy", workload.own_name, spec=spec)
+        note = f"The NetworkPolicy {workload.own_name} lets the pods connect to each other"
+        if egress.names:
+            note += " and to DNS and the API server" if api_servers else " and to DNS"
+        if len(rules.get("ingress", ())) > 1:
+            note += ". The clients that your policies admit may also use the proxy"
+        workload.notes.append(f"{note}.")
 
 
 def _restriction(workload: Workload, direction: Direction) -> Restriction:

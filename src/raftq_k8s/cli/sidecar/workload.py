@@ -40,6 +40,8 @@ class Workload:
         self.manifests = manifests
         self.statefulset = _choose(manifests, name)
         self.name = name_of(self.statefulset)
+        self.own_name = f"{self.name}-raftq"
+        """The name of the agents' account, and of most other objects that the sidecar adds."""
         self.namespace: str | None = self.statefulset["metadata"].get("namespace")
         self.spec: Manifest = self.statefulset["spec"]
         self.pod: Manifest = self.spec["template"]["spec"]
@@ -47,9 +49,12 @@ class Workload:
         self.most_replicas = _replicas(self.statefulset, manifests, "maxReplicas")
         self.notes: list[str] = []
 
-    def neighbours(self, *kinds: str) -> Iterator[Manifest]:
-        """Yield the manifests of these kinds that may be in the StatefulSet's namespace."""
-        return (each for each in self.manifests if each["kind"] in kinds and self._is_beside(each))
+    def neighbours(self, kind: str) -> Iterator[Manifest]:
+        """Yield the manifests of this kind that may be in the StatefulSet's namespace."""
+        return (each for each in self.manifests if each["kind"] == kind and self._is_beside(each))
+
+    def find(self, kind: str, name: str) -> Manifest | None:
+        return next((each for each in self.neighbours(kind) if name_of(each) == name), None)
 
     def _is_beside(self, manifest: Manifest) -> bool:
         namespace = (manifest.get("metadata") or {}).get("namespace")
@@ -60,9 +65,12 @@ class Workload:
         native = (each for each in self.pod.get("initContainers") or () if each.get("restartPolicy") == "Always")
         return [*self.pod["containers"], *native]
 
+    def declared_ports(self) -> list[Manifest]:
+        return [port for each in self.containers() for port in each.get("ports") or ()]
+
     def new(self, api_version: str, kind: str, name: str, **fields: Any) -> Manifest:
         """Return a new object for the sidecar. Raise `Unsuitable` if the manifests already have one of that name."""
-        if any(name_of(each) == name for each in self.neighbours(kind)):
+        if self.find(kind, name):
             raise Unsuitable(f"the agents need a {kind} named {name}, but your manifests have one; rename yours")
         metadata = {"name": name, "namespace": self.namespace, "labels": {SIDECAR_LABEL: self.name}}
         return {"apiVersion": api_version, "kind": kind, "metadata": {k: v for k, v in metadata.items() if v}, **fields}
@@ -78,9 +86,8 @@ class Workload:
         secrets = [each["secret"]["secretName"] for each in self.pod["volumes"] if each["name"] == "raftq-auth"]
         for field, ours in (("containers", _CONTAINERS), ("initContainers", _CONTAINERS), ("volumes", _VOLUMES)):
             self.pod[field] = [each for each in self.pod.get(field) or () if each["name"] not in ours]
-        own, direct = f"{self.name}-raftq", object_names.direct_leader_service(self.name)
-        names = {own, direct, object_names.leader_service(self.name), object_names.bridge(self.name)}
-        names |= {object_names.bootstrap_record(self.name), *secrets}
+        names = {self.own_name, *secrets, object_names.bootstrap_record(self.name), object_names.bridge(self.name)}
+        names |= {object_names.leader_service(self.name), object_names.direct_leader_service(self.name)}
         labelled = [each for each in self.manifests if sidecar_of(each) == self.name and self._is_beside(each)]
         self.manifests[:] = [each for each in self.manifests if not (name_of(each) in names and each in labelled)]
         return agent
