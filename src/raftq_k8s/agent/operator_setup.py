@@ -31,8 +31,8 @@ def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> Ope
         bridge=None if has_application else resolved.bridge,
         label_hold_s=0.0 if has_application else hold_s,
         auth_secret=Path(config.auth_secret) if config.auth_secret else None,
-        auth_secret_name=config.auth_secret_name or None,
-        auth_copies=Path(config.auth_copies or config.data),
+        auth_secret_name=resolved.auth_secret_name,
+        auth_copies=resolved.auth_copies,
         token_files=_token_files(resolved),
     )
 
@@ -51,8 +51,8 @@ async def obtain_auth_secret(resolved: ResolvedConfig) -> None:
             _pod_set(resolved),
             Path(config.auth_secret),
             Path(config.data),
-            name=config.auth_secret_name or None,
-            copies=Path(config.auth_copies or config.data),
+            name=resolved.auth_secret_name,
+            copies=resolved.auth_copies,
             token_files=_token_files(resolved),
         ).obtain()
     finally:

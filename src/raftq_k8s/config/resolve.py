@@ -68,6 +68,14 @@ class ResolvedConfig(NamedTuple):
     advertise_http: str
     warnings: tuple[str, ...]
 
+    @property
+    def auth_secret_name(self) -> str:
+        return self.config.auth_secret_name or object_names.auth_secret(self.name_prefix)
+
+    @property
+    def auth_copies(self) -> Path:
+        return Path(self.config.auth_copies or self.config.data)
+
 
 _RUN_ONCE = "; to run a singleton instead of a cluster member, use: raftq run --election NAME --server URL -- COMMAND"
 """Hint for users who may have forgotten `--election` in `raftq run`.

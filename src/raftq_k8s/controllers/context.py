@@ -44,8 +44,7 @@ class OperatorSettings:
     """How long a leader that has lost its quorum may keep its label. It can be infinite."""
     auth_secret: Path | None
     """The directory in which the Secret `NAME-auth` is mounted, or `None` if the agents do not generate credentials."""
-    auth_secret_name: str | None
-    """The name of that Secret, or `None` for the default."""
+    auth_secret_name: str
     auth_copies: Path
     """The directory for the copies of that Secret's values."""
     token_files: tuple[Path, ...]

@@ -310,8 +310,7 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig, current: Sequen
         *((verb, CONFIG_MAPS, object_names.bootstrap_record(planned.name_prefix)) for verb in ("get", "patch")),
     ]
     if planned.config.auth_secret:
-        secret = planned.config.auth_secret_name or object_names.auth_secret(planned.name_prefix)
-        needed += [(verb, SECRETS, secret) for verb in ("get", "patch")]
+        needed += [(verb, SECRETS, planned.auth_secret_name) for verb in ("get", "patch")]
     try:
         granted = [await api.is_allowed(*right) for right in needed]
     except KubeError as error:
