@@ -121,14 +121,15 @@ class ReleaseReader:
             if name in installed or self._release not in (None, name):
                 continue
             with suppress(KubeNotFound, KubeForbidden):
-                if SIDECAR_LABEL not in (await self._api.get(STATEFUL_SETS.metadata, name)).labels:
-                    empty = tuple(find_empty_services(labels, services, await self._api.list(ENDPOINT_SLICES)))
-                    secrets = (
-                        None if empty else await self._api.list(SECRETS.metadata, labels=f"{SIDECAR_LABEL}={name}")
-                    )
-                    if empty or secrets:
-                        found.append(LostAgent(name, empty))
+                if SIDECAR_LABEL in (await self._api.get(STATEFUL_SETS.metadata, name)).labels:
+                    continue
+                empty = tuple(find_empty_services(labels, services, await self._api.list(ENDPOINT_SLICES)))
+                if empty or await self._has_secret(name):
+                    found.append(LostAgent(name, empty))
         return tuple(found)
+
+    async def _has_secret(self, statefulset: str) -> bool:
+        return bool(await self._api.list(SECRETS.metadata, labels=f"{SIDECAR_LABEL}={statefulset}"))
 
     async def _find_pods(self, names: list[str]) -> tuple[Pod, ...]:
         found = []
