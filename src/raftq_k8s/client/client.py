@@ -110,10 +110,10 @@ class Client(WriteMethods):
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> Value | None:
         """Return the value of a key with its revision, or `None` if the key does not exist."""
-        if not http.fits_in_url(key):
+        if not http.fits_in_url(path := key_path(key)):
             return (await self.keys(key[:MAX_KEY_BYTES], consistency=consistency)).keys.get(key)
         try:
-            response = await self._read(key_path(key), consistency=consistency)
+            response = await self._read(path, consistency=consistency)
         except RequestRejected as error:
             if error.problem.kind == "no-such-key":
                 return None

@@ -368,9 +368,9 @@ def key_path(key: str) -> str:
         raise ValueError(f"the key {key!r} is not valid Unicode") from None
 
 
-def fits_in_url(key: str) -> bool:
-    """Return whether agents accept the URL of a key. Earlier releases could store longer keys. Raises `ValueError`."""
-    return len(key_path(key)) <= _MAX_PATH_LENGTH
+def fits_in_url(path: str) -> bool:
+    """Return whether agents accept a result of `key_path`. Earlier releases could store longer keys."""
+    return len(path) <= _MAX_PATH_LENGTH
 
 
 def path_segment(text: str) -> str:

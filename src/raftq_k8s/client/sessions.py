@@ -102,21 +102,18 @@ class WriteMethods(ABC):
 
     async def put(self, key: str, value: Any, *, if_revision: ExpectedRevision = None) -> WriteResult:
         """Set a key to a JSON value. Returns the new revision and whether the key existed before."""
-        if not fits_in_url(key):
-            done = await self.transact([Put(key, value)], [] if if_revision is None else [Condition(key, if_revision)])
+        if not fits_in_url(path := key_path(key)):
+            done = await self.transact([Put(key, value)], _key_conditions(key, if_revision))
             return WriteResult(done.revision, done.existed[0])
         headers = _key_condition_headers(if_revision)
-        return _write_result(
-            await self.send(HttpRequest("PUT", key_path(key), headers=headers, body=encode_value(value)))
-        )
+        return _write_result(await self.send(HttpRequest("PUT", path, headers=headers, body=encode_value(value))))
 
     async def delete(self, key: str, *, if_revision: ExpectedRevision = None) -> bool:
         """Delete a key. Returns whether the key existed."""
-        if not fits_in_url(key):
-            conditions = [] if if_revision is None else [Condition(key, if_revision)]
-            return (await self.transact([Delete(key)], conditions)).existed[0]
+        if not fits_in_url(path := key_path(key)):
+            return (await self.transact([Delete(key)], _key_conditions(key, if_revision))).existed[0]
         try:
-            await self.send(HttpRequest("DELETE", key_path(key), headers=_key_condition_headers(if_revision)))
+            await self.send(HttpRequest("DELETE", path, headers=_key_condition_headers(if_revision)))
         except RequestRejected as error:
             if error.problem.kind == "no-such-key":
                 return False
@@ -164,6 +161,10 @@ def revision_of(response: HttpResponse) -> int:
             f"cannot determine the revision: the response from {response.server} has no valid ETag header"
         )
     return int(etag[1])
+
+
+def _key_conditions(key: str, expected: ExpectedRevision) -> list[Condition]:
+    return [] if expected is None else [Condition(key, expected)]
 
 
 def _key_condition_headers(expected: ExpectedRevision) -> dict[str, str]:
