@@ -752,7 +752,7 @@ def test_alert(case: Case, tmp_path: Path) -> None:
     firing = f'ALERTS{{alertname="{case.alert}",alertstate="firing"}}'
     query = firing if case.fires else f"max_over_time({firing}[{case.at}])"
     expected = {name: (series, {labels: 1} if case.fires else {}) for name, (series, labels) in situations.items()}
-    rules = [RULES[case.alert], *(recording_rules() if case.alert == "RaftqNoLeader" else ())]
+    rules = [RULES[case.alert]]
     query = f"max by (namespace, cluster, raftq_cluster) ({query})"
     check_situations(tmp_path, expected, query, case.at, rules, every="5m" if scrapes(case.at) >= 240 else "15s")
 

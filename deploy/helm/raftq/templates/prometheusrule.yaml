@@ -45,8 +45,7 @@ spec:
         - {{- toYaml $rule | nindent 10 }}
         {{- end }}
         {{- end }}
-    # This series lets the dashboards distinguish "no alert fires" from "the alerts are not installed". It also
-    # tells RaftqNoLeader when Prometheus was running.
+    # This series lets the dashboards distinguish "no alert fires" from "the alerts are not installed".
     - name: {{ printf "raftq/%s/%s/installed" $.Release.Namespace (include "raftq.name" $) | quote }}
       rules:
         - record: raftq:alerts:installed
