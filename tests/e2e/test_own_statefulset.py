@@ -245,6 +245,16 @@ def assert_commands_work(user: GuideReader) -> None:
     eventually(lambda: user.kubectl("exec", PODS[0], "--container=agent", "--", "raftq", "doctor"), "doctor in a pod")
 
 
+def kill_the_leader_and_restart_all_pods(user: GuideReader, faults: Faults) -> None:
+    killed = user.wait_routed()
+    faults.kill(user.namespace, [killed["leader"]])
+    assert user.wait_routed()["term"] > killed["term"]
+    assert_commands_work(user)
+
+    user.kubectl("delete", "pods", *PODS)
+    user.kubectl("rollout", "status", "statefulset", "store")
+
+
 async def assert_monitoring_works(user: GuideReader, faults: Faults) -> None:
     """Scrape the PodMonitor's targets through forwarded ports, and evaluate the guide's alerts without their delays."""
     user.edit("kustomization.yaml", "[raftq-sidecar]", "[raftq-sidecar, raftq-sidecar/pod-monitor]")
@@ -310,13 +320,7 @@ def test_component_adds_the_label_and_is_removed_without_a_trace(user: GuideRead
     assert_permissions_are_narrow(user)
     user.raftq("data put shelves 12")
 
-    killed = user.wait_routed()
-    faults.kill(user.namespace, [killed["leader"]])
-    assert user.wait_routed()["term"] > killed["term"]
-    assert_commands_work(user)
-
-    user.kubectl("delete", "pods", *PODS)
-    user.kubectl("rollout", "status", "statefulset", "store")
+    kill_the_leader_and_restart_all_pods(user, faults)
     assert user.wait_routed()["cluster"] == first["cluster"]
     assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
 
@@ -364,13 +368,7 @@ def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a
     user.raftq("data put shelves 12")
 
     user.shell(f"{upgrade} --set cpu=40m")
-    killed = user.wait_routed()
-    faults.kill(user.namespace, [killed["leader"]])
-    assert user.wait_routed()["term"] > killed["term"]
-    assert_commands_work(user)
-
-    user.kubectl("delete", "pods", *PODS)
-    user.kubectl("rollout", "status", "statefulset", "store")
+    kill_the_leader_and_restart_all_pods(user, faults)
     user.wait_routed()
 
     user.shell(without_filter)  # by mistake
