@@ -34,5 +34,5 @@ def test_objects_are_valid(helm: str, version: str, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(library, "schema_contents", cache(library.schema_contents))  # reads them for each object
     for values in ALL_VALUES:
         for each in render(helm, values, "--kube-version", f"{version}.0"):
-            if not each["apiVersion"].startswith("monitoring.coreos.com/"):  # tests/e2e/test_monitoring.py has these
+            if not each["apiVersion"].startswith("monitoring.coreos.com/"):  # the cluster tests check these
                 kubernetes_validate.validate(each, version, strict=True)

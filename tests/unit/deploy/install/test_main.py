@@ -1,4 +1,4 @@
-"""`make deploy` with stand-ins for every program that it calls. `e2e/test_first_steps.py` runs it on a real cluster."""
+"""`make deploy` with stand-ins for every program that it calls. `test_first_steps.py` runs it on a real cluster."""
 
 import json
 import os

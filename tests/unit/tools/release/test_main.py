@@ -1,4 +1,4 @@
-"""The command `make release`. tests/e2e/test_released_chart.py uses it to publish to a real registry."""
+"""The command `make release`. tests/e2e/main_use/test_released_chart.py uses it to publish to a real registry."""
 
 import os
 import re
