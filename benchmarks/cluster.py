@@ -42,7 +42,6 @@ from tests.support.cluster import cluster_access, cluster_faults, web_example
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import CHART, Access, Image, Object, Place, helm
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.elected_workload import ElectedWorkload, elected
 from tests.support.cluster.hardened_singletons import hardened
 from tests.support.cluster.leasing_workload import LeasingWorkload, releasing
@@ -103,10 +102,6 @@ class Stage(NamedTuple):
     @property
     def few_rounds(self) -> int:
         return max(1, self.rounds // 10)
-
-    @property
-    def internals(self) -> Internals:
-        return Internals(self.faults.program)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -251,7 +246,7 @@ def _lease_election(stage: Stage) -> Iterator[str]:
 
 def _measure_lease_node(stage: Stage) -> Iterator[Figure]:
     """Measure the failover of a Kubernetes Lease election without raftq after the holder's node is isolated."""
-    seconds, internals = [], stage.internals
+    seconds, faults = [], stage.faults
     with _lease_election(stage) as name:
 
         def holder(other_than: str = "") -> str:
@@ -264,7 +259,7 @@ def _measure_lease_node(stage: Stage) -> Iterator[Figure]:
             lost = eventually(holder, "a holder of the Lease")
             time.sleep(_CALM_S)
             node = stage.access.get(f"/api/v1/namespaces/{name}/pods/{lost}")["spec"]["nodeName"]
-            with internals.lost_node(node) as start:
+            with faults.lost_node(node) as start:
                 eventually(partial(holder, lost), "the next holder of the Lease")
                 seconds.append(time.monotonic() - start)
             say(f"lost {node} with the holder of the Lease: acquired again after {seconds[-1]:.2f} s")
@@ -362,14 +357,13 @@ def _measure_many_leases(stage: Stage) -> Iterator[Figure]:
 
     The requests are counted at the API server, because an agent's metrics omit kopf's requests. No other pods may
     therefore use the Kubernetes API, except those of the idle Helm release that all benchmarks share.
-    The pods get priority and the profile `steady`, because earlier releases overload the machine with 50 Leases.
+    The pods get the profile `steady`, because earlier releases overload the machine with 50 Leases.
     """
     memory: list[float] = []
     idle_requests = 0.0
     for count in (0, 50):
         names, what = [f"lease{number}" for number in range(count)], f"an agent with {count or 'no'} Leases"
         with ExitStack() as stack:
-            stack.enter_context(stage.internals.pods_first())
             release, shop = stack.enter_context(releasing(stage.access, stage.image, names, *STEADY))
             if names:
                 stack.enter_context(leases.holding(stage.access, stage.image, shop, names))
@@ -381,7 +375,7 @@ def _measure_many_leases(stage: Stage) -> Iterator[Figure]:
             if names:
                 assert all(each["holder"] and not each["problem"] for each in release.listed("leases").values())
             samples = [_scrape(release, name) for name in release.members]
-            processes = [stage.internals.processes(release.namespace, name) for name in release.members]
+            processes = [stage.faults.processes(release.namespace, name) for name in release.members]
             threads = [sum(len([*each.glob("task/*")]) for each in pod) for pod in processes]
         # Both Helm releases have the same number of agents, and without Leases they send the same requests.
         idle_requests = idle_requests if names else hourly / 2
@@ -511,10 +505,10 @@ def _measure_many_namespaces(stage: Stage) -> Iterator[Figure]:
 
 def _measure_container_kills(stage: Stage, workload: ElectedWorkload, *, tls: bool) -> Iterator[Figure]:
     """Measure the failover after the holder's container is killed, and the size of each holder's wrapper."""
-    internals, sizes, how = stage.internals, [], "with TLS" if tls else "without TLS"
+    faults, sizes, how = stage.faults, [], "with TLS" if tls else "without TLS"
 
     def killed(run: Run) -> Callable[[], None]:
-        sizes.append(measure_footprint(internals.processes(workload.namespace, run.pod)))
+        sizes.append(measure_footprint(faults.processes(workload.namespace, run.pod)))
         say(f"killing a singleton's container {how}: round {len(sizes)} of {stage.rounds}")
         return stage.faults.killer(workload.namespace, [run.pod])
 
@@ -537,7 +531,7 @@ def _measure_tls_crashes(stage: Stage) -> Iterator[Figure]:
 def _lose_nodes(stage: Stage, lease_s: int, *cases: tuple[bool, int, str]) -> Iterator[Figure]:
     """Each case gives whether Raft's leader is on the lost node, the number of rounds, and the goal."""
     options = ("--lease", str(lease_s))
-    with lost_nodes.spread_singletons(stage.access, stage.image, stage.release, stage.internals, *options) as spread:
+    with lost_nodes.spread_singletons(stage.access, stage.image, stage.release, stage.faults, *options) as spread:
         for of_leader, rounds, goal in cases:
             losses = [spread.lose_node(of_leader=of_leader) for _ in range(rounds)]
             what = (
@@ -566,7 +560,7 @@ def _measure_default_lease_nodes(stage: Stage) -> Iterator[Figure]:
 
 def _measure_flood(stage: Stage) -> Iterator[Figure]:
     seconds = min(60.0, stage.idle_seconds)
-    found = tenants.measure_flood(stage.access, stage.image, stage.internals, seconds)
+    found = tenants.measure_flood(stage.access, stage.image, stage.faults, seconds)
     what = f"while another namespace sends {tenants.FACTOR} times its limits for {seconds:g} s"
     yield figure(f"stopped singletons {what}", f"of {tenants.SINGLETONS}", "0", [found.stopped])
     yield figure("failed requests of the simulated singletons", "requests", "", [found.failed_requests])

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from benchmarks.progress import say
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image
-from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.elected_workload import ElectedWorkload, let_agents_read_pods
 from tests.support.cluster.program_reports import Reports, Run
 from tests.support.cluster.raftq_release import NAME, Release, namespace
@@ -37,12 +37,12 @@ class Loss(NamedTuple):
 
 class SpreadSingletons:
     def __init__(
-        self, release: Release, internals: Internals, reports: Reports, workloads: Sequence[ElectedWorkload]
+        self, release: Release, faults: Faults, reports: Reports, workloads: Sequence[ElectedWorkload]
     ) -> None:
         self.reports = reports
         self.workloads = workloads
         self._release = release
-        self._internals = internals
+        self._faults = faults
         nodes = sorted({pod.node or "" for pod in release.pods.values()})
         assert len(nodes) == len(release.members), f"each agent needs a node of its own, but they are on {nodes}"
         self._homes = {each: nodes[number % len(nodes)] for number, each in enumerate(workloads)}
@@ -58,7 +58,7 @@ class SpreadSingletons:
         node = release.pods[agent].node or ""
         healthy = [run for each, run in runs.items() if self._homes[each] != node]
         attached = self._count_attached(agent, healthy)
-        with self._internals.lost_node(node) as start:
+        with self._faults.lost_node(node) as start:
             seconds = [self._wait_replaced(each, start) for each in runs if self._homes[each] == node]
         self._wait_all_joined()
         loss = Loss(seconds, len(healthy), attached, stopped_runs(self.reports, healthy))
@@ -108,7 +108,7 @@ class SpreadSingletons:
         return None
 
     def _count_attached(self, agent: str, runs: Sequence[Run]) -> int:
-        clients = self._internals.clients(self._release.namespace, agent, HTTP_PORT)
+        clients = self._faults.clients(self._release.namespace, agent, HTTP_PORT)
         pods = self._release.access.get(f"/api/v1/namespaces/{self.workloads[0].namespace}/pods")["items"]
         addresses = {pod["metadata"]["name"]: pod["status"].get("podIP") for pod in pods}
         return sum(addresses[run.pod] in clients for run in runs)
@@ -127,12 +127,12 @@ def stopped_runs(reports: Reports, runs: Sequence[Run], within_s: float = 2.0) -
 
 @contextmanager
 def spread_singletons(
-    access: Access, image: Image, release: Release, internals: Internals, *options: str
+    access: Access, image: Image, release: Release, faults: Faults, *options: str
 ) -> Iterator[SpreadSingletons]:
     """Create the singletons in a new namespace. `options` are those of `raftq run`."""
     address = release.pods[release.wait_settled().name].address or ""
     count = len(release.members)
-    with namespace("jobs") as shop, Reports(address, internals.sockets_on_nodes) as reports:
+    with namespace("jobs") as shop, Reports(address, faults.sockets_on_nodes) as reports:
         let_agents_read_pods(shop, release.namespace)
         server = f"http://{NAME}.{release.namespace}:{HTTP_PORT}"
         workloads = [
@@ -146,4 +146,4 @@ def spread_singletons(
                 "labelSelector": {"matchLabels": {"app": workload.name}},
             }
             workload.create(image, count, *options, topologySpreadConstraints=[spread])
-        yield SpreadSingletons(release, internals, reports, workloads)
+        yield SpreadSingletons(release, faults, reports, workloads)

@@ -25,7 +25,7 @@ from benchmarks.simulated_pods import LEASE_MS, Agents, Flood, Identity, Link, S
 from benchmarks.unscheduled_pods import unscheduled_pod_spec
 from tests.support.cluster.agent_metrics import scrape, total
 from tests.support.cluster.cluster_access import CHART, HTTP_PORT, Access, Image, Object
-from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.elected_workload import ElectedWorkload
 from tests.support.cluster.hardened_singletons import Hardened, hardened
 from tests.support.cluster.raftq_release import NAME, namespace
@@ -79,7 +79,7 @@ def flood_elections(limits: Object) -> list[str]:
     return [f"flood-{number}" for number in numbers]
 
 
-def measure_flood(access: Access, image: Image, internals: Internals, seconds: float) -> Flooded:
+def measure_flood(access: Access, image: Image, faults: Faults, seconds: float) -> Flooded:
     limits = yaml.safe_load((CHART / "values-hardened.yaml").read_text())["limits"]
     with ExitStack() as stack:
         say("installing the hardened release")
@@ -97,8 +97,7 @@ def measure_flood(access: Access, image: Image, internals: Internals, seconds: f
         pods = _create_pods(access, image, noisy, _FLOOD_PODS)
         for workload in real:
             workload.wait_ready()
-        sources = stack.enter_context(internals.source_addresses(_SOURCES + _FLOOD_SOURCES))
-        stack.enter_context(internals.pods_first())
+        sources = stack.enter_context(faults.source_addresses(_SOURCES + _FLOOD_SOURCES))
         addresses = [(pod.address or "", HTTP_PORT) for pod in stage.release.pods.values()]
         flood = Flood(
             Agents(addresses, str(stage.ca), f"{NAME}.{stage.release.namespace}.svc"),

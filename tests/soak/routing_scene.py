@@ -14,7 +14,7 @@ from tests.soak.outage_history import CALM_S, FIRST_BACK_OFF_S, LIMIT_WITHOUT_AP
 from tests.soak.routing_observer import INTERVAL_S, SELECTOR_LABEL, RoutingObserver
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image
-from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, NAME, names
 from tests.support.cluster.recovery import wait_recovered
 from tests.support.cluster.route_history import bridging
@@ -41,7 +41,7 @@ class RoutingScene:
         self,
         example: WebExample,
         observer: RoutingObserver,
-        faults: Internals,
+        faults: Faults,
         volumes: SmallVolumes,
         image: Image,
         chart: Path,

@@ -5,25 +5,25 @@ from contextlib import contextmanager
 
 from tests.support.cluster.agent_metrics import scrape
 from tests.support.cluster.cluster_access import Access, Image
-from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, STEADY, Release, namespace
 
 _ACTIONS = ("/join", "/renew", "/stopped")
 
 
 class SecondRelease:
-    def __init__(self, release: Release, internals: Internals) -> None:
+    def __init__(self, release: Release, faults: Faults) -> None:
         self.release = release
         self.reused = 0
         """Number of times that one of its agents has responded at a former address of the first release."""
         self.requests = 0
         """Number of requests from wrappers that its agents have received at those addresses."""
-        self._internals = internals
+        self._faults = faults
 
     def start_at(self, addresses: Mapping[str, str]) -> None:
         """Start the stopped agents at these free addresses, by node. Another new pod may take an address first."""
         for node, address in addresses.items():
-            self._internals.assign_next(node, address)
+            self._faults.assign_next(node, address)
         self.release.scale(len(MEMBERS))
 
     def count_reuses(self, former: set[str]) -> None:
@@ -50,8 +50,8 @@ class SecondRelease:
 
 
 @contextmanager
-def second_release(access: Access, image: Image, internals: Internals) -> Iterator[SecondRelease]:
+def second_release(access: Access, image: Image, faults: Faults) -> Iterator[SecondRelease]:
     with namespace("second") as name, Release(access, name) as release:
         release.install(image, *STEADY)
         release.wait_settled()
-        yield SecondRelease(release, internals)
+        yield SecondRelease(release, faults)

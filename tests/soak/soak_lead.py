@@ -35,7 +35,6 @@ from tests.support import timeouts
 from tests.support.cluster import cluster_access, fastapi_example, images
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.elected_workload import let_agents_read_pods
 from tests.support.cluster.fastapi_example import FastApiExample
 from tests.support.cluster.program_reports import Run
@@ -150,7 +149,6 @@ def staged(
 ) -> Iterator[LeadSoak]:
     """Install the agents and the example, and start the clients. All faults are undone at the end."""
     with ExitStack() as stack:
-        stack.enter_context(Internals(faults.program).pods_first())
         own, shop = stack.enter_context(namespace("agents")), stack.enter_context(namespace("lead"))
         release = stack.enter_context(Release(access, own))
         release.install(image, *STEADY)

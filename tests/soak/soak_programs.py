@@ -57,7 +57,6 @@ from tests.support import timeouts
 from tests.support.cluster import cluster_access
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.elected_workload import ElectedWorkload, elected
 from tests.support.cluster.program_reports import Reports, Run
 from tests.support.cluster.raftq_release import STEADY
@@ -442,10 +441,9 @@ def staged(
         return Reports(pod_address, faults.sockets_on_nodes, observe)
 
     with ExitStack() as stack:
-        second, internals = None, Internals(faults.program)
-        stack.enter_context(internals.pods_first())
+        second = None
         if not names or reuse_addresses.__name__ in names:
-            second = stack.enter_context(second_release(access, image, internals))
+            second = stack.enter_context(second_release(access, image, faults))
         stage = elected(access, image, *ELECTIONS, values=STEADY, replicas=replicas, report_to=report_to)
         release, _, workloads = stack.enter_context(stage)
         elections = [

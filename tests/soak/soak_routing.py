@@ -27,7 +27,7 @@ from tests.soak.routing_scenarios import MAX_REPLICAS, ROUNDS, Scenario, schedul
 from tests.soak.routing_scene import RoutingScene
 from tests.support.cluster import cluster_access, images
 from tests.support.cluster.cluster_access import CHART
-from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.cluster.route_history import two_addresses, two_endpoints, two_leaders
 from tests.support.cluster.small_volumes import small_volumes
@@ -222,7 +222,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error("--events must be at least 1")
     if options.output.exists():
         parser.error(f"{options.output} already exists: give --output the name of a new folder")
-    faults = Internals(soak_options.begin(parser.prog).program)
+    faults = soak_options.begin(parser.prog)
     soak_options.progress(options)(f"seed {options.seed}, {options.events} events, results in {options.output}")
     try:
         return _run(options, faults)
@@ -233,7 +233,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
 
 
-def _run(options: argparse.Namespace, faults: Internals) -> int:
+def _run(options: argparse.Namespace, faults: Faults) -> int:
     image = images.released(options.released) if options.released else images.current()
     source = source_of(options.released) if options.released else REPOSITORY
     # Upgrades use a copy, so that an edit of the chart during the soak does not restart the pods.

@@ -61,7 +61,7 @@ class Terminal:
             script(self.clone / ".venv/bin" / program, f'#!/bin/sh\nexec {Path(sys.prefix, "bin", program)} "$@"\n')
         for stamp in ("created-by-python3", "demo.stamp", "cli.stamp"):
             (self.clone / ".venv" / stamp).touch()
-        script(folder / "kind", KIND.format(cluster=faults.program))
+        script(folder / "kind", KIND.format(cluster=faults.command))
         script(folder / "buildah", f'#!/bin/sh\nexec {shlex.join(faults.buildah)} "$@"\n')
         for other_builder in ("docker", "podman"):
             script(folder / other_builder, "#!/bin/sh\nexit 1\n")

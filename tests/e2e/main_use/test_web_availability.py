@@ -6,14 +6,12 @@ This machine reaches Services through a kube-proxy of its own, which a partition
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
 
 import pytest
 
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.raftq_release import Release
 from tests.support.cluster.recovery import wait_recovered
 from tests.support.cluster.web_example import Visitors, WebExample
@@ -27,8 +25,6 @@ AFTER_MARK_S = 2 * MAX_FAILED_S
 API_OUTAGE_S = 45.0
 API_RECOVERY_S = 60.0
 """Longer than the 50 seconds after which Kubernetes marks a node whose heartbeats it does not see."""
-RENEW_DEADLINE_S = 10.0
-"""By default, kube-controller-manager exits when it has been unable to renew its Lease for this long."""
 ALL_BROKEN_S = 600.0
 MARKING_S = 8.0
 """Long enough for the readiness probes to fail, but shorter than the first back-off between handovers."""
@@ -52,7 +48,7 @@ def test_traffic_leaves_a_node_that_has_lost_the_api(
     old = release.pods[example.wait_routed()]
     faults.has_disturbed_cluster = True
     start = time.monotonic()
-    with Internals(faults.program).without_api(old.node), Visitors(release.access, example.service) as visitors:
+    with faults.without_api(old.node), Visitors(release.access, example.service) as visitors:
         eventually(lambda: not release.pods[old.name].ready, "Kubernetes to mark the node", timeouts.RECOVERY_S)
         marked_s = time.monotonic() - start
         time.sleep(AFTER_MARK_S)
@@ -70,14 +66,12 @@ def test_traffic_leaves_a_node_that_has_lost_the_api(
 def test_outage_of_the_whole_api_does_not_move_the_leader(
     release: Release, example: WebExample, image: Image, faults: Faults, figures: list[str], action: str
 ) -> None:
-    """This cluster's controller manager has no Lease, so the test restarts it when a default one would restart."""
+    """The controller manager exits when it cannot renew its Lease, so it does not count the missed heartbeats."""
     example.wait_routed_to_leader_only()
     before = release.wait_settled()
     with Visitors(release.access, example.service) as visitors:
-        with ExitStack() as until_api_is_back, faults.control_plane("apiserver", action):
-            time.sleep(RENEW_DEADLINE_S)
-            until_api_is_back.enter_context(faults.control_plane("controller-manager", "stop"))
-            time.sleep(API_OUTAGE_S - RENEW_DEADLINE_S)
+        with faults.control_plane("apiserver", action):
+            time.sleep(API_OUTAGE_S)
         time.sleep(API_RECOVERY_S)
         wait_recovered(release.access, image)
     figures.append(f"API {action} for {API_OUTAGE_S:g} s: connections failed for {visitors.failed_s:.2f} s")
@@ -91,7 +85,8 @@ def test_controller_manager_that_survives_an_api_outage_moves_only_leaders_that_
     """It takes the missed heartbeats for lost nodes. A marked leader gets no traffic, so it has to hand over."""
     example.wait_routed()
     before, start = release.wait_settled(), time.monotonic()
-    with Visitors(release.access, example.service) as visitors:
+    with faults.surviving_controller_manager(), Visitors(release.access, example.service) as visitors:
+        wait_recovered(release.access, image)  # the new controller manager has seen each node's heartbeat
         with faults.control_plane("apiserver", "stop"):
             time.sleep(API_OUTAGE_S)
             assert eventually(release.leading, "a leader") == before

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from benchmarks.lost_nodes import stopped_runs
-from tests.support.cluster.cluster_internals import connected_to
+from tests.support.cluster.cluster_faults import connected_to
 from tests.support.cluster.program_reports import Run
 
 

@@ -1,0 +1,83 @@
+"""Builds the two images with which every node starts, so that the cluster needs no image registry."""
+
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from tests.cluster.images import PYTHON_ARCHIVE, PYTHON_IMAGE, buildah, debian_mirror, export, import_archive
+from tests.cluster.layout import HOME, IMAGES
+from tests.cluster.shell import PATH, say, sh, wait, write
+
+PAUSE_IMAGE, _PAUSE_ARCHIVE = "localhost/pause:1", IMAGES / "pause.tar"
+_STORE, _STORE_IS_COMPLETE = IMAGES / "store", IMAGES / "store-is-complete"
+_UNNEEDED = """
+    debootstrap etc/apt/sources.list etc/hostname etc/resolv.conf usr/lib/python3*/EXTERNALLY-MANAGED usr/share/doc/*
+    usr/share/info/* usr/share/locale/* usr/share/man/* var/cache/apt/*.bin var/cache/apt/archives/*.deb
+    var/cache/debconf/*-old var/lib/apt/lists/*_* var/lib/dpkg/*-old var/log/*.log var/log/apt/*
+"""
+
+
+def build() -> None:
+    if not _PAUSE_ARCHIVE.exists():
+        with tempfile.TemporaryDirectory(dir=HOME) as root:
+            shutil.copy(shutil.which("catatonit", path=PATH) or "catatonit", Path(root, "pause"))
+            _commit(Path(root), PAUSE_IMAGE, _PAUSE_ARCHIVE, '--entrypoint=["/pause", "-P"]', "--user=65535:65535")
+    if not PYTHON_ARCHIVE.exists():
+        _build_python()
+    if not _STORE_IS_COMPLETE.exists():
+        _fill_store()
+
+
+def _commit(root: Path, name: str, archive: Path, *settings: str) -> None:
+    """Make an image from a folder, in buildah's storage and as an archive."""
+    _STORE_IS_COMPLETE.unlink(missing_ok=True)
+    container = buildah("from", "scratch").split()[-1]
+    buildah("copy", container, root, "/")
+    buildah("config", *settings, container)
+    buildah("commit", "--rm", container, name)
+    export(name, archive)
+
+
+def _build_python() -> None:
+    """Build a stand-in for the official Python image: Debian 13 with its Python 3.13 and pip."""
+    say("building the Python base image, which takes about a minute")
+    with tempfile.TemporaryDirectory(dir=HOME) as folder:
+        root, packages = Path(folder, "root"), "python3,python3-venv,python3-pip,ca-certificates"
+        # In a mount namespace of its own, an interrupted debootstrap leaves no /proc or /sys mounted in the folder.
+        sh(
+            *("unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={packages}"),
+            *("trixie", root, debian_mirror()),
+        )
+        sh("rm", "--recursive", "--force", *(path for pattern in _UNNEEDED.split() for path in root.glob(pattern)))
+        for link in ("usr/bin/python", "usr/local/bin/python", "usr/local/bin/python3"):
+            (root / link).symlink_to("/usr/bin/python3")
+        path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+        _commit(root, PYTHON_IMAGE, PYTHON_ARCHIVE, f"--env=PATH={path}", "--env=LANG=C.UTF-8", "--cmd=python3")
+
+
+def _fill_store() -> None:
+    """Unpack both images once, in a containerd store that every node then copies."""
+    say("unpacking the base images")
+    shutil.rmtree(_STORE, ignore_errors=True)
+    with tempfile.TemporaryDirectory(dir=HOME) as folder:
+        socket = Path(folder, "containerd.sock")
+        plugins = '["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]'
+        config = write(Path(folder, "config.toml"), f"version = 2\ndisabled_plugins = {plugins}\n")
+        options = f"--config={config}", f"--root={_STORE}", f"--state={folder}/state", f"--address={socket}"
+        containerd = subprocess.Popen(["containerd", *options], stderr=subprocess.DEVNULL)
+        try:
+            wait("containerd", socket.exists)
+            for archive in (_PAUSE_ARCHIVE, PYTHON_ARCHIVE):
+                import_archive(socket, archive)
+        finally:
+            containerd.terminate()
+            containerd.wait()
+    _STORE_IS_COMPLETE.touch()
+
+
+def copy_store(target: Path) -> None:
+    """Give a node the base images. containerd changes only its databases in place, so the rest are hard links."""
+    sh("cp", "--archive", "--link", _STORE, target)
+    for database in _STORE.glob("*/*.db"):
+        sh("cp", "--remove-destination", database, target / database.relative_to(_STORE))

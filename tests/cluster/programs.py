@@ -1,0 +1,119 @@
+"""Installs the cluster's programs. Debian and conda-forge have all of them except the NetworkPolicy controller."""
+
+import hashlib
+import lzma
+import os
+import shutil
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from tests.cluster.layout import CLIENTS, HOME, PROGRAMS
+from tests.cluster.shell import Failure, say, sh, write
+
+CONDA_PACKAGES = (
+    "kubernetes-server=1.34.3",
+    "kubernetes-client=1.34.3",
+    "kubernetes-helm=4",
+    "etcd=3.4.16",
+    "coredns=1.8.4",
+    "crane=0.21",
+)
+_GO = "go-nocgo=1.26"
+_INSTALLED = PROGRAMS.parent / "packages.txt"
+
+SOURCE = Path(__file__).parent / "policies"
+_SOURCE_FILES = ("go.mod", "go.sum", "main.go")
+
+
+def install_debian_packages(packages: Sequence[str]) -> None:
+    if packages:
+        say(f"installing {', '.join(packages)}")
+        sh("apt-get", "--quiet", "update", check=False)  # a source that we do not need may be broken
+        options = "--quiet", "--yes", "--no-install-recommends"
+        sh("apt-get", "install", *options, *packages, env={"DEBIAN_FRONTEND": "noninteractive"})
+
+
+def conda() -> str | None:
+    return shutil.which("micromamba") or shutil.which("mamba") or shutil.which("conda")
+
+
+def _create_environment(prefix: Path, *packages: str) -> None:
+    if (program := conda()) is None:
+        raise Failure(f"installing {packages[0]} needs micromamba, mamba or conda on the PATH")
+    shutil.rmtree(prefix, ignore_errors=True)
+    sh(program, "create", "--yes", "--prefix", prefix, "--override-channels", "--channel", "conda-forge", *packages)
+
+
+def has_conda_packages() -> bool:
+    return _INSTALLED.exists() and tuple(_INSTALLED.read_text().split()) == CONDA_PACKAGES
+
+
+def install_conda_packages() -> None:
+    if has_conda_packages():
+        return
+    say("downloading Kubernetes from conda-forge")
+    _create_environment(PROGRAMS.parent, *CONDA_PACKAGES)
+    CLIENTS.mkdir(exist_ok=True)
+    for name in ("kubectl", "helm"):
+        (CLIENTS / name).unlink(missing_ok=True)
+        (CLIENTS / name).symlink_to(PROGRAMS / name)
+    write(_INSTALLED, "\n".join(CONDA_PACKAGES))
+
+
+def digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def policies() -> Path:
+    """Return the path of the NetworkPolicy controller. Its name changes with its source code."""
+    version = hashlib.sha256("".join(digest(SOURCE / name) for name in _SOURCE_FILES).encode()).hexdigest()
+    return HOME / "built" / f"policies-{version[:12]}"
+
+
+def has_policies() -> bool:
+    return policies().exists()
+
+
+def install_policies() -> None:
+    if has_policies():
+        return
+    with tempfile.TemporaryDirectory(dir=HOME) as folder:
+        program = Path(folder, "policies")
+        if not _unpack_prebuilt(program):
+            _build(program)
+        program.chmod(0o755)
+        policies().parent.mkdir(exist_ok=True)
+        program.rename(policies())
+
+
+def _unpack_prebuilt(program: Path) -> bool:
+    """Unpack the program from the folder TEST_CLUSTER_PREBUILT. Return false if it has to be built."""
+    if not (folder := os.environ.get("TEST_CLUSTER_PREBUILT")):
+        return False
+    packed = Path(folder, f"{program.name}.xz")
+    sums = {name: value for value, name in map(str.split, (SOURCE / "SHA256SUMS").read_text().splitlines())}
+    if not packed.exists():
+        say(f"{packed} does not exist")
+        return False
+    if any(digest(SOURCE / name) != sums[name] for name in _SOURCE_FILES):
+        say(f"ignoring {packed}, because the source code has changed since SHA256SUMS was written")
+        return False
+    remedy = "delete the file, or unset TEST_CLUSTER_PREBUILT"
+    try:
+        program.write_bytes(lzma.decompress(packed.read_bytes()))
+    except lzma.LZMAError as error:
+        raise Failure(f"{packed} cannot be unpacked ({error}): {remedy}") from None
+    if digest(program) != sums[program.name]:
+        raise Failure(f"{packed} does not have the checksum in {SOURCE / 'SHA256SUMS'}: {remedy}")
+    return True
+
+
+def _build(program: Path) -> None:
+    say("building the NetworkPolicy controller, which takes about 3 minutes on two cores")
+    go = program.with_name("go")
+    _create_environment(go, _GO)
+    variables = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOROOT": "", "GOCACHE": f"{go}/cache"}
+    options = "-trimpath", "-buildvcs=false", "-modcacherw", "-ldflags=-s -w"
+    sh(go / "bin/go", "build", *options, "-o", program, ".", cwd=SOURCE, env=variables | {"GOMODCACHE": f"{go}/mod"})
