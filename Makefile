@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help demo deploy check test test-all test-extended tools soak lint unit coverage format docs lock e2e \
     e2e-full soak-cluster soak-routing soak-agents soak-programs soak-lead soak-services soak-leases bench image \
-    manifests release clean
+    cluster-up cluster-down manifests release clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -74,6 +74,12 @@ docs: .venv/dev.stamp ## update the generated tables, the chart's schema and the
 lock: .venv/dev.stamp ## update constraints.txt to the newest allowed versions, and check that each platform has wheels
 	.venv/bin/pip --disable-pip-version-check install --quiet uv
 	.venv/bin/python .ci/lock.py
+
+cluster-up: ## start a three-node Kubernetes cluster with faults on this machine (needs root and Debian 12)
+	@$(PYTHON) -m tests.cluster up $(ARGS)
+
+cluster-down: ## remove that cluster, and keep its downloads
+	@$(PYTHON) -m tests.cluster down
 
 e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBECONFIG (see CONTRIBUTING.md)
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e $(ARGS)

@@ -34,17 +34,14 @@ jobs:
       - run: .ci/prepare-ubuntu
       - run: make tools soak PYTHON=python MINUTES=30 # includes the long tests and the simulator's mutations
 
-  # GitHub's runners do not have the fault-injecting cluster. This job runs only if the repository variable RAFTQ_CLUSTER
-  # is set to the path of the cluster's control program on a self-hosted runner.
-  # See "Cluster tests" in CONTRIBUTING.md.
+  # The fault-injecting cluster needs Debian 12 and root, which GitHub's runners do not offer. This job runs only if the
+  # repository variable SELF_HOSTED_RUNNER is set. See tests/cluster/README.md.
   full-with-faults:
-    if: vars.RAFTQ_CLUSTER != ''
+    if: vars.SELF_HOSTED_RUNNER != ''
     runs-on: self-hosted # zizmor: ignore[self-hosted-runner] this job never runs code from a pull request
     timeout-minutes: 300
     permissions:
       contents: read
-    env:
-      RAFTQ_CLUSTER: ${{ vars.RAFTQ_CLUSTER }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
@@ -52,10 +49,10 @@ jobs:
           fetch-depth: 0
       - name: Run all cluster tests and soak tests
         run: |
-          "$RAFTQ_CLUSTER" up
-          eval "$("$RAFTQ_CLUSTER" env)"
-          RAFTQ_E2E_IMAGE=$("$RAFTQ_CLUSTER" build . --tag raftq:nightly --quiet | tail -n 1)
+          make cluster-up
+          eval "$(python3 -m tests.cluster env)"
+          RAFTQ_E2E_IMAGE=$(python3 -m tests.cluster build . --tag raftq:nightly --quiet)
           export RAFTQ_E2E_IMAGE
           make --keep-going tools e2e-full soak-cluster soak-programs soak-lead soak-services soak-leases MINUTES=30
       - if: always()
-        run: '"$RAFTQ_CLUSTER" down'
+        run: make cluster-down

@@ -81,6 +81,7 @@ def proxy_sync(period_s: int | None) -> None:
 
 
 def policies(enforced: bool) -> None:
+    """Start or stop the NetworkPolicy controller on every node. To start, it must be able to reach the API server."""
     _record("policies enforced", enforced, policies, False)
     for each in NODES.values():
         nodes.part(each, "policies").remove()

@@ -13,7 +13,7 @@ COMMAND = ("env", f"PYTHONPATH={REPOSITORY}", sys.executable, "-m", "tests.clust
 HOME = Path(os.environ.get("TEST_CLUSTER_HOME") or "~/.cache/raftq-test-cluster").expanduser().resolve()
 PROGRAMS = HOME / "programs" / "bin"
 CLIENTS = HOME / "bin"
-"""Links to kubectl and Helm, for the user's PATH."""
+"""Links to kubectl, Helm and Traefik, for the user's PATH."""
 IMAGES = HOME / "images"
 
 RUN = HOME / "run"

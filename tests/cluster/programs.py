@@ -18,6 +18,7 @@ CONDA_PACKAGES = (
     "etcd=3.4.16",
     "coredns=1.8.4",
     "crane=0.21",
+    "traefik=3",
 )
 _GO = "go-nocgo=1.26"
 _INSTALLED = PROGRAMS.parent / "packages.txt"
@@ -55,7 +56,7 @@ def install_conda_packages() -> None:
     say("downloading Kubernetes from conda-forge")
     _create_environment(PROGRAMS.parent, *CONDA_PACKAGES)
     CLIENTS.mkdir(exist_ok=True)
-    for name in ("kubectl", "helm"):
+    for name in ("kubectl", "helm", "traefik"):
         (CLIENTS / name).unlink(missing_ok=True)
         (CLIENTS / name).symlink_to(PROGRAMS / name)
     write(_INSTALLED, "\n".join(CONDA_PACKAGES))
