@@ -1,4 +1,4 @@
-"""The example feature of CONTRIBUTING.md needs one folder, and one line outside it."""
+"""The example feature of CONTRIBUTING.md needs one folder, and two lines outside it."""
 
 import contextlib
 import os
@@ -19,13 +19,13 @@ from tests.support.waiting import until
 def agent(tmp_path):
     """Add the example to a copy of the package, and run an agent from that copy. Yield its process and URL."""
     section = (REPOSITORY / "CONTRIBUTING.md").read_text().partition("## Add a feature")[2]
-    code, line = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:2]
+    code, import_line, entry = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:3]
     package = shutil.copytree(REPOSITORY / "src" / "raftq_k8s", tmp_path / "raftq_k8s")
     (folder := package / "features" / "ticks").mkdir()
     (folder / "__init__.py").touch()
     (folder / "feature.py").write_text(code)
     listing = package / "agent" / "features.py"
-    listing.write_text(listing.read_text().replace("\nFEATURES =", f"{line}\nFEATURES ="))
+    listing.write_text(re.sub(r"(?s)(\nFEATURES = \(.*?\n)\)", rf"{import_line}\1{entry})", listing.read_text()))
     (data := tmp_path / "data").mkdir()
     raft, http = free_ports(2)
     command = [sys.executable, "-m", "raftq_k8s.cli.main", "agent", "--name=a-0", f"--data={data}"]
