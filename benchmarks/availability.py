@@ -20,7 +20,7 @@ from raftq_k8s.cli.bench import KEYS, VALUE
 from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster, free_ports
 from raftq_k8s.cli.demo.workload import Ledger, first_accepting_agent, write_continuously
 from raftq_k8s.client.http import NoResponse, RequestNotSent
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 
 _BODY = json.dumps(VALUE).encode()
 

@@ -19,7 +19,7 @@ from benchmarks.load import MeasuredLoad
 from raftq_k8s.cli.bench import LoadFailed
 from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, free_ports
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 
 START_TIMEOUT_S = 20.0
 INSTALL = {"etcd": "apt-get install etcd-server etcd-client", "pysyncobj": "pip install pysyncobj"}

@@ -22,7 +22,7 @@ import msgspec
 from benchmarks.agents import running_agents
 from benchmarks.peers import three_etcds
 from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 
 _PROGRAM = "import os, sys, time; print(os.getpid(), time.monotonic(), file=open(sys.argv[1], 'a')); time.sleep(3600)"
 _JOINED_S = 1.0

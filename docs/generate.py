@@ -44,6 +44,7 @@ from raftq_k8s.models.leases import LeaseStatus
 from raftq_k8s.models.services import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
 from raftq_k8s.run import command as wrapper
+from raftq_k8s.util.run_options import RUN_OPTIONS
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant
 from tools.grafana.dashboards import DASHBOARDS, dashboard_json
@@ -218,7 +219,7 @@ def wrapper_table(_: str) -> str:
     with redirect_stdout(StringIO()) as output:
         wrapper.main(["--help"])
     options = re.findall(r"^  (--\S+)(.*)\n((?: {6}.+\n)+)", output.getvalue(), re.MULTILINE)
-    if missing := set(wrapper.OPTIONS) - {name for name, _value, _text in options}:
+    if missing := set(RUN_OPTIONS) - {name for name, _value, _text in options}:
         raise SystemExit(f"wrapper.md: describe these options in `raftq run --help`: {sorted(missing)}")
     rows = ["| Option | Meaning |", "| --- | --- |"]
     for name, value, text in options:

@@ -14,8 +14,8 @@ from aiohttp import web
 
 from raftq_k8s.features.application import application_controller
 from raftq_k8s.features.lease import LONGEST_LEASE
-from raftq_k8s.run.agent_address import SET_TOKEN
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.agent_address import SET_TOKEN
+from raftq_k8s.util.processes import die_with_parent
 from tests.support import processes
 from tests.support.agents.agent_process import JSON_LOG, logged, run_command, status_of
 from tests.support.agents.kubelet_container import prefix

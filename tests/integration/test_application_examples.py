@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import pytest
 
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 from tests.support import processes, timeouts
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import children

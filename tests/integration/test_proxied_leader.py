@@ -13,7 +13,7 @@ import pytest
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 from raftq_k8s.client import Client
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 from tests.support import processes
 from tests.support.agents.agent_process import running_command
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate

@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from raftq_k8s.run.process_tree import children
+from raftq_k8s.util.processes import children
 
 _INTERVAL_S: Final = 1.0
 

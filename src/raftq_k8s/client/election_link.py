@@ -24,11 +24,11 @@ from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
 from raftq_k8s.run import agent_tls
-from raftq_k8s.run.agent_address import parse_address, uses_tls
 from raftq_k8s.run.agent_connection import Selector
 from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused, Remedies
 from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.run.pod_identity import find_projected_token
+from raftq_k8s.util.agent_address import parse_address, uses_tls
 from raftq_k8s.util.boottime import boottime
 
 # `getaddrinfo` would import this codec in the link's thread. A process that is forked at that moment inherits the held

@@ -9,7 +9,7 @@
 
 import msgspec
 
-from raftq_k8s.run.agent_address import PROBLEM_PREFIX
+from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
 
 class ProblemDetails(msgspec.Struct, frozen=True):

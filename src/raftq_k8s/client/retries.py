@@ -26,7 +26,7 @@ from raftq_k8s.client import errors, http
 from raftq_k8s.client.errors import ClientError, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent
 from raftq_k8s.client.shared_transport import SharedTransport
-from raftq_k8s.run.agent_address import PROBLEM_PREFIX, describe_other_server
+from raftq_k8s.util.agent_address import PROBLEM_PREFIX, describe_other_server
 from raftq_k8s.util.control_loop import backoff
 
 STREAM_IDLE_TIMEOUT_S = 45.0

@@ -28,6 +28,7 @@ import msgspec
 
 from raftq_k8s.config.legacy_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
 from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError
+from raftq_k8s.util.run_options import RUN_OPTIONS
 from raftq_k8s.util.text_input import read_text, suggest, trim
 
 PREFIX = "RAFTQ_"
@@ -153,9 +154,7 @@ def _parse_options(arguments: Sequence[str]) -> dict[str, Any]:
     if unknown:
         flags = [setting.flag for setting in all_settings().values()]
         if "application_watchdog" in options:
-            from raftq_k8s.run.command import OPTIONS  # imported late: only this error needs it
-
-            flags += OPTIONS
+            flags += RUN_OPTIONS
         suggestion = "" if unknown[0] == "--" else suggest(unknown[0], flags)
         parser.error(f"unrecognized arguments: {' '.join(unknown)}{suggestion}")
     return vars(options)

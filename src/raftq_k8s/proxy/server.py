@@ -22,9 +22,9 @@ from raftq_k8s.proxy.forwarder import Destination, Forwarder
 from raftq_k8s.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
 from raftq_k8s.proxy.poller import SystemPoller
 from raftq_k8s.proxy.slots import ConnectionSlots
-from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.agent_address import current_token
 from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
 
 MAX_CONNECTIONS = 4096

@@ -20,7 +20,6 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from raftq_k8s.run.agent_address import authorization, parse_address, uses_tls
 from raftq_k8s.run.agent_connection import load_tls
 from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.run.container import container_of_watchdog, find_termination_log
@@ -35,6 +34,7 @@ from raftq_k8s.run.request_schedule import REPORT_MS, RETRY_MS, RequestSchedule
 from raftq_k8s.run.termination_log import TerminationLog
 from raftq_k8s.run.watchdog_link import WatchdogLink, WatchdogReport
 from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.agent_address import authorization, parse_address, uses_tls
 from raftq_k8s.util.boottime import boottime
 
 _KEEPS_REPORT_MS = 600_000.0

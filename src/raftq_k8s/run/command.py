@@ -21,13 +21,14 @@ from pathlib import Path
 from typing import NoReturn
 
 from raftq_k8s.run import image_variables, watchdog
-from raftq_k8s.run.agent_address import parse_address, split_addresses, uses_tls
 from raftq_k8s.run.container import IDENTITY_VARIABLE, claim_container, hold_name
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S, KEEPS_MS, LEASE_RANGE_S, check_election_name
 from raftq_k8s.run.probes import FIRST_TRIES, INTERVAL_S, TRIES, parse_probes, probes_of_health_check
 from raftq_k8s.run.stop_signal import Candidacy, parse_stop_signal
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S, TRIAL_RANGE_S
+from raftq_k8s.util.agent_address import parse_address, split_addresses, uses_tls
 from raftq_k8s.util.nonblocking_output import print_unless_full
+from raftq_k8s.util.run_options import RUN_OPTIONS
 from raftq_k8s.util.text_input import suggest, trim
 
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
@@ -47,12 +48,6 @@ _USAGE = """raftq run [--SETTING VALUE]… [--stop-signal NAME] -- COMMAND
                  [--readiness-port PORT [--trial SECONDS]] -- COMMAND
        raftq run --server URL [--token-file FILE] [--ca-file FILE]
                  [--stop-signal NAME] -- COMMAND"""
-OPTIONS = (
-    *("--election", "--server", "--token-file", "--ca-file"),
-    *("--lease", "--on-outage", "--stop-signal", "--stop-timeout", "--health-check"),
-    *("--probes", "--readiness-port", "--trial"),
-)
-"""The options of `raftq run` itself. Agent settings are not included."""
 _ON_OUTAGE = ("stop", "keep")
 _DEFAULT_SERVER = "http://127.0.0.1:7480"
 
@@ -120,10 +115,10 @@ class _Parser(argparse.ArgumentParser):
         hint = ""
         if message.startswith("unrecognized arguments: "):
             word = message.split()[2].partition("=")[0]
-            if word in OPTIONS:  # only the mode without `--election` rejects any of them
+            if word in RUN_OPTIONS:  # only the mode without `--election` rejects any of them
                 message = f"{word} requires --election"
             else:
-                hint = f"{suggest(word, OPTIONS)}; COMMAND and its arguments belong after --"
+                hint = f"{suggest(word, RUN_OPTIONS)}; COMMAND and its arguments belong after --"
         self.exit(2, f"raftq run: {message}{hint} (see raftq run --help)\n")
 
 

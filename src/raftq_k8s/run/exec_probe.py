@@ -29,6 +29,7 @@ if __name__ == "__main__":  # when run as a script, the interpreter has only the
 from raftq_k8s.run import watchdog
 from raftq_k8s.run.process_tree import ExecFailed, ProcessTree
 from raftq_k8s.run.signal_reader import SignalReader
+from raftq_k8s.util.processes import adopt_orphans, die_with_parent
 
 _SUPERVISOR_S = 10.0
 """Seconds that the supervisor gets to start and to clean up, in addition to the probe's timeout."""
@@ -101,14 +102,14 @@ class _Supervisor:
         self._command = command
         self._tree = ProcessTree(command)
         self._exit_code: int | None = None
-        watchdog.adopt_orphans()
+        adopt_orphans()
         signal.signal(signal.SIGCHLD, lambda number, frame: None)  # an inherited SIG_IGN would discard exit codes
         self._exits = SignalReader({signal.SIGCHLD})
 
     def run(self, environment: dict[str, str], timeout_s: float) -> Result:
         """Start the command, and wait until it exits, its time is over or the channel is closed."""
         reader, writer = os.pipe()  # `writer` stays open, so that `reader` is readable only if there is output
-        die = watchdog.die_with_parent(os.getpid())
+        die = die_with_parent(os.getpid())
 
         def prepare() -> None:
             for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:

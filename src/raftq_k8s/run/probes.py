@@ -10,9 +10,9 @@ from collections.abc import Collection
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from raftq_k8s.run.agent_address import RELEASE
 from raftq_k8s.run.http_messages import join_address
 from raftq_k8s.run.pod_address import is_local
+from raftq_k8s.util.agent_address import RELEASE
 from raftq_k8s.util.text_input import trim
 
 INTERVAL_S = 3.0

@@ -4,49 +4,17 @@ The watchdog adopts descendants whose parents exit (`PR_SET_CHILD_SUBREAPER`), w
 They all remain its descendants, so COMMAND is completely gone when the watchdog's only child is its controller.
 """
 
-import contextlib
 import os
 import signal
 import subprocess
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
-_TASKS = Path("/proc/self/task")
+from raftq_k8s.util.processes import children, parent_of, process_ids
+
 _SEARCHES = 5
 """Maximum number of times that one call of `signal_all` scans `/proc` for newly forked processes."""
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
 """The exit codes that a shell uses for a command that is missing or not executable."""
-
-
-def children() -> set[int]:
-    """Return the process IDs of this process's children, including zombies.
-
-    A child disappears from the list only when this process reaps it. As long as it reaps none, the result includes
-    every child that existed when the call began. An empty result therefore proves that there are no descendants.
-    """
-    lists = [*_TASKS.glob("*/children")]
-    if not lists:  # a kernel without CONFIG_PROC_CHILDREN
-        return {process for process in _processes() if _parent_of(process) == os.getpid()}
-    found: set[int] = set()
-    for each in lists:
-        with contextlib.suppress(OSError):
-            found.update(map(int, each.read_text().split()))
-    return found
-
-
-def _processes() -> list[int]:
-    """Return the IDs of all visible processes, usually with parents before their children. Empty without `/proc`."""
-    if not Path("/proc/self").exists():
-        return []
-    return sorted(int(entry.name) for entry in os.scandir("/proc") if entry.name.isdecimal())
-
-
-def _parent_of(process: int) -> int | None:
-    """Return the ID of a process's parent, or `None` if the process no longer exists."""
-    try:
-        return int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1])
-    except OSError:
-        return None
 
 
 class ExecFailed(Exception):
@@ -76,7 +44,7 @@ class ProcessTree:
 
         `output` is a file descriptor for COMMAND's standard output and error, which are otherwise inherited.
         """
-        if os.getpid() not in _processes():
+        if os.getpid() not in process_ids():
             raise ExecFailed(_NOT_EXECUTABLE, f"{self._command[0]}: not started, because /proc is not mounted")
         try:
             self._process = subprocess.Popen(
@@ -104,8 +72,8 @@ class ProcessTree:
         family = {os.getpid()}
         for _ in range(_SEARCHES):
             known = len(family)
-            for process in _processes():
-                if process not in family and process not in self.others and _parent_of(process) in family:
+            for process in process_ids():
+                if process not in family and process not in self.others and parent_of(process) in family:
                     family.add(process)
                     for number in numbers:
                         _signal(os.kill, process, number)

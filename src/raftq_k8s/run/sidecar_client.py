@@ -22,7 +22,13 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from raftq_k8s.run.agent_address import (
+from raftq_k8s.run.agent_connection import AgentConnection, load_tls
+from raftq_k8s.run.container import PROGRAM_HEADER, container_of_watchdog
+from raftq_k8s.run.http_messages import MalformedResponse, Response
+from raftq_k8s.run.image_variables import variables_for_command
+from raftq_k8s.run.watchdog_link import WatchdogLink
+from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.agent_address import (
     PROBLEM_PREFIX,
     RELEASE,
     SET_TOKEN,
@@ -33,12 +39,6 @@ from raftq_k8s.run.agent_address import (
     parse_address,
     uses_tls,
 )
-from raftq_k8s.run.agent_connection import AgentConnection, load_tls
-from raftq_k8s.run.container import PROGRAM_HEADER, container_of_watchdog
-from raftq_k8s.run.http_messages import MalformedResponse, Response
-from raftq_k8s.run.image_variables import variables_for_command
-from raftq_k8s.run.watchdog_link import WatchdogLink
-from raftq_k8s.util import nonblocking_output
 from raftq_k8s.util.boottime import boottime
 from raftq_k8s.util.text_input import trim
 

@@ -35,7 +35,6 @@ Orders and reports are JSON objects, one per packet on a socket pair. Times are 
 """
 
 import contextlib
-import ctypes
 import json
 import math
 import os
@@ -57,13 +56,12 @@ from raftq_k8s.run.signal_reader import SignalReader
 from raftq_k8s.run.stop_signal import FORWARDED_SIGNALS, Candidacy, SignalRules
 from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.processes import adopt_orphans, die_with_parent
 
 PACKET_BYTES = 65536
 _FINAL_KILL_MS = 1000.0
 _MAX_REAPED = 1000
 """Maximum number of processes to reap at a time. The limit keeps a forking program from stalling the watchdog."""
-_PR_SET_PDEATHSIG = 1
-_PR_SET_CHILD_SUBREAPER = 36
 _REPLACED_VARIABLE = "_RAFTQ_REPLACED"
 """Variable of the controller. It maps each of the controller's own variables to COMMAND's value or null, in JSON."""
 _WENT_TO_BACKGROUND = (
@@ -78,27 +76,6 @@ _WAS_KILLED = (
 )
 
 
-def die_with_parent(parent: int) -> Callable[[], None]:
-    """Return a `preexec_fn` that makes the kernel kill the child when its parent thread exits. Works only on Linux.
-
-    `parent` is the caller's process ID. It is needed because the caller may exit before the child runs the function.
-    """
-
-    def request_parent_death_signal() -> None:
-        if _libc is not None:
-            _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-            if os.getppid() != parent:
-                os.kill(os.getpid(), signal.SIGKILL)
-
-    return request_parent_death_signal
-
-
-def adopt_orphans() -> None:
-    """Make this process the parent of every descendant whose own parent exits. Works only on Linux."""
-    if _libc is not None:
-        _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1)
-
-
 def drop_controller_environment() -> None:
     """Undo the controller's changes to `os.environ` in a subprocess, so that it has the environment of COMMAND."""
     for name, value in json.loads(os.environ.pop(_REPLACED_VARIABLE, "{}")).items():
@@ -106,9 +83,6 @@ def drop_controller_environment() -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
-
-
-_libc = ctypes.CDLL(None) if sys.platform == "linux" else None
 
 
 class Watchdog:

@@ -14,7 +14,7 @@ import yaml
 from aiohttp import ClientConnectionError, ClientSession
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 from tests.support import processes
 from tests.support.paths import REPOSITORY
 

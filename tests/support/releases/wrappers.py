@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from raftq_k8s.cli.demo import local_cluster
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 from tests.support import processes
 from tests.support.agents.run_cluster import SINGLETON, Execution, Journal
 from tests.support.releases.released_main import environment_of

@@ -13,12 +13,12 @@ import asyncio, ctypes, sys
 from pathlib import Path
 import uvloop
 from raftq_k8s.agent.orphans import reap_orphans
-from raftq_k8s.run import process_tree
+from raftq_k8s.util import processes
 
 PR_SET_CHILD_SUBREAPER = 36
 assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1) == 0
 
-process_tree._TASKS = Path(sys.argv[1])
+processes._TASKS = Path(sys.argv[1])
 
 def children():
     return {child for thread in Path("/proc/self/task").glob("*/children") for child in thread.read_text().split()}

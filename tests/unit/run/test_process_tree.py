@@ -1,31 +1,14 @@
-"""Tests of finding and killing the processes of COMMAND, with and without the kernel's list of children."""
+"""Tests of finding and killing the processes of COMMAND."""
 
-import os
-import subprocess
 import sys
 
 import pytest
 
 from raftq_k8s.run import process_tree
-from raftq_k8s.run.process_tree import ExecFailed, ProcessTree, children
+from raftq_k8s.run.process_tree import ExecFailed, ProcessTree
 from tests.support import processes, timeouts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-
-
-@pytest.fixture(params=["with a list of children", "without one"])
-def kernel(request, monkeypatch, tmp_path):
-    if request.param == "without one":
-        monkeypatch.setattr(process_tree, "_TASKS", tmp_path)
-
-
-def test_children_are_found_until_they_are_waited_for(kernel):
-    with processes.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        assert child.pid in children()
-        child.stdin.close()
-        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-        assert child.pid in children()
-    assert child.pid not in children()
 
 
 KILL_WITHOUT_PERMISSION = """
@@ -50,6 +33,6 @@ def test_process_of_another_user_ends_with_the_container(process, exit_code):
 
 
 def test_nothing_starts_without_the_means_to_find_it(monkeypatch):
-    monkeypatch.setattr(process_tree, "_processes", list)
+    monkeypatch.setattr(process_tree, "process_ids", list)
     with pytest.raises(ExecFailed, match="/proc"):
         ProcessTree(["true"]).start({}, lambda: None)

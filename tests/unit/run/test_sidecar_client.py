@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftq_k8s.release import VERSION
-from raftq_k8s.run.agent_address import authorization
 from raftq_k8s.run.sidecar_client import ApplicationClient, LocalAgentUnavailable, SidecarClient
 from raftq_k8s.run.watchdog import PACKET_BYTES
+from raftq_k8s.util.agent_address import authorization
 from raftq_k8s.util.boottime import boottime
 from tests.support import processes
 from tests.support.programs.fake_agent import FakeAgent

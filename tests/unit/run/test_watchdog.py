@@ -450,9 +450,3 @@ def test_watchdog_goes_on_while_nobody_reads_its_errors(tmp_path):
         os.close(reader)
     error = f"{command}: Permission denied"
     assert json.loads(done.stdout) == {"start": 1, "running": False, "exit": 126, "asked": False, "error": error}
-
-
-def test_child_dies_if_its_parent_is_already_gone():
-    code = f"from raftq_k8s.run.watchdog import die_with_parent; die_with_parent({os.getppid()})(); print('lives')"
-    done = processes.run([sys.executable, "-c", code], capture_output=True, timeout=30)
-    assert (done.returncode, done.stdout) == (-signal.SIGKILL, b"")

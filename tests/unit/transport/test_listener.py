@@ -7,8 +7,8 @@ import socket
 import aiohttp
 import pytest
 
-from raftq_k8s.run.agent_address import describe_other_server
 from raftq_k8s.transport import frames, listener
+from raftq_k8s.util.agent_address import describe_other_server
 from tests.support.raft.transport_nodes import (
     DEADLINE_S,
     KEY,

@@ -12,7 +12,7 @@ from raftq_k8s.kube import client
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, User
-from raftq_k8s.run.agent_address import authorization
+from raftq_k8s.util.agent_address import authorization
 
 FIRST, SECOND = "the-first-token", "the-second-token"
 

@@ -34,7 +34,7 @@ from raftq_k8s.cli.common.wrapper_options import (
     read_options,
     stop_signal_name,
 )
-from raftq_k8s.run.agent_address import parse_address, uses_tls
+from raftq_k8s.util.agent_address import parse_address, uses_tls
 
 RECORD: Final = "raftq.io/adopted"
 """Name of the annotation that `raftq adopt` adds to a Deployment. It stores how to undo the adoption.

@@ -23,9 +23,9 @@ from raftq_k8s.cli.adopt.outage import UNCHANGED, OutageChoice, has_keep
 from raftq_k8s.cli.adopt.patches import Manifest, combine, merge
 from raftq_k8s.cli.adopt.probes import PROBES, describe_probes, health_check, probes_option
 from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_options, with_option, with_options
-from raftq_k8s.run.agent_address import uses_tls
 from raftq_k8s.run.election_client import ELECTION_NAME
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S
+from raftq_k8s.util.agent_address import uses_tls
 
 _STOP_FIRST: Final = (
     "Before you change --election or point --server at other agents, scale the Deployment to 0 and wait until its pods "

@@ -18,7 +18,7 @@ from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import Client, ClientError, RequestRejected, errors
 from raftq_k8s.client.http import DEFAULT_ENDPOINT
 from raftq_k8s.client.tls import ServerTrust
-from raftq_k8s.run.agent_address import SET_TOKEN, current_token
+from raftq_k8s.util.agent_address import SET_TOKEN, current_token
 from raftq_k8s.util.text_input import trim
 
 if TYPE_CHECKING:

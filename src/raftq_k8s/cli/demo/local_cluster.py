@@ -21,6 +21,7 @@ import msgspec
 
 from raftq_k8s.client.http import HttpRequest, HttpResponse, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.node.status import NodeStatus, RaftRole
+from raftq_k8s.util.processes import die_with_parent
 
 HOST = "127.0.0.1"
 PORTS = range(20000, 32000)
@@ -73,9 +74,6 @@ class LocalAgent:
         ]
 
     def start(self) -> None:
-        # Import late, because this import fails on Windows, where `raftq --help` must still load this module.
-        from raftq_k8s.run.watchdog import die_with_parent
-
         self.may_end = False
         environment = {key: value for key, value in os.environ.items() if not key.startswith(_AGENT_VARIABLES)}
         with self.log.open("ab") as log:

@@ -39,7 +39,7 @@ from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId
-from raftq_k8s.run.agent_address import SET_TOKEN
+from raftq_k8s.util.agent_address import SET_TOKEN
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints

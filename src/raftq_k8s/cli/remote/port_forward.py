@@ -11,7 +11,7 @@ import aiohttp
 
 from raftq_k8s.kube.errors import KubeError, KubeUnreachable
 from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.run.agent_address import PROBLEM_PREFIX
+from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
 _CHUNK_BYTES = 1 << 16
 HTTP_PORT = 7480

@@ -8,7 +8,7 @@ from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import SECRETS, SERVICE_ACCOUNT_TOKENS
 from raftq_k8s.kube.verbs import KubeApi
-from raftq_k8s.run.agent_address import current_token
+from raftq_k8s.util.agent_address import current_token
 from raftq_k8s.util.text_input import to_utf8
 
 _USERS_FOLDER, _GENERATED_FOLDER = "/etc/raftq/token", "/etc/raftq/auth"

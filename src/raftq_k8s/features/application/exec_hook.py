@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftq_k8s.features.application.hooks import HookFailed, NotifyHook, RoleNotice, environment
-from raftq_k8s.run.watchdog import die_with_parent
+from raftq_k8s.util.processes import die_with_parent
 
 _KILL_WAIT_S: Final = 1.0
 """Maximum seconds to wait for a hook's command to exit after SIGKILL. It may be stuck in a system call."""

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftq_k8s.run.agent_address import parse_address, split_addresses, uses_tls
+from raftq_k8s.util.agent_address import parse_address, split_addresses, uses_tls
 
 
 @pytest.mark.parametrize("text", ["http://a:1 http://b:2", "http://a:1,http://b:2", " http://a:1 ,\thttp://b:2\n"])

@@ -1,6 +1,6 @@
-"""Parses the agent addresses and reads the API token for `raftq run`.
+"""Parses the agents' addresses, reads the API token, and describes responses that did not come from an agent.
 
-This module has few imports, because every wrapper process loads it.
+This module has few imports, all from the standard library, because every process of `raftq run` loads it.
 """
 
 from collections.abc import Sequence
