@@ -1,33 +1,9 @@
 {{/*
 Support for upgrades from earlier versions of this chart, whose values keep their meaning. Most of this file concerns
 the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
-
-Every template checks `raftq.isEnabled` and then includes `raftq.earlierValues`. Afterwards, `.Values` contains
-everything that the other templates expect. That holds even with the values file of an earlier version, and with `helm
-upgrade --reuse-values`, which omits all values that were added since.
-
-All templates share `.Values`, so this runs only once. The results of the lookups are cached in `.Values.running`,
-because each lookup takes Helm about half a second.
 */}}
-{{- define "raftq.earlierValues" -}}
-{{- if not (hasKey .Values "running") -}}
-{{- include "raftq.lookUp" . -}}
-{{- include "raftq.completeValues" . -}}
-{{- include "raftq.chooseIngress" . -}}
-{{- end -}}
-{{- end -}}
 
-{{- define "raftq.lookUp" -}}
-{{- $name := include "raftq.name" . -}}
-{{- $service := ne $name .Release.Name | ternary (lookup "v1" "Service" .Release.Namespace (printf "%s-headless" $name)) dict -}}
-{{- $running := dict "instance" (dig "spec" "selector" "app.kubernetes.io/instance" $name $service) -}}
-{{- $record := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-birth" $name) -}}
-{{- $_ := set $running "isEarlier" (or .Values.birth .Values.token $record | empty | not) -}}
-{{- $_ := set $running "peersSecret" (lookup "v1" "Secret" .Release.Namespace (printf "%s-peers" $name)) -}}
-{{- $_ := set $running "statefulSet" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
-{{- $_ := set .Values "running" $running -}}
-{{- end -}}
-
+{{/* Add the values that earlier versions lacked, and convert those whose name or default has changed. */}}
 {{- define "raftq.completeValues" -}}
 {{- include "raftq.addMissing" (list .Values (include "raftq.laterValues" . | fromYaml)) -}}
 {{- include "raftq.earlierToken" . -}}

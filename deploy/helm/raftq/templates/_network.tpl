@@ -16,12 +16,12 @@ would change who can connect, so the user has to choose.
 {{- $running := .Values.running -}}
 {{- if and $values.enabled (kindIs "invalid" $values.allowExternal) -}}
 {{- $isOpen := true -}}
-{{- with lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace (include "raftq.name" .) -}}
+{{- with include "raftq.lookUpOwnPolicy" . | fromJson -}}
 {{- $isOpen = ne "members-only" (dig "annotations" "raftq.io/ingress" "" .metadata) -}}
 {{- else -}}
 {{- $egress := list -}}
 {{- $isolated := list -}}
-{{- range include "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" . | fromJsonArray -}}
+{{- range include "raftq.lookUpPolicies" . | fromJsonArray -}}
 {{- $selector := .spec.podSelector | default dict -}}
 {{- $applies := include "raftq.selectedRoles" (list $ $selector) | fromJsonArray -}}
 {{- if has "Ingress" .spec.policyTypes }}{{ $isolated = concat $isolated $applies | uniq }}{{ end -}}
@@ -38,14 +38,6 @@ would change who can connect, so the user has to choose.
 {{- end -}}
 {{- $_ := set $values "allowExternal" $isOpen -}}
 {{- end -}}
-{{- end -}}
-
-{{/*
-Return the namespace's policies as a JSON list. A template cannot catch the error of a forbidden lookup, but Helm prints
-the template's name with the error, so the name gives the remedy.
-*/}}
-{{- define "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" -}}
-{{- (lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace "").items | default list | toJson -}}
 {{- end -}}
 
 {{/*

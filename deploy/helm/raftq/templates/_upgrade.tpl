@@ -1,6 +1,6 @@
 {{/*
 Check the values against the running StatefulSet before an upgrade changes anything. Each failure message gives the
-remedy. If the chart is rendered without access to Kubernetes, `lookup` finds nothing, and these checks pass.
+remedy. If the chart is rendered without access to Kubernetes, the lookups find nothing, and these checks pass.
 */}}
 {{- define "raftq.validateUpgrade" -}}
 {{- $name := include "raftq.name" . -}}
@@ -17,7 +17,7 @@ remedy. If the chart is rendered without access to Kubernetes, `lookup` finds no
 {{- include "raftq.validateSize" . -}}
 {{- end -}}
 {{- /* Changing NAME would replace the running raftq cluster with an empty one. */ -}}
-{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+{{- range include "raftq.lookUpStatefulSets" . | fromJsonArray -}}
 {{- $release := dig "annotations" "meta.helm.sh/release-name" "" .metadata -}}
 {{- $chart := regexReplaceAll "-[0-9]+[.][0-9]+[.].*$" (dig "labels" "helm.sh/chart" "" .metadata) "" -}}
 {{- if and (eq $release $.Release.Name) (eq $chart $.Chart.Name) (ne .metadata.name $name) -}}
@@ -68,7 +68,6 @@ declare. Arguments: context, running StatefulSet.
 */}}
 {{- define "raftq.validateProxyUpgrade" -}}
 {{- $root := index . 0 -}}
-{{- $name := (index . 1).metadata.name -}}
 {{- $spec := (index . 1).spec -}}
 {{- if and $root.Values.service.extraPorts (include "raftq.replicas" $root | int) -}}
 {{- $wanted := include "raftq.portOwners" (append (include "raftq.applicationContainers" $root | fromJsonArray) (dict "name" "raftq-proxy" "ports" $root.Values.proxy.ports)) | fromJson -}}
@@ -76,20 +75,37 @@ declare. Arguments: context, running StatefulSet.
 {{- range $port := $root.Values.service.extraPorts -}}
 {{- $target := toString .targetPort -}}
 {{- if eq "raftq-proxy" (get $wanted $target) -}}
-{{- range dig "spec" "ports" list (lookup "v1" "Service" $root.Release.Namespace (printf "%s-leader" $name)) -}}
+{{- include "raftq.validateLeaderPort" (list $root $spec $port) -}}
+{{- else if and (eq "raftq-proxy" (get $running $target)) (ne $target "proxy-metrics") (not (hasKey $wanted $target)) -}}
+{{- fail (printf "proxy.ports no longer has the port %q, but it is still the targetPort of %q in service.extraPorts, which would lose all its endpoints. Set that targetPort to your application's port, or keep the proxy's port" $target .name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Reject a new targetPort that the leader's pod lacks. Arguments: context, spec of the running StatefulSet, entry of
+service.extraPorts.
+*/}}
+{{- define "raftq.validateLeaderPort" -}}
+{{- $root := index . 0 -}}
+{{- $spec := index . 1 -}}
+{{- $port := index . 2 -}}
+{{- $target := toString $port.targetPort -}}
+{{- $moves := false -}}
+{{- range include "raftq.lookUpLeaderService" $root | fromJson | dig "spec" "ports" list -}}
 {{- if and (eq (int .port) (int $port.port)) (eq "TCP" (.protocol | default "TCP")) (ne (toString .targetPort) $target) -}}
+{{- $moves = true -}}
+{{- end -}}
+{{- end -}}
+{{- if $moves -}}
 {{- range until (int $spec.replicas) -}}
-{{- $pod := lookup "v1" "Pod" $root.Release.Namespace (printf "%s-%d" $name (add . (dig "ordinals" "start" 0 $spec))) -}}
+{{- $name := printf "%s-%d" (include "raftq.name" $root) (add . (dig "ordinals" "start" 0 $spec)) -}}
+{{- $pod := include "raftq.lookUpPod" (list $root $name) | fromJson -}}
 {{- if eq "leader" (dig "metadata" "labels" $root.Values.roleLabel "" $pod) -}}
 {{- if not (hasKey (include "raftq.portOwners" (concat $pod.spec.containers ($pod.spec.initContainers | default list)) | fromJson) $target) -}}
 {{- fail (printf "service.extraPorts moves the port %q to the proxy's port %q, which the leader's pod %s does not have yet, so clients could not reach the leader during the rollout. Add the port to proxy.ports first, wait for the rollout, and change the targetPort in a second upgrade" $port.name $target $pod.metadata.name) -}}
 {{- end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- else if and (eq "raftq-proxy" (get $running $target)) (ne $target "proxy-metrics") (not (hasKey $wanted $target)) -}}
-{{- fail (printf "proxy.ports no longer has the port %q, but it is still the targetPort of %q in service.extraPorts, which would lose all its endpoints. Set that targetPort to your application's port, or keep the proxy's port" $target .name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -185,7 +201,7 @@ before 1.37. Arguments: context, running StatefulSet.
 {{- $pods := list -}}
 {{- range until $members -}}
 {{- $name := printf "%s-%d" $statefulset.metadata.name (add $start .) -}}
-{{- $pod := lookup "v1" "Pod" $root.Release.Namespace $name -}}
+{{- $pod := include "raftq.lookUpPod" (list $root $name) | fromJson -}}
 {{- $pods = append $pods (dict "name" $name "votes" (include "raftq.isAgentReady" $pod) "status" ($pod.status | default dict)) -}}
 {{- end -}}
 {{- if semverCompare ">=1.37.0-0" $root.Capabilities.KubeVersion.Version -}}

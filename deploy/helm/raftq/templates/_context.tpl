@@ -1,0 +1,61 @@
+{{/*
+Prepares the values for all other templates, and contains every call of `lookup`. If the chart is rendered without access
+to Kubernetes, as by `helm template` and Argo CD, each lookup finds nothing. Each lookup also takes Helm about half a
+second and needs a permission, so put new checks of the cluster into `raftq doctor` where possible.
+*/}}
+
+{{/*
+Every template checks `raftq.isEnabled` and then includes this one. Afterwards, `.Values` contains everything that the
+other templates expect. That holds even with the values file of an earlier version, and with `helm upgrade
+--reuse-values`, which omits all values that were added since. All templates share `.Values`, so this runs only once.
+*/}}
+{{- define "raftq.earlierValues" -}}
+{{- if not (hasKey .Values "running") -}}
+{{- include "raftq.lookUp" . -}}
+{{- include "raftq.completeValues" . -}}
+{{- include "raftq.chooseIngress" . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Look up what every rendering needs, and store it in `.Values.running`. */}}
+{{- define "raftq.lookUp" -}}
+{{- $name := include "raftq.name" . -}}
+{{- $service := ne $name .Release.Name | ternary (lookup "v1" "Service" .Release.Namespace (printf "%s-headless" $name)) dict -}}
+{{- $running := dict "instance" (dig "spec" "selector" "app.kubernetes.io/instance" $name $service) -}}
+{{- $record := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-birth" $name) -}}
+{{- $_ := set $running "isEarlier" (or .Values.birth .Values.token $record | empty | not) -}}
+{{- $_ := set $running "peersSecret" (lookup "v1" "Secret" .Release.Namespace (printf "%s-peers" $name)) -}}
+{{- $_ := set $running "statefulSet" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- $_ := set .Values "running" $running -}}
+{{- end -}}
+
+{{/* The remaining templates look up objects on demand. They return JSON: `{}` or `[]` if they find nothing. */}}
+
+{{- define "raftq.lookUpStatefulSets" -}}
+{{- (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items | default list | toJson -}}
+{{- end -}}
+
+{{/* Arguments: context, pod name. */}}
+{{- define "raftq.lookUpPod" -}}
+{{- lookup "v1" "Pod" (index . 0).Release.Namespace (index . 1) | toJson -}}
+{{- end -}}
+
+{{- define "raftq.lookUpLeaderService" -}}
+{{- lookup "v1" "Service" .Release.Namespace (printf "%s-leader" (include "raftq.name" .)) | toJson -}}
+{{- end -}}
+
+{{- define "raftq.lookUpOwnPolicy" -}}
+{{- lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace (include "raftq.name" .) | toJson -}}
+{{- end -}}
+
+{{/*
+A template cannot catch the error of a forbidden lookup, but Helm prints the template's name with the error. The name of
+the inner template therefore gives the remedy.
+*/}}
+{{- define "raftq.lookUpPolicies" -}}
+{{- include "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" . -}}
+{{- end -}}
+
+{{- define "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" -}}
+{{- (lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace "").items | default list | toJson -}}
+{{- end -}}
