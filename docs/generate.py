@@ -31,7 +31,7 @@ import msgspec
 import yaml
 from typer.main import get_command
 
-from raftq_k8s.agent.features import CONTROLLERS, METRICS, OPERATIONS
+from raftq_k8s.agent.features import METRICS, OPERATIONS
 from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
 from raftq_k8s.api.routing_health import HealthReport
@@ -161,17 +161,6 @@ def module_table(_: str) -> str:
     return "\n".join(["| Module | Subject |", "| --- | --- |", *rows]) + "\n"
 
 
-def controller_table(_: str) -> str:
-    rows = []
-    for each in CONTROLLERS:
-        file = f"{each.setup.__module__.removeprefix('raftq_k8s.').replace('.', '/')}.py"
-        link = f"[`{file.partition('/')[2]}`](../src/raftq_k8s/{file})"
-        rows.append(f"| {link} | {each.watches} | {each.writes} | {each.permissions or 'None'} |")
-    return (
-        "\n".join(["| Controller | Watches | Writes | RBAC permissions |", "| --- | --- | --- | --- |", *rows]) + "\n"
-    )
-
-
 _EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
 _MARKUP = re.compile(r"\[/?(?:bold)?\]")
 
@@ -293,7 +282,6 @@ TABLES = (
     Table(HERE / "cli.md", "commands", command_table),
     Table(HERE / "wrapper.md", "options", wrapper_table),
     Table(HERE / "consensus.md", "modules", module_table),
-    Table(HERE / "architecture.md", "controllers", controller_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),

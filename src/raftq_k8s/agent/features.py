@@ -1,7 +1,7 @@
 """Lists the optional features. The agent sets them up in the order of `FEATURES`.
 
-`CONTROLLERS`, `METRICS` and `OPERATIONS` cover the core and all features. The manual's tables are generated from them,
-and the chart's Roles, alerts and dashboards are checked against them.
+`CONTROLLERS`, `METRICS` and `OPERATIONS` cover the core and all features. The chart's Roles, alerts and dashboards are
+checked against them, and the manual's tables of metrics and routes are generated from them.
 """
 
 from raftq_k8s.api.http import OPERATIONS as OPERATIONS
