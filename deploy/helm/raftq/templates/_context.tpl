@@ -9,7 +9,7 @@ Every template checks `raftq.isEnabled` and then includes this one. Afterwards, 
 other templates expect. That holds even with the values file of an earlier version, and with `helm upgrade
 --reuse-values`, which omits all values that were added since. All templates share `.Values`, so this runs only once.
 */}}
-{{- define "raftq.earlierValues" -}}
+{{- define "raftq.loadContext" -}}
 {{- if not (hasKey .Values "running") -}}
 {{- include "raftq.lookUp" . -}}
 {{- include "raftq.completeValues" . -}}

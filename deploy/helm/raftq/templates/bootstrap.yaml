@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 # The bootstrap record, in which the agents note that they have created a raftq cluster. It is rendered without data, so
 # that an upgrade does not reset what the agents have written.
 apiVersion: v1

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- /*
 The Certificate is created even before the members use it, so that it can be issued while they still run. Until then,
 peers.secretName names the Secret of the shared secret, which cert-manager must not write to.

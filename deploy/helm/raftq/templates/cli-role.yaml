@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if or .Values.rbac.cli.create .Values.rbac.cli.subjects -}}
 {{- $name := include "raftq.name" . -}}
 # The permissions that a team needs in this namespace for `raftq adopt` and for commands that only read.

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if .Values.monitoring.grafanaDashboard.create -}}
 {{- $dashboard := .Values.monitoring.grafanaDashboard -}}
 # Each dashboard has its own ConfigMap, because the size of a ConfigMap is limited. Grafana's sidecar finds them by

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- range $index, $object := .Values.extraObjects }}
 {{- $text := "" }}
 {{- if kindIs "string" $object }}

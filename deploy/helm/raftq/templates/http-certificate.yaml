@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if and .Values.tls.enabled .Values.tls.issuerRef -}}
 # The certificate of the HTTP API, which all agents share. They load a renewed certificate without a restart.
 apiVersion: cert-manager.io/v1

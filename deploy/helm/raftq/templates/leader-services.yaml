@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if and .Values.leaderServices.enabled .Values.rbac.create -}}
 {{- /*
 The Role's name includes the Helm release's namespace, because Helm releases in several namespaces may serve the same

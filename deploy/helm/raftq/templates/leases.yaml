@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- $leases := include "raftq.releasedLeases" . | fromJsonArray -}}
 {{- if and $leases .Values.rbac.create -}}
 {{- /*

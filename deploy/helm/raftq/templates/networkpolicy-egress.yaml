@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- $egress := .Values.networkPolicy.egress -}}
 {{- if $egress.enabled -}}
 # Allows the connections that the agents and the proxies open. The policy applies to whole pods, so an application in

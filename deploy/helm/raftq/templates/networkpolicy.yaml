@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if .Values.networkPolicy.enabled -}}
 {{- $isOpen := .Values.networkPolicy.allowExternal -}}
 {{- if $isOpen -}}

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if .Values.podDisruptionBudget.enabled -}}
 # The budget selects all of the agents' pods. A budget for only the leader would block every drain of the leader's node.
 apiVersion: policy/v1

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- with .Values.monitoring.podMonitor -}}
 {{- if .enabled -}}
 {{- /* Prometheus connects to pod addresses, so it needs the name to verify. The user's fields take precedence. */ -}}

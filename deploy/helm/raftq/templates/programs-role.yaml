@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if .Values.rbac.create -}}
 {{- $name := printf "%s-programs" (include "raftq.name" .) -}}
 {{- range $namespace := include "raftq.singletonNamespaces" . | fromJsonArray }}

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- with .Values.monitoring.prometheusRule -}}
 {{- if .enabled -}}
 {{- $name := include "raftq.instance" $ -}}

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if .Values.rbac.create -}}
 {{- $name := include "raftq.name" . -}}
 apiVersion: rbac.authorization.k8s.io/v1

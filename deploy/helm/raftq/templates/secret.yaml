@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if include "raftq.usesAuthSecret" . -}}
 # Holds the members' shared secret and the API token. It is rendered without data, so that an upgrade does not reset
 # what the agents have written.

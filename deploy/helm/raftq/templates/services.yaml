@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- $name := include "raftq.name" . -}}
 {{- $service := .Values.service -}}
 # The members discover each other through this Service. It includes pods that are not ready, because members become

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- include "raftq.validate" . -}}
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 {{- if and .Values.auth.tokenReview .Values.rbac.create -}}
 {{- /* These objects are cluster-wide, so their name includes the namespace. Neither part can contain a dot. */ -}}
 {{- $name := printf "%s.%s-token-review" .Release.Namespace (include "raftq.name" .) -}}

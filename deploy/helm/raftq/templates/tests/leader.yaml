@@ -1,5 +1,5 @@
 {{- if include "raftq.isEnabled" . -}}
-{{- include "raftq.earlierValues" . -}}
+{{- include "raftq.loadContext" . -}}
 # `helm test` runs this pod. It checks that the Service NAME-leader routes to an agent that reports being the leader.
 apiVersion: v1
 kind: Pod
