@@ -111,6 +111,7 @@ nav:
   - Contribute:
       - CONTRIBUTING.md
       - style.md
+      - tests/cluster/README.md
       - consensus.md
       - simulator/README.md
       - decisions.md

@@ -50,6 +50,7 @@ def values_of_routing_guide() -> dict[str, Any]:
 
 NEED_A_CLUSTER = (
     ("CONTRIBUTING.md", ".ci/kind-up"),
+    ("CONTRIBUTING.md", "make cluster-up"),
     ("docs/application.md", ""),
     ("docs/backup.md", "kubectl"),
     ("docs/data.md", "TOKEN="),
