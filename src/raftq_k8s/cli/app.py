@@ -6,14 +6,20 @@ Only the module of the requested command is imported, because most command modul
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from itertools import islice, pairwise, takewhile
 from pathlib import Path
 from typing import Annotated, Any, cast
 
 import typer
 
 from raftq_k8s.cli.common.output import Exit, Panel, allow_any_encoding, fail
-from raftq_k8s.cli.common.suggestions import CONNECTION_OPTIONS, NO_KUBECONFIG, KubeContext, select
+from raftq_k8s.cli.common.suggestions import CONNECTION_OPTIONS, NO_KUBECONFIG, select
+from raftq_k8s.cli.early_parser import (
+    CLUSTER_OPTIONS,
+    cluster_options_first,
+    command_path,
+    read_selection,
+    without_options,
+)
 from raftq_k8s.release import release
 
 _UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__bases__[0])
@@ -71,10 +77,10 @@ if hasattr(typer.core.TyperOption, "display_type_rich"):
 def run(arguments: Sequence[str]) -> int:
     """Run a `raftq` command line and return its exit code. Usage errors are printed on one line."""
     allow_any_encoding()
-    application = typer.main.get_command(load_application(next(iter(_without_options(arguments)), "")))
+    application = typer.main.get_command(load_application(next(iter(without_options(arguments)), "")))
     arguments = cluster_options_first(application, arguments)
-    path = _command_path(application, arguments)
-    select(_read_selection(application, arguments))
+    path = command_path(application, arguments)
+    select(read_selection(application, arguments))
     try:
         return int(application(arguments or ["--help"], prog_name="raftq", standalone_mode=False, obj=path) or 0)
     except _UsageError as error:
@@ -89,17 +95,6 @@ def run(arguments: Sequence[str]) -> int:
         return Exit.INTERRUPTED
     finally:
         select(NO_KUBECONFIG)
-
-
-def _read_selection(application: Any, arguments: Sequence[str]) -> KubeContext:
-    """Return the options of a command line that select a cluster, for the commands that messages suggest."""
-    moved, kept, _ = _split_options(application, arguments)
-    options = list(zip(moved[::2], moved[1::2], strict=False))
-    for word, following in pairwise([*takewhile(lambda word: word != "--", kept), ""]):
-        name, equals, value = word.partition("=")
-        if name in (*CONNECTION_OPTIONS, "--context"):  # `services create` has its own --context
-            options.append((name, value if equals else following))
-    return KubeContext.from_options(options)
 
 
 def load_application(command: str = "") -> typer.Typer:
@@ -123,85 +118,12 @@ def load_application(command: str = "") -> typer.Typer:
     return application
 
 
-def _without_options(arguments: Sequence[str]) -> Sequence[str]:
-    """Drop the global options that precede the command name, and return the remaining arguments.
-
-    `--version` counts as a command name.
-    """
-    for index, (before, argument) in enumerate(pairwise(("", *arguments))):
-        if argument == "--version" or not (argument.startswith("-") or before in _CLUSTER_OPTIONS):
-            return arguments[index:]
-    return ()
-
-
-def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[str]:
-    """Move kubeconfig options such as `--namespace` in front of the command name. Return the reordered arguments.
-
-    This lets users put these options anywhere, as with kubectl. An option is not moved if the command defines its own
-    option of that name. In `services` and `elections`, the command's own `--namespace` only completes a bare NAME, so
-    it is moved if the first argument is NAMESPACE/NAME and there is no global `--namespace` yet.
-    """
-    moved, kept, first_argument = _split_options(application, arguments)
-    takes_workload = _command_path(application, kept).startswith(("raftq services", "raftq elections"))
-    if takes_workload and "/" in first_argument and not {*moved[::2]} & {*_NAMESPACE_OPTIONS}:
-        moved, kept, _ = _split_options(application, arguments, always_global=_NAMESPACE_OPTIONS)
-    return [*moved, *kept]
-
-
-def _split_options(
-    application: Any, arguments: Sequence[str], always_global: Sequence[str] = ()
-) -> tuple[list[str], list[str], str]:
-    """Return the kubeconfig options with their values, the other words, and the first argument of the command."""
-    moved: list[str] = []
-    kept: list[str] = []
-    command, words, first_argument = application, iter(arguments), ""
-    for word in words:
-        if word == "--":
-            return moved, [*kept, word, *words], first_argument
-        own = {name: each for each in command.params for name in each.opts if name.startswith("-")}
-        name, equals, value = word.partition("=")
-        if name.startswith("-n") and name != "-n":  # -nNAME
-            name, equals, value = "-n", "=", word[2:]
-        if name in _CLUSTER_OPTIONS and (command is application or name not in own or name in always_global):
-            values = [value] if equals else list(islice(words, 1))
-            if not values:
-                return [*moved, name], [], ""  # so that typer reports this option's missing value
-            moved += [name, *values]
-            continue
-        kept.append(word)
-        if name in own and not equals and not own[name].is_flag:
-            kept += islice(words, 1)
-        elif not word.startswith("-") and not hasattr(command, "commands"):
-            first_argument = first_argument or word
-        command = getattr(command, "commands", {}).get(word, command)
-    return moved, kept, first_argument
-
-
-def _command_path(application: Any, arguments: Sequence[str]) -> str:
-    """Return the full name of the invoked command, such as `raftq data get`."""
-    words = ["raftq"]
-    offered: dict[str, Any] = getattr(application, "commands", {})
-    for argument in _without_options(arguments):
-        if argument not in offered:
-            break
-        words.append(argument)
-        offered = getattr(offered[argument], "commands", {})
-    return " ".join(words)
-
-
 def _print_version(requested: bool) -> None:
     if requested:
         typer.echo(release())
         raise typer.Exit
 
 
-_NAMESPACE_OPTIONS = ("--namespace", "-n")
-_CLUSTER_OPTIONS = (
-    *_NAMESPACE_OPTIONS,
-    *("--release", "--context", "--kubeconfig"),
-    *("--cluster", "--user", "--as", "--as-group"),
-)
-"""The global options that select a cluster from the kubeconfig. Each of them takes a value."""
 _CLIENT_OPTIONS = (*CONNECTION_OPTIONS, "--json")
 """Common options of the commands that connect to a running cluster (see `client_options.py`)."""
 _PANEL = "Options for connecting through your kubeconfig"
@@ -266,7 +188,7 @@ def _global_options(
             given = [
                 each.opts[0]
                 for each in context.command.params
-                if each.opts[0] in _CLUSTER_OPTIONS and context.params[each.name or ""] not in (None, (), [])
+                if each.opts[0] in CLUSTER_OPTIONS and context.params[each.name or ""] not in (None, (), [])
             ]
             message = (
                 f"the command {context.invoked_subcommand} does not use a kubeconfig, so remove {', '.join(given)}"

@@ -32,7 +32,7 @@ NamespaceOption: TypeAlias = Annotated[
         "the workload.",
     ),
 ]
-"""The `--namespace` after a subcommand. With `NAMESPACE/NAME`, `app.py` turns it into the global option."""
+"""The `--namespace` after a subcommand. With `NAMESPACE/NAME`, `early_parser.py` makes it the global option."""
 
 
 class AmbiguousName(KubeError):

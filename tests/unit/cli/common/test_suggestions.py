@@ -28,7 +28,7 @@ MENTIONS = (
 )
 EXEMPT = (
     "common/suggestions.py",
-    "app.py",  # compares the names of commands
+    *("app.py", "early_parser.py"),  # compare the names of commands
     "certs.py",  # rejects the options that select a cluster
 )
 
