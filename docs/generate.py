@@ -36,6 +36,7 @@ from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
+from raftq_k8s.cli.help_page import summary
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
 from raftq_k8s.features.application.hooks import ApplicationState
@@ -162,14 +163,13 @@ def module_table(_: str) -> str:
 
 
 _EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
-_MARKUP = re.compile(r"\[/?(?:bold)?\]")
 
 
 def command_table(_: str) -> str:
     """What `raftq --help` lists, under the same headings."""
     tables: dict[str, list[str]] = {}
     for panel, words, command in _commands():
-        tables.setdefault(panel, []).append(f"| `{_usage(words, command)}` | {_purpose(command)} |")
+        tables.setdefault(panel, []).append(f"| `{_usage(words, command)}` | {_escape_pipes(summary(command))} |")
     lines = []
     for panel, rows in tables.items():
         lines += [f"### {panel}", "", "| Command | What it does |", "| --- | --- |", *rows, ""]
@@ -197,10 +197,6 @@ def _usage(words: Sequence[str], command: Any) -> str:
             option = f"{parameter.opts[0]}{value}"
             parts.append(option if parameter.required else f"[{option}]")
     return _escape_pipes(" ".join(parts))
-
-
-def _purpose(command: Any) -> str:
-    return _escape_pipes(_MARKUP.sub("", " ".join(command.help.partition("\n\n")[0].split())))
 
 
 def wrapper_table(_: str) -> str:

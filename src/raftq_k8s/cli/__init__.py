@@ -1,8 +1,8 @@
 """The `raftq` command line tool.
 
 `main.py` is the entry point, and `app.py` registers the commands. `early_parser.py` reads the command line before
-typer does. Each other module at this level implements one command or group of commands.
-Larger commands and shared code are in folders:
+typer does, and `help_page.py` lays out `--help`. Each other module at this level implements one command or group of
+commands. Larger commands and shared code are in folders:
 
 - `adopt/`: `raftq adopt`, which turns the program of an existing Deployment into a singleton.
 - `demo/`: `raftq demo`, and the local cluster of agents that it shares with the tests and benchmarks.

@@ -56,45 +56,66 @@ _COMMANDS = {
 _WITHOUT_CLUSTER = ("agent", "run", "sidecar", "demo", "storage", "certs", "simulate", "version")
 """Commands that never use the kubeconfig. Passing `--context` or another kubeconfig option to them is an error."""
 
-_FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt", "raftq bench")
-"""Commands for which the CLI does not look up the agents and their token through the Kubernetes API.
+_IGNORE_CLUSTER = ("raftq bench", "raftq snapshot show", "raftq snapshot restore")
+"""Commands that accept the kubeconfig options, but do not use them.
 
-`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace. `raftq bench` connects directly
-to its `--server`, because it would otherwise measure the API server.
+`raftq bench` connects directly to its `--server`, because it would otherwise measure the API server. The other two work
+on local files.
+"""
+
+_FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
+"""Commands that use the kubeconfig, but for which the CLI does not look up the agents and their token.
+
+`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace.
 """
 
 _WITHOUT_PODS = ("doctor", "report")
 """Names of the commands that still run if the selected namespace has no agent pods, or if no agent responds."""
 
 
-if hasattr(typer.core.TyperOption, "display_type_rich"):
-    # Without this patch, the help shows `--version <bool>`, as if the flag took a value.
-    _display_type: Any = typer.core.TyperOption.display_type_rich
-    _display_no_flag: Any = lambda option, ctx: None if option.is_flag else _display_type(option, ctx)  # noqa: E731
-    typer.core.TyperOption.display_type_rich = _display_no_flag  # type: ignore[method-assign]
-
-
 def run(arguments: Sequence[str]) -> int:
     """Run a `raftq` command line and return its exit code. Usage errors are printed on one line."""
     allow_any_encoding()
     application = typer.main.get_command(load_application(next(iter(without_options(arguments)), "")))
+    _replace_help(application)
     arguments = cluster_options_first(application, arguments)
     path = command_path(application, arguments)
     select(read_selection(application, arguments))
     try:
         return int(application(arguments or ["--help"], prog_name="raftq", standalone_mode=False, obj=path) or 0)
     except _UsageError as error:
-        # The message is empty if typer has printed the help instead.
         if message := error.format_message().replace("Value error, ", "", 1).rstrip("."):
             option = getattr(error, "option_name", "")
             if option in _CLIENT_OPTIONS and error.ctx and error.ctx.parent is None:
                 message = f"No such option: {option}: put this option after the command name"
             print(f'raftq: {message} (see "{path} --help")', file=sys.stderr)
+        else:
+            print()  # a group without a command has printed its help, which lacks the final line break
         return Exit.USAGE
     except typer.Abort:
         return Exit.INTERRUPTED
     finally:
         select(NO_KUBECONFIG)
+
+
+def _replace_help(command: Any) -> None:
+    """Make a command and all of its subcommands print their help in the layout of `help_page.py`."""
+    command.format_help = _print_help
+    for each in getattr(command, "commands", {}).values():
+        _replace_help(each)
+
+
+def _print_help(context: typer.Context, formatter: object) -> None:
+    from raftq_k8s.cli.help_page import print_help  # only the help needs it
+
+    print_help(context, _effective_options(context.command_path))
+
+
+def _effective_options(path: str) -> Sequence[str]:
+    """Return the kubeconfig options that have an effect on a command such as `raftq data get`. Its help lists them."""
+    if path in _IGNORE_CLUSTER or {*path.split()[1:2]} & {*_WITHOUT_CLUSTER}:
+        return ()
+    return [name for name in CLUSTER_OPTIONS if (path, name) != ("raftq services create", "--release")]
 
 
 def load_application(command: str = "") -> typer.Typer:
@@ -126,45 +147,30 @@ def _print_version(requested: bool) -> None:
 
 _CLIENT_OPTIONS = (*CONNECTION_OPTIONS, "--json")
 """Common options of the commands that connect to a running cluster (see `client_options.py`)."""
-_PANEL = "Options for connecting through your kubeconfig"
 
 
 def _global_options(
     context: typer.Context,
     namespace: Annotated[
-        str | None,
-        typer.Option(
-            "--namespace", "-n", metavar="NAME", help="Namespace in which raftq is installed.", rich_help_panel=_PANEL
-        ),
+        str | None, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace in which raftq is installed.")
     ] = None,
     release: Annotated[
         str | None,
         typer.Option(
             metavar="NAME",
-            help="Installation to use, if the namespace has more than one. Give the value of its pods' label "
-            "app.kubernetes.io/instance, which is usually the name of the Helm release. For agents in your own "
-            "StatefulSet, give the name of the StatefulSet.",
-            rich_help_panel=_PANEL,
+            help="Installation to use, if the namespace has several. Give its pods' label app.kubernetes.io/instance "
+            "(usually the Helm release), or the name of your own StatefulSet.",
         ),
     ] = None,
     kubernetes_context: Annotated[
-        str | None, typer.Option("--context", metavar="NAME", help="Kubeconfig context to use.", rich_help_panel=_PANEL)
+        str | None, typer.Option("--context", metavar="NAME", help="Kubeconfig context to use.")
     ] = None,
-    kubeconfig: Annotated[
-        str | None, typer.Option(metavar="FILE", help="Path of the kubeconfig file.", rich_help_panel=_PANEL)
-    ] = None,
-    cluster: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Kubeconfig cluster to use.", rich_help_panel=_PANEL)
-    ] = None,
-    user: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Kubeconfig user to use.", rich_help_panel=_PANEL)
-    ] = None,
-    impersonate: Annotated[
-        str | None, typer.Option("--as", metavar="USER", help="User to impersonate.", rich_help_panel=_PANEL)
-    ] = None,
+    kubeconfig: Annotated[str | None, typer.Option(metavar="FILE", help="Path of the kubeconfig file.")] = None,
+    cluster: Annotated[str | None, typer.Option(metavar="NAME", help="Kubeconfig cluster to use.")] = None,
+    user: Annotated[str | None, typer.Option(metavar="NAME", help="Kubeconfig user to use.")] = None,
+    impersonate: Annotated[str | None, typer.Option("--as", metavar="USER", help="User to impersonate.")] = None,
     impersonate_groups: Annotated[
-        list[str] | None,
-        typer.Option("--as-group", metavar="GROUP", help="Group to impersonate (repeatable).", rich_help_panel=_PANEL),
+        list[str] | None, typer.Option("--as-group", metavar="GROUP", help="Group to impersonate (repeatable).")
     ] = None,
     version: Annotated[
         bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and exit.")
@@ -183,6 +189,7 @@ def _global_options(
     }
     path, context.obj = context.obj, {name: value for name, value in choices.items() if value not in (None, ())}
     is_chosen = bool(context.obj) or release is not None
+    needs_agents = path not in (*_IGNORE_CLUSTER, *_FIND_AGENTS_THEMSELVES)
     if context.invoked_subcommand in _WITHOUT_CLUSTER:
         if is_chosen:
             given = [
@@ -196,7 +203,7 @@ def _global_options(
             if context.invoked_subcommand == "certs" and namespace is not None:
                 message += "; to give the namespace of the Service, write --namespace after certs"
             raise _UsageError(message)
-    elif path not in _FIND_AGENTS_THEMSELVES and (is_chosen or Path(sys.argv[0]).name == KUBECTL_PLUGIN):
+    elif needs_agents and (is_chosen or Path(sys.argv[0]).name == KUBECTL_PLUGIN):
         _use_cluster(context, release)
 
 

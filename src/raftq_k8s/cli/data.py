@@ -204,8 +204,8 @@ async def replace(
 
 
 @data.command(
-    epilog="""For example:  [bold]raftq data txn '{"if": \\[{"key": "owner", "exists": false}], """
-    """"do": \\[{"put": "owner", "value": "me"}, {"delete": "old"}]}'[/]"""
+    epilog="""For example:  [bold]raftq data txn '{"if": [{"key": "owner", "exists": false}], """
+    """"do": [{"put": "owner", "value": "me"}, {"delete": "old"}]}'[/]"""
 )
 @client_command()
 async def txn(

@@ -12,7 +12,7 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.common.client_options import client_command, read_elections, refuse_group_options
+from raftq_k8s.cli.common.client_options import client_command, read_elections
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import (
     Exit,
@@ -60,7 +60,6 @@ commands.add_typer(elections, rich_help_panel=Panel.CLUSTER)
 async def list_elections(
     client: Client,
     as_json: bool,
-    context: typer.Context,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
     only_in: Annotated[
         str | None, typer.Option("--in", metavar="NAMESPACE", help="Show only the singletons of this namespace.")
@@ -83,9 +82,6 @@ async def list_elections(
     changes, such as a new holder or a problem. With --json, it prints one line
     about once a second.
     """
-    if context.invoked_subcommand is not None:
-        refuse_group_options(context)
-        return 0
     namespace = trim(only_in or "").lower() or None
 
     @cache

@@ -10,7 +10,7 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.common.client_options import AsJson, client_command, refuse_group_options, switched_on_or
+from raftq_k8s.cli.common.client_options import AsJson, client_command, switched_on_or
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
 from raftq_k8s.cli.common.suggestions import selected
@@ -41,7 +41,6 @@ _BOOKKEEPING = ("kubectl.kubernetes.io/", "meta.helm.sh/", "argocd.argoproj.io/"
 async def list_services(
     client: Client,
     as_json: bool,
-    context: typer.Context,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
 ) -> int:
     """Show the active pod of each leader Service, why it was chosen, and the number of standbys.
@@ -54,9 +53,6 @@ async def list_services(
     changes, such as a new active pod or a problem. With --json, it prints one
     line about once a second.
     """
-    if context.invoked_subcommand is not None:
-        refuse_group_options(context)
-        return 0
     if watch:
         await LiveView(partial(_fetch, client), draw, _essentials).watch(as_json=as_json)
         return 0

@@ -184,7 +184,7 @@ def build_parser() -> argparse.ArgumentParser:
     for title, keys in SECTIONS.items():
         section = parser.add_argument_group(title)
         for setting in map(settings.__getitem__, keys):
-            default = "" if setting.default in ("", None) else f" [{setting.default}]"
+            default = "" if setting.default in ("", None) else f" (default: {setting.default})"
             section.add_argument(
                 setting.flag, dest=setting.key, metavar=setting.metavar, help=setting.description + default
             )

@@ -41,7 +41,7 @@ def test_every_command_has_examples_in_its_help():
 )
 def test_examples_in_the_help_are_valid(example):
     """Parse each example without running it."""
-    arguments = shlex.split(re.sub(r" [<>] \S+", "", example.replace("\\[", "[")))
+    arguments = shlex.split(re.sub(r" [<>] \S+", "", example))
     context = RAFTQ.make_context("raftq", arguments)
     while isinstance(context.command, TyperGroup) and (left := [*context._protected_args, *context.args]):
         name, command, rest = context.command.resolve_command(context, left)
@@ -89,13 +89,6 @@ def test_unreadable_token_file_is_a_usage_error(tmp_path, capsys):
     assert re.fullmatch(
         f"raftq: .*{re.escape(str(tmp_path))}/none.*No such file or directory.*\n", capsys.readouterr().err
     )
-
-
-def test_usage_has_no_double_brackets(capsys):
-    for name, command in all_commands():
-        if name not in ("agent", "run") and not command.hidden:
-            assert run([*name.split(), "--help"]) == 0
-    assert "[[" not in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -240,8 +240,13 @@ def client_command(
             token_file: TokenFile = None,
             ca_file: CaFile = None,
             json: AsJson = False,
+            *,
+            context: typer.Context,
             **own: Any,
         ) -> None:
+            if context.invoked_subcommand is not None:  # such as `services` in `raftq services move`
+                _refuse_group_options(context)
+                return
             if first_server and _remote is not None and server == _remote.servers and len(server) > 1:
                 raise typer.BadParameter(
                     "this command acts on a single agent, so specify its pod, for example --server raftq-0",
@@ -349,7 +354,7 @@ def _fail_with(error: ClientError) -> int:
             return fail(message, Exit.FAILURE)
 
 
-def refuse_group_options(context: typer.Context) -> None:
+def _refuse_group_options(context: typer.Context) -> None:
     """Raise `BadParameter` if an option such as `--server` precedes the subcommand. Options must follow it."""
     for parameter in context.command.params:
         source = context.get_parameter_source(parameter.name or "")
