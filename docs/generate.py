@@ -36,6 +36,7 @@ from raftq_k8s.api.cluster import LeaderStatus, MemberReport
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
+from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.help_page import summary
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
@@ -167,9 +168,9 @@ _EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
 
 def command_table(_: str) -> str:
     """What `raftq --help` lists, under the same headings."""
-    tables: dict[str, list[str]] = {}
+    tables: dict[str, list[str]] = {panel: [] for panel in Panel}
     for panel, words, command in _commands():
-        tables.setdefault(panel, []).append(f"| `{_usage(words, command)}` | {_escape_pipes(summary(command))} |")
+        tables[panel].append(f"| `{_usage(words, command)}` | {_escape_pipes(summary(command))} |")
     lines = []
     for panel, rows in tables.items():
         lines += [f"### {panel}", "", "| Command | What it does |", "| --- | --- |", *rows, ""]

@@ -33,24 +33,24 @@ Under this name, commands reach the agents through the kubeconfig even without a
 
 _COMMANDS = {
     "status": ["status"],
-    "history": ["history"],
-    "services": ["services"],
-    "elections": ["elections"],
-    "adopt.command": ["adopt"],
-    "leases": ["leases"],
-    "cluster": ["members", "transfer", "drain", "pause", "resume", "recover"],
-    "data": ["data"],
     "doctor.command": ["doctor"],
-    "report": ["report"],
+    "history": ["history"],
+    "cluster": ["members", "transfer", "drain", "pause", "resume", "recover"],
+    "demo.command": ["demo"],
     "sidecar.command": ["sidecar"],
     "proxy.command": ["proxy"],
-    "demo.command": ["demo"],
-    "bench": ["bench"],
-    "storage": ["snapshot", "storage"],
     "certs": ["certs"],
+    "services": ["services"],
+    "leases": ["leases"],
+    "data": ["data"],
+    "storage": ["snapshot", "storage"],
+    "report": ["report"],
+    "bench": ["bench"],
+    "elections": ["elections"],
+    "adopt.command": ["adopt"],
     "repository_tools": ["simulate"],
 }
-"""The commands that each module of this package defines, in the order in which `--help` lists them."""
+"""The commands that each module of this package defines, in the order in which `--help` lists them in a group."""
 
 
 _WITHOUT_CLUSTER = ("agent", "run", "sidecar", "demo", "storage", "certs", "simulate", "version")
@@ -125,11 +125,17 @@ def load_application(command: str = "") -> typer.Typer:
     """
     application = typer.Typer(
         name="raftq",
-        help="Leader election and leader routing on Kubernetes with Raft.",
+        help="Leader election and leader routing on Kubernetes with Raft.\n\n"
+        "An agent runs in each of your pods. The agents elect a leader and give its pod the label role=leader, so that "
+        "a Service that selects this label sends its traffic to the leader.",
         add_completion=True,
         context_settings={"help_option_names": ["-h", "--help"]},
         pretty_exceptions_enable=False,
-        epilog="Try raftq on this machine, without Kubernetes:  [bold]raftq demo[/]",
+        epilog="Check an installation:  [bold]raftq --namespace raftq status[/]\n\n"
+        "Find out why traffic does not reach the leader:  [bold]raftq --namespace raftq doctor[/]\n\n"
+        "Reach the web UI at http://localhost:7480/ui:  "
+        "[bold]kubectl --namespace raftq port-forward service/raftq-followers 7480[/]\n\n"
+        "Watch traffic follow the leader on this machine, without Kubernetes:  [bold]raftq demo --routing[/]",
     )
     application.callback()(_global_options)
     modules = [module for module, commands in _COMMANDS.items() if command in commands] or list(_COMMANDS)
@@ -224,7 +230,7 @@ _run_commands = typer.Typer()
 
 
 @_run_commands.command(
-    rich_help_panel=Panel.RUN,
+    rich_help_panel=Panel.SETUP,
     epilog="For example:  [bold]raftq agent --name raftq-0 --service raftq-headless --data /data[/]",
 )
 def agent() -> None:
@@ -234,7 +240,7 @@ def agent() -> None:
 
 @_run_commands.command(
     name="run",
-    rich_help_panel=Panel.RUN,
+    rich_help_panel=Panel.OPTIONAL,
     epilog="For example:  [bold]raftq run --election jobs --server http://raftq.raftq:7480 -- python3 worker.py[/]",
 )
 def run_command() -> None:

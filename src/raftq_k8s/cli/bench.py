@@ -82,7 +82,7 @@ class Load(msgspec.Struct):
 
 
 @commands.command(
-    rich_help_panel=Panel.TRY,
+    rich_help_panel=Panel.OPTIONAL,
     epilog="Puts and gets:  [bold]raftq bench --server http://raftq-leader:7480[/]\n\n"
     "Only puts:      [bold]raftq bench puts --clients 64 --seconds 10 --server http://raftq-leader:7480[/]",
 )

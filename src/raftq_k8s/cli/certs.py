@@ -52,7 +52,7 @@ class CertificateAuthority(NamedTuple):
 
 
 @commands.command(
-    rich_help_panel=Panel.FILES,
+    rich_help_panel=Panel.SETUP,
     epilog="For three members:          [bold]raftq certs pki raftq-0 raftq-1 raftq-2[/]\n\n"
     "For all pods of a Service:  [bold]raftq certs pki --service raftq-headless --namespace raftq[/]\n\n"
     "For the HTTP API:           [bold]raftq certs pki --http-api raftq --namespace raftq[/]",

@@ -19,7 +19,7 @@ _POLL_INTERVAL_S = 0.2
 
 commands = typer.Typer()
 members = typer.Typer(name="members", help="List, remove and promote members.", no_args_is_help=True)
-commands.add_typer(members, rich_help_panel=Panel.CLUSTER)
+commands.add_typer(members, rich_help_panel=Panel.MAINTENANCE)
 
 MemberName: TypeAlias = Annotated[str, typer.Argument(metavar="MEMBER", help="Name of the member.")]
 
@@ -92,7 +92,9 @@ async def promote(client: Client, as_json: bool, member: MemberName) -> None:
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq transfer[/]   or   [bold]raftq transfer raftq-1[/]"
+    rich_help_panel=Panel.CLUSTER,
+    epilog="To a pod that the leader chooses:  [bold]raftq --namespace raftq transfer[/]\n\n"
+    "To a specific pod:  [bold]raftq --namespace raftq transfer raftq-1[/]",
 )
 @client_command(timeout_s=_CHANGE_TIMEOUT_S)
 async def transfer(
@@ -100,16 +102,19 @@ async def transfer(
     as_json: bool,
     to: Annotated[
         str | None,
-        typer.Argument(metavar="TO", help="Member to make the leader (default: chosen by the current leader)."),
+        typer.Argument(metavar="MEMBER", help="Member to make the leader (default: chosen by the current leader)."),
     ] = None,
 ) -> None:
-    """Transfer leadership to another member. The cluster continues to accept writes."""
+    """Transfer the leadership to another member, so that the traffic moves to its pod.
+
+    The cluster continues to accept writes during the transfer.
+    """
     leader = await client.transfer_leadership(to)
     print_result(as_json, {"leader": leader}, f"{leader} is now the leader")
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER,
+    rich_help_panel=Panel.MAINTENANCE,
     epilog="For example:  [bold]raftq drain --server http://raftq-1.raftq-headless:7480[/]",
 )
 @client_command(first_server=True)
@@ -129,7 +134,10 @@ async def drain(client: Client, as_json: bool) -> None:
     )
 
 
-@commands.command(rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq pause 'network maintenance'[/]")
+@commands.command(
+    rich_help_panel=Panel.MAINTENANCE,
+    epilog="For example:  [bold]raftq --namespace raftq pause 'network maintenance'[/]",
+)
 @client_command()
 async def pause(
     client: Client,
@@ -154,7 +162,7 @@ async def pause(
     )
 
 
-@commands.command(rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq resume[/]")
+@commands.command(rich_help_panel=Panel.MAINTENANCE, epilog="For example:  [bold]raftq --namespace raftq resume[/]")
 @client_command()
 async def resume(client: Client, as_json: bool) -> None:
     """Resume automatic leadership transfers, promotions and member removals after a pause."""
@@ -171,7 +179,7 @@ _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and jo
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER,
+    rich_help_panel=Panel.MAINTENANCE,
     epilog="Start a new cluster:  [bold]raftq recover 7f3c91d2a04be655 --server http://raftq-0:7480[/]\n\n"
     "Join that cluster:    [bold]raftq recover --join 91ab04be6557f3c2 --server http://raftq-1:7480[/]",
 )

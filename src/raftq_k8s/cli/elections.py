@@ -50,7 +50,7 @@ _Name = Annotated[
 
 commands = typer.Typer()
 elections = typer.Typer(name="elections")
-commands.add_typer(elections, rich_help_panel=Panel.CLUSTER)
+commands.add_typer(elections, rich_help_panel=Panel.OPTIONAL)
 
 
 @elections.callback(

@@ -38,7 +38,9 @@ commands = typer.Typer()
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq history[/]   or   [bold]raftq history --watch[/]"
+    rich_help_panel=Panel.CLUSTER,
+    epilog="With a kubeconfig:  [bold]raftq --namespace raftq history[/]\n\n"
+    "In an agent's pod, until interrupted:  [bold]raftq history --watch[/]",
 )
 @client_command()
 async def history(

@@ -23,7 +23,7 @@ _SWITCHED_OFF = (
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq leases[/]   or   [bold]raftq leases --watch[/]"
+    rich_help_panel=Panel.OPTIONAL, epilog="For example:  [bold]raftq leases[/]   or   [bold]raftq leases --watch[/]"
 )
 @client_command()
 async def leases(

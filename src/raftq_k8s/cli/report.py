@@ -62,8 +62,8 @@ commands = typer.Typer()
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER,
-    epilog="For example:  [bold]raftq report[/]\n\n"
+    rich_help_panel=Panel.MAINTENANCE,
+    epilog="With a kubeconfig:  [bold]raftq --namespace raftq report[/]\n\n"
     "From a pod:   [bold]kubectl -n raftq exec raftq-0 -- raftq report - > report.tar.gz[/]",
 )
 def report(

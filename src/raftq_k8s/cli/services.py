@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 commands = typer.Typer()
 services = typer.Typer(name="services")
-commands.add_typer(services, rich_help_panel=Panel.CLUSTER)
+commands.add_typer(services, rich_help_panel=Panel.OPTIONAL)
 
 _SWITCHED_OFF = (
     "leader Services are disabled on this agent; set the chart value leaderServices.enabled=true, and "

@@ -30,7 +30,9 @@ commands = typer.Typer()
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq status[/]   or   [bold]raftq status --watch[/]"
+    rich_help_panel=Panel.CLUSTER,
+    epilog="With a kubeconfig:  [bold]raftq --namespace raftq status[/]\n\n"
+    "In an agent's pod, until interrupted:  [bold]raftq status --watch[/]",
 )
 @client_command(timeout_s=_CALL_TIMEOUT_S)
 async def status(

@@ -39,10 +39,10 @@ _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """File names that `raftq snapshot save` treats as standard output. For these names, it prints no summary line."""
 
 commands = typer.Typer()
-snapshot = typer.Typer(name="snapshot", help="Back up a cluster, and inspect or restore backups.", no_args_is_help=True)
+snapshot = typer.Typer(name="snapshot", help="Back up and restore the replicated JSON document.", no_args_is_help=True)
 storage = typer.Typer(name="storage", help="Check the volume of a stopped agent.", no_args_is_help=True)
-commands.add_typer(snapshot, rich_help_panel=Panel.CLUSTER)
-commands.add_typer(storage, rich_help_panel=Panel.FILES)
+commands.add_typer(snapshot, rich_help_panel=Panel.OPTIONAL)
+commands.add_typer(storage, rich_help_panel=Panel.MAINTENANCE)
 
 
 @snapshot.command(epilog="For example:  [bold]raftq snapshot save backup.raftq[/]")

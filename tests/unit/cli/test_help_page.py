@@ -8,6 +8,7 @@ import pytest
 from typer.main import get_command
 
 from raftq_k8s.cli.app import load_application, run
+from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.early_parser import CLUSTER_OPTIONS
 from raftq_k8s.config.loader import build_parser
 from raftq_k8s.kube.errors import KubeError
@@ -90,6 +91,16 @@ def test_shell_reads_a_wrapped_example_as_the_original(help_of, path):
 def test_ranges_defaults_and_variables_are_given_in_words(help_of, path, option, facts):
     description = " ".join(help_of(path).partition(f"\n  {option} ")[2].partition("\n  -")[0].split())
     assert [fact for fact in facts if fact not in description] == []
+
+
+def test_help_leads_to_the_main_use(help_of):
+    page = help_of("raftq")
+    first, *_, last = (re.findall(r"^  (\w+)", section(page, panel), re.MULTILINE) for panel in Panel)
+    assert re.findall(r"^(\S.*):$", page, re.MULTILINE)[: len(Panel)] == list(Panel)
+    assert first == ["status", "doctor", "history", "transfer"]
+    assert {*last} == {"services", "leases", "data", "snapshot", "bench", "elections", "adopt", "run"}
+    assert "singleton" not in page.partition(Panel.OPTIONAL)[0]
+    assert page.splitlines()[-1].strip() == "raftq demo --routing"
 
 
 OPERANDS = {

@@ -68,7 +68,7 @@ def _parse_outage(lease_s: float | None, on_outage: str) -> "OutageChoice":
 
 
 @commands.command(
-    rich_help_panel=Panel.CLUSTER,
+    rich_help_panel=Panel.OPTIONAL,
     epilog="For example:  [bold]raftq adopt shop/jobs[/]   or   [bold]raftq adopt shop/jobs -- python3 jobs.py[/]",
 )
 def adopt(

@@ -36,12 +36,12 @@ class Exit(IntEnum):
 
 
 class Panel(StrEnum):
-    """The headings under which `raftq --help` and docs/cli.md group the commands."""
+    """The headings under which `raftq --help` and docs/cli.md group the commands, in their order."""
 
-    CLUSTER = "Inspect and manage a cluster"
-    RUN = "Run an agent, a singleton or a proxy"
-    FILES = "Work with local files"
-    TRY = "Demo and benchmark"
+    CLUSTER = "Check and move the leader"
+    SETUP = "Set up routing to the leader"
+    MAINTENANCE = "Maintain and repair a cluster"
+    OPTIONAL = "Optional features"
 
 
 _BROKEN_PIPE = 141

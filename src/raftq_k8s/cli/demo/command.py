@@ -43,7 +43,7 @@ def _whole_number(minimum: int, maximum: int) -> Callable[[str], int]:
 
 
 @commands.command(
-    rich_help_panel=Panel.TRY,
+    rich_help_panel=Panel.SETUP,
     epilog="In the terminal:  [bold]raftq demo[/]\n\n"
     "With a Service:   [bold]raftq demo --routing[/]\n\n"
     "In a browser:     [bold]raftq demo --ui[/]\n\n"

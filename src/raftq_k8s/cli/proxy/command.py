@@ -32,7 +32,7 @@ def parse_listen(text: str, option: str = "--listen") -> HostPort:
 
 
 @commands.command(
-    rich_help_panel=Panel.RUN,
+    rich_help_panel=Panel.SETUP,
     epilog="A database:       [bold]raftq proxy --listen 127.0.0.1:5432 --port 5432 "
     "--server http://db-0:7480[/]\n\n"
     "The HTTP API:     [bold]raftq proxy --listen 127.0.0.1:8080 --port 7480[/]\n\n"

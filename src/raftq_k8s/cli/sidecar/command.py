@@ -36,7 +36,7 @@ commands = typer.Typer()
 
 
 @commands.command(
-    rich_help_panel=Panel.FILES,
+    rich_help_panel=Panel.SETUP,
     epilog="A file:        [bold]raftq sidecar --image IMAGE store.yaml > store-with-raftq.yaml[/]\n\n"
     "With Helm:     [bold]helm upgrade … --post-renderer raftq --post-renderer-args sidecar "
     "--post-renderer-args --image=IMAGE[/]",
