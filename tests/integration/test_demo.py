@@ -28,7 +28,8 @@ async def interrupt(demo):
 
 async def test_interrupted_demo_stops_its_agents(tmp_path, snapshot):
     async with running_command("demo", "--kills", "100", TMPDIR=str(tmp_path)) as demo:
-        assert b"raftq-0" in await demo.output.readline(), await demo.errors.read()  # the agents are ready
+        assert (await demo.output.readline()).startswith(b"raftq demo"), await demo.errors.read()
+        await demo.output.readuntil(b"is the leader")  # the agents are ready
         agents = await agents_of(demo)
         ended = await interrupt(demo)
         assert not any(map(alive, agents))

@@ -16,9 +16,9 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 
 from raftq_k8s.cli.common.client_options import AsJson
-from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail
+from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail, show
 from raftq_k8s.cli.demo.failover import DemoReport, DemoState, fail_over_endlessly, play
-from raftq_k8s.cli.demo.failover_view import draw
+from raftq_k8s.cli.demo.failover_view import INTRODUCTION, draw
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.util import nonblocking_output
@@ -44,10 +44,10 @@ def _whole_number(minimum: int, maximum: int) -> Callable[[str], int]:
 
 @commands.command(
     rich_help_panel=Panel.SETUP,
-    epilog="In the terminal:  [bold]raftq demo[/]\n\n"
-    "With a Service:   [bold]raftq demo --routing[/]\n\n"
-    "In a browser:     [bold]raftq demo --ui[/]\n\n"
-    "In a script:      [bold]raftq demo --kills 20 --json[/]",
+    epilog="Watch traffic follow the leader:  [bold]raftq demo --routing[/]\n\n"
+    "The same, with the web UI:        [bold]raftq demo --routing --ui[/]\n\n"
+    "Check that no write is lost:      [bold]raftq demo[/]\n\n"
+    "The same, in a script:            [bold]raftq demo --kills 20 --json[/]",
 )
 def demo(
     routing: Annotated[
@@ -57,36 +57,41 @@ def demo(
         int | None,
         typer.Option(
             parser=_whole_number(0, 1000),
-            metavar="0-1000",
-            help="Number of times to kill the leader (ignored with --ui).",
+            metavar="N",
+            help="Number of times to kill the leader, from 0 to 1000 (ignored with --ui).",
             show_default="5, or 1 with --routing",
         ),
     ] = None,
-    nodes: Annotated[int, typer.Option(parser=_whole_number(3, 9), metavar="3-9", help="Number of agents.")] = 3,
+    nodes: Annotated[
+        int, typer.Option(parser=_whole_number(3, 9), metavar="N", help="Number of agents, from 3 to 9.")
+    ] = 3,
     ui: Annotated[bool, typer.Option("--ui", help="Open the web UI, and keep running until interrupted.")] = False,
     json: AsJson = False,
 ) -> None:
-    """Run agents on this machine, kill the leader repeatedly, and check that no write is lost.
+    """Show a failover on this machine, without Kubernetes.
 
-    Clients write continuously. Each put has its own key and is sent only once. At
-    the end, the demo checks that every agent has every acknowledged put. The exit
-    code is 1 if a put was lost or applied twice.
+    With [bold]--routing[/], a client sends requests through a Service. The demo makes the
+    leader's application unready, and then kills the next leader's agent. The agents
+    are real processes, but they label their pods in an in-memory Kubernetes API, and
+    a local port acts as the Service. The exit code is 1 if two pods ever have the
+    leader label at the same time.
 
-    Puts that were not acknowledged are counted in two groups:
-      [bold]rejected[/]: the put was not applied.
-      [bold]unknown[/]: the put was sent, but may or may not have been applied.
+    With or without --routing, clients write to the agents. Each write has its own key
+    and is sent only once. At the end, the demo checks that every agent has every
+    acknowledged write. The exit code is 1 if a write was lost or applied twice.
 
-    The chart shows the acknowledged puts in each 125 ms interval. A red dot marks
-    an interval without any. After each kill, a bar shows the time until the next
-    acknowledged put, with one ━ for every 25 ms.
+    Without --routing, the demo only kills the leader, and shows a chart of the
+    acknowledged writes in each 125 ms interval. A red dot marks an interval without
+    any. After each kill, a bar shows the time until the next acknowledged write, with
+    one ━ for every 25 ms. The other writes are counted in two groups:
+      [bold]rejected[/]: the write was not applied.
+      [bold]unknown[/]: the write was sent, but may or may not have been applied.
+
+    With --ui, the demo prints addresses to try, and keeps moving the leader until you
+    press Ctrl-C. It does not read the writes back, and ignores --json.
 
     Leadership often alternates between two agents, because ties in a Raft
     election are broken by name.
-
-    With [bold]--routing[/], the demo shows pods and a client's responses instead of the
-    chart. The agents label their pods in an in-memory Kubernetes API, and a local
-    port acts as the Service. The leader's application becomes unready before the
-    first kill. The exit code is also 1 if two pods ever have the leader label.
     """
     if kills is None:
         kills = 1 if routing else 5
@@ -112,6 +117,8 @@ def demo(
 
 async def _run(kills: int, nodes: int, output: str) -> DemoReport:
     _cancel_on_signals()
+    if output == "lines":
+        print(f"raftq demo · {nodes} agents on this machine\n{INTRODUCTION}\n", flush=True)
     with tempfile.TemporaryDirectory(prefix="raftq-demo-") as folder:
         async with LocalCluster(Path(folder), nodes) as cluster:
             if output == "page":
@@ -134,7 +141,7 @@ async def _run_routing(kills: int, nodes: int, output: str) -> DemoReport:
     if output == "page" and not _on_terminal():
         nonblocking_output.install_stdout(on_closed=cancel)  # a full pipe must not freeze the Service
     if output != "json":
-        print(introduction(nodes), flush=True)
+        show(introduction(nodes))
     with tempfile.TemporaryDirectory(prefix="raftq-demo-") as folder:
         # The chart also chooses this profile for pods that run an application.
         cluster = LocalCluster(Path(folder), nodes, ("--profile", "steady"))

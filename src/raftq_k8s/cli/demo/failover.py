@@ -51,10 +51,12 @@ class DemoReport(msgspec.Struct, frozen=True):
         return not self.lost and not self.duplicates
 
     def lines(self) -> list[str]:
-        lines = [f"{self.acknowledged:,} writes acknowledged · {self.lost} lost · {self.duplicates} applied twice"]
+        lines = [
+            f"The agents acknowledged {self.acknowledged:,} writes: {self.lost} lost, {self.duplicates} applied twice."
+        ]
         if self.failover_seconds:
-            slowest = max(self.failover_seconds)
-            lines.append(f"failover median {median(self.failover_seconds):.2f} s, slowest {slowest:.2f} s")
+            typical, slowest = median(self.failover_seconds), max(self.failover_seconds)
+            lines.append(f"After a kill, writes resumed in {typical:.2f} s (median) and {slowest:.2f} s (slowest).")
         return lines
 
 
@@ -119,11 +121,11 @@ async def play(state: DemoState, settle_s: float, *, print_events: bool = False)
             await cluster.all_ready()
             if print_events:
                 event = f"{kill.victim} was killed in term {kill.term}: {kill.successor} became the leader"
-                print(f"{number:3d}  {event}, next put acknowledged after {kill.failover_s:.3f} s", flush=True)
+                print(f"{number:3d}  {event}, writes resumed after {kill.failover_s:.3f} s", flush=True)
         state.activity = "writing"
         await asyncio.sleep(settle_s)
         await cancel_all(writing)
-        state.activity = "checking acknowledged puts"
+        state.activity = "reading the writes back"
         state.report = await check_writes(state)
         state.activity = "done"
         return state.report

@@ -11,7 +11,10 @@ from rich.text import Text
 from raftq_k8s.cli.demo.failover import DemoState
 from raftq_k8s.node.status import RaftRole
 
-_KILLS_SHOWN = 8
+INTRODUCTION = "Clients write keys to the agents while the demo kills the leader."
+
+_KILLS_SHOWN = 6
+"""Number of kills that fit in a terminal with 24 rows."""
 _BAR_PER_SECOND = 40
 _RATE_INTERVALS = 8
 _LEVELS = "▁▂▃▄▅▆▇█"
@@ -19,13 +22,14 @@ _LEVELS = "▁▂▃▄▅▆▇█"
 
 def draw(state: DemoState) -> RenderableType:
     """Draw the demo. Green marks the leader and successes, and red marks killed agents and failures."""
-    return Padding(Group(*_draw_parts(state)), (1, 1))
+    return Padding(Group(*_draw_parts(state)), (0, 1))
 
 
 def _draw_parts(state: DemoState) -> Iterable[RenderableType]:
     minutes, seconds = divmod(int(time.monotonic() - state.began), 60)
     agents = f"{len(state.cluster.agents)} agents on this machine"
     yield Text.assemble(("raftq demo", "bold"), (f" · {agents} · {minutes}:{seconds:02d} · {state.activity}", "dim"))
+    yield Text(INTRODUCTION)
     yield Text()
     yield _member_table(state)
     yield Text()
@@ -64,7 +68,7 @@ def _draw_writes(state: DemoState) -> Iterable[Text]:
     recent = rates[-_RATE_INTERVALS:]
     rate = sum(recent) / len(recent) if recent else 0.0
     yield Text.assemble(
-        ("puts    ", "dim"),
+        ("writes  ", "dim"),
         f"{len(ledger.acknowledged):,} acknowledged",
         (f" · {rate:.0f}/s · {ledger.rejected} rejected · {ledger.unknown} unknown", "dim"),
     )
@@ -75,15 +79,15 @@ def _draw_writes(state: DemoState) -> Iterable[Text]:
         chart.append(level if rate else "·", "green" if rate else "red")
     yield chart
     yield Text(
-        "        chart: acknowledged puts per 125 ms (· = none)\n"
-        "        rejected puts were not applied; unknown puts may have been applied",
+        "        chart: acknowledged writes per 125 ms (· = none)\n"
+        "        rejected writes were not applied; unknown ones may have been applied",
         style="dim",
     )
 
 
 def _draw_kills(state: DemoState) -> Iterable[Text]:
     kills = list(enumerate(state.kills, 1))
-    yield Text(f"kills   {len(kills)} of {state.kills_planned} · time until a put succeeds (━ = 25 ms)", style="dim")
+    yield Text(f"kills   {len(kills)} of {state.kills_planned} · time until a write succeeds (━ = 25 ms)", style="dim")
     for number, kill in kills[-_KILLS_SHOWN:]:
         yield Text.assemble(
             (f"{number:6d}  ", "dim"),

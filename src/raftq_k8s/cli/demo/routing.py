@@ -45,10 +45,11 @@ class RoutingReport(DemoReport, frozen=True):
 
     def lines(self) -> list[str]:
         return [
-            f"{'✓' if self.most_labelled_at_once <= 1 else '✗'} most pods labelled role=leader at once: "
-            f"{self.most_labelled_at_once} (checked at all {self.pod_changes:,} pod changes)",
-            f"{'✓' if super().passed else '✗'} {super().lines()[0]} (read from every agent)",
-            "  The stand-in Service adds no delay. On a real cluster, traffic reaches",
+            "✓ No two pods ever had the label role=leader at the same time."
+            if self.most_labelled_at_once <= 1
+            else f"✗ {self.most_labelled_at_once} pods had the label role=leader at the same time.",
+            f"{'✓' if super().passed else '✗'} {super().lines()[0]}",
+            "  The simulated Service switches at once. On a real cluster, traffic reaches",
             f"  the new leader {self.kubernetes_failover_seconds} s after a kill (median; see docs/benchmarks.md).",
         ]
 
@@ -138,7 +139,7 @@ class RoutingDemo(DemoState):
     async def _break_application(self) -> None:
         leader = await self.cluster.leader()
         pod = self.service.pods[leader.name]
-        self._note(f"the application in {leader.name} becomes unready, so its agent hands over")
+        self._note(f"the application in {leader.name} becomes unready, so the leadership moves")
         pod.is_application_ready = False
         await self._follow_leader(former=leader)
         pod.is_application_ready = True

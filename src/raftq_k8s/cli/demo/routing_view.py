@@ -7,16 +7,18 @@ from rich.text import Text
 from raftq_k8s.cli.demo.routing import RoutingDemo, TimelineEntry
 
 _ROW = "{:9} {:7} {:15} {:14} {:10}"
-_OTHER_ROWS = 11
+_OTHER_ROWS = 12
 """Rows for the introduction, the result (or the addresses with `--ui`), blank lines and the shell's prompt."""
 _RESULT_STYLES = {"✓": "bold green", "✗": "bold red"}
 
 
-def introduction(pods: int) -> str:
-    return (
-        f"Real:      {pods} raftq agents that label their pods, {pods} web servers, the clients\n"
-        "Stand-ins: the Kubernetes API with its pods (in memory), the kubelet, and\n"
-        "           the Service that selects role=leader (a local port)"
+def introduction(pods: int) -> Text:
+    """Return the title, and the sentences that introduce everything that the view and the result count."""
+    return Text.assemble(
+        ("raftq demo: a Service's traffic follows the leader\n", "bold"),
+        f"{pods} real agents elect a leader and label its pod. Kubernetes is simulated.\n"
+        "One client sends GET requests to a Service that selects the label role=leader.\n"
+        "A second client writes keys to the agents, which replicate them.",
     )
 
 
@@ -38,7 +40,7 @@ def draw_routing(demo: RoutingDemo, height: int) -> Text:
 
 def _draw_pods(demo: RoutingDemo) -> Iterator[Text]:
     api = demo.service.api
-    yield Text("  " + _ROW.format("POD", "READY", "LABEL", "raftq_role", "raftq_term") + " (from /metrics)", "dim")
+    yield Text("  " + _ROW.format("POD", "READY", "LABEL", "raftq_role", "raftq_term") + " ← from /metrics", "dim")
     for name, pod in demo.service.pods.items():
         role, is_ready = api.role(name), api.is_ready(name)
         if not pod.agent.running:

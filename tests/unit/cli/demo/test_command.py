@@ -102,7 +102,8 @@ def test_legend_explains_counts_and_bars(state, snapshot):
 
 
 @pytest.mark.parametrize(
-    ("lost", "mark"), [(0, "✓ 1,203 writes acknowledged · 0 lost"), (2, "✗ 1,203 writes acknowledged · 2 lost")]
+    ("lost", "mark"),
+    [(0, "✓ The agents acknowledged 1,203 writes: 0 lost"), (2, "✗ The agents acknowledged 1,203 writes: 2 lost")],
 )
 def test_result_is_shown(state, lost, mark):
     assert mark in picture(state, DemoReport(3, 1, [0.25], 1203, lost, 0))
@@ -112,6 +113,11 @@ def test_view_fits_80_columns(state):
     assert all(
         len(line) <= 78 for line in picture(state, DemoReport(3, 1, [0.25], 123456, 0, 0), width=200).splitlines()
     )
+
+
+def test_view_and_prompt_fit_24_rows_after_many_kills(state):
+    state.kills *= 20
+    assert len(picture(state, DemoReport(3, 20, [0.25], 123456, 0, 0)).splitlines()) < 24
 
 
 async def test_printed_command_quotes_a_path_with_a_space(state, monkeypatch, capsys):
