@@ -11,7 +11,7 @@ from typing import Annotated, Any, cast
 
 import typer
 
-from raftq_k8s.cli.common.output import Exit, Panel, allow_any_encoding, fail
+from raftq_k8s.cli.common.output import Exit, Panel, allow_any_encoding, fail, fail_to_print
 from raftq_k8s.cli.common.suggestions import CONNECTION_OPTIONS, NO_KUBECONFIG, select
 from raftq_k8s.cli.early_parser import (
     CLUSTER_OPTIONS,
@@ -108,7 +108,10 @@ def _replace_help(command: Any) -> None:
 def _print_help(context: typer.Context, formatter: object) -> None:
     from raftq_k8s.cli.help_page import print_help  # only the help needs it
 
-    print_help(context, _effective_options(context.command_path))
+    try:
+        print_help(context, _effective_options(context.command_path))
+    except OSError as error:
+        raise typer.Exit(fail_to_print(error)) from None
 
 
 def _effective_options(path: str) -> Sequence[str]:
