@@ -34,20 +34,18 @@ nav:
       - route-to-leader.md
       - own-statefulset.md
       - monitoring.md
-      - choose-an-approach.md
   - Install:
       - install.md
       - network-policies.md
   - Operate:
       - operations.md
+      - proxy.md
       - upgrade.md
-      - backup.md
       - recovery.md
       - security.md
       - tls.md
       - troubleshooting.md
       - Alert runbooks:
-          - runbooks/RaftqApplicationHookFailing.md
           - runbooks/RaftqCertificateExpiring.md
           - runbooks/RaftqDirectRouteEmpty.md
           - runbooks/RaftqEventLoopStalls.md
@@ -56,11 +54,6 @@ nav:
           - runbooks/RaftqLabelPending.md
           - runbooks/RaftqLabelledLeadersNotOne.md
           - runbooks/RaftqLeaderPodNotReady.md
-          - runbooks/RaftqLeaderServiceFlapping.md
-          - runbooks/RaftqLeaderServiceNoLeader.md
-          - runbooks/RaftqLeaderServiceNoSpare.md
-          - runbooks/RaftqLeasesRunOut.md
-          - runbooks/RaftqLimitReached.md
           - runbooks/RaftqMemberDown.md
           - runbooks/RaftqMetricsAbsent.md
           - runbooks/RaftqNoFaultTolerance.md
@@ -68,9 +61,6 @@ nav:
           - runbooks/RaftqNoLeaderEndpoint.md
           - runbooks/RaftqNoReadyStandby.md
           - runbooks/RaftqPausedTooLong.md
-          - runbooks/RaftqProgramNoSpare.md
-          - runbooks/RaftqProgramNotRunning.md
-          - runbooks/RaftqProposalsFailing.md
           - runbooks/RaftqProxyDroppingClients.md
           - runbooks/RaftqQuorumLost.md
           - runbooks/RaftqSlowDisk.md
@@ -79,7 +69,7 @@ nav:
           - runbooks/RaftqVolumeFillingUp.md
           - runbooks/RaftqVolumeFull.md
   - Other uses:
-      - proxy.md
+      - choose-an-approach.md
       - application.md
       - singletons.md
       - wrapper.md
@@ -88,8 +78,20 @@ nav:
       - leader-services.md
       - leases.md
       - data.md
+      - backup.md
+      - operate-optional.md
       - without-kubernetes.md
       - examples/README.md
+      - Alert runbooks:
+          - runbooks/RaftqApplicationHookFailing.md
+          - runbooks/RaftqLeaderServiceFlapping.md
+          - runbooks/RaftqLeaderServiceNoLeader.md
+          - runbooks/RaftqLeaderServiceNoSpare.md
+          - runbooks/RaftqLeasesRunOut.md
+          - runbooks/RaftqLimitReached.md
+          - runbooks/RaftqProgramNoSpare.md
+          - runbooks/RaftqProgramNotRunning.md
+          - runbooks/RaftqProposalsFailing.md
   - Concepts:
       - architecture.md
       - routing.md

@@ -67,6 +67,7 @@ NEED_A_CLUSTER = (
     ("docs/monitoring.md", "helm upgrade"),
     ("docs/monitoring.md", "kubectl"),
     ("docs/network-policies.md", "kubectl"),
+    ("docs/operate-optional.md", "kubectl"),
     ("docs/operations.md", ""),
     ("docs/recovery.md", "kubectl"),
     ("docs/releasing.md", "gh attestation"),

@@ -31,7 +31,12 @@ def render(kustomization: Object, folder: Path) -> Objects:
 @HELM_3.mark
 @KUBECTL.mark
 def test_documented_kustomization_keeps_the_roles_in_their_namespaces(tmp_path: Path) -> None:
-    objects = render(documented_kustomization(), tmp_path)
+    kustomization = documented_kustomization()
+    kustomization["helmCharts"][0]["valuesInline"] |= {
+        "leaderServices": {"enabled": True, "namespaces": ["shop"]},
+        "releaseLeases": ["orders/orders-operator"],
+    }
+    objects = render(kustomization, tmp_path)
     placed = {(each["kind"], each["metadata"].get("namespace")) for each in objects}
     elsewhere = {(kind, namespace) for kind, namespace in placed if namespace != "raftq"}
     assert elsewhere == {(kind, namespace) for kind in ("Role", "RoleBinding") for namespace in ("shop", "orders")}

@@ -159,7 +159,7 @@ Set the value to null to remove this warning.
 {{- if include "raftq.isEarlier" . }}
 
 This Helm release still uses values or defaults from version 0.1.0 of the chart. They keep working, but you should
-migrate as follows (docs/upgrade.md):
+migrate as follows (CHANGELOG.md#upgrade-from-the-first-010-release):
 {{- if .Values.auth.secretName }}
   - Set auth.secretName={{ .Values.auth.secretName }} and auth.reads={{ .Values.auth.reads }}. They replace the value `token`.
 {{- else if not .Values.auth.enabled }}

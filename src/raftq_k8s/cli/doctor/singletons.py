@@ -113,7 +113,7 @@ def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | No
         "joining another raftq cluster that has taken over an agent's IP address, so two instances of the program "
         "could run"
     )
-    advice = f"update raftq run to version {FIRST_PROTECTED} or later: follow docs/upgrade.md#update-the-singletons"
+    advice = f"update raftq run to version {FIRST_PROTECTED} or later: follow CHANGELOG.md#wrappers-of-version-020"
     yield Finding.warning(SINGLETONS, found, advice)
 
 

@@ -33,7 +33,7 @@ def pod(*options, container=None, beside=(), **spec):
 def test_unprotected_wrappers_are_named(leader_version, field):
     [finding] = check_wrappers([replace(JOBS, **{field: ("jobs-b",)})], leader_version)
     assert (finding.state, "shop/jobs-b" in finding.found, "jobs-a" in finding.found) == (Severity.WARNING, True, False)
-    assert "#update-the-singletons" in finding.advice
+    assert "CHANGELOG.md#wrappers-of-version-020" in finding.advice
 
 
 def test_earlier_wrappers_that_are_protected_cause_no_warning():
