@@ -64,7 +64,7 @@ def test_every_section_that_deletes_the_statefulset_first_links_to_the_protectio
     parts = [re.split(r"kubectl [^\n`]*delete (?:statefulset|sts)", each) for each in sections]
     introductions = [before for before, *after in parts if after]
     assert introductions
-    link = re.compile("#protect-the-volumes-from-argo-cd|#replace-the-statefulset-with-argo-cd")
+    link = re.compile("#protect-the-volumes-from-argo-cd|#replace-the-statefulset")
     assert [each.splitlines()[0] for each in introductions if not link.search(each)] == []
 
 

@@ -27,7 +27,7 @@ from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
 _SIDECAR_GUIDE = "docs/own-statefulset.md"
-_ARGO_CD_GUIDE = "docs/install.md#replace-the-statefulset-with-argo-cd-or-flux"
+_ARGO_CD_GUIDE = "docs/operations.md#replace-the-statefulset"
 
 
 class Diagnosis(NamedTuple):

@@ -117,7 +117,7 @@ def test_only_unbound_claims_of_the_application_are_replaced_after_the_upgrade(h
     assert "persistence" not in found
     size = " --set replicaCount=3" if helm_release == "raftq" else ""  # a subchart's value has another path
     assert ("replicaCount to 3" in found) == (not size)
-    assert ("docs/install.md#replace-the-statefulset-with-argo-cd-or-flux" in found) == (not size)
+    assert ("docs/operations.md#replace-the-statefulset" in found) == (not size)
     assert found.splitlines()[1:] == [
         "  kubectl --namespace shop delete statefulset raftq --cascade=orphan",
         f"  helm --namespace shop upgrade {helm_release} CHART --reuse-values{size} --values FILE",
