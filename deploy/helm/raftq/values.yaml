@@ -3,7 +3,8 @@
 # NAME-headless. If this chart is a dependency of another chart, NAME is RELEASE-raftq, or RELEASE-ALIAS if the
 # dependency has an alias.
 #
-# No value is required. If you pushed the image to your own registry, set image.repository (docs/install.md).
+# No value is required. If you pushed the image to your own registry, set image.repository (docs/install.md). To route
+# an application, set extraContainers, proxy.ports and service.extraPorts (docs/route-to-leader.md).
 #
 # `make docs` copies the comment above each value into values.schema.json and into a table in README.md.
 
@@ -66,7 +67,7 @@ service:
   # 7400 (Raft).
   port: 7480
   # Additional ports of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers, usually for an
-  # application in `extraContainers`. Example: `[{name: postgres, port: 5432, targetPort: 5432}]`.
+  # application in `extraContainers`. Example: `[{name: web, port: 80, targetPort: web-proxy}]`.
   extraPorts: []
   # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. If empty, Kubernetes uses
   # SingleStack.
@@ -229,8 +230,7 @@ resources:
 
 # NetworkPolicies for the agents' pods (docs/network-policies.md).
 networkPolicy:
-  # Create the NetworkPolicy NAME, which lets only the agents' own pods connect to the Raft port 7400. Default: true,
-  # except after an upgrade from the first 0.1.0 release (docs/upgrade.md).
+  # Create the NetworkPolicy NAME, which lets only the agents' own pods connect to the Raft port 7400. Default: true.
   enabled: null
   # If true, the policy admits every client on all other ports, which defeats stricter policies of your own. If false,
   # it admits only the members, and your own policies must admit the clients. Default: false if the installation finds
@@ -295,8 +295,7 @@ clusterDomain: ""
 # stricter values for a shared Kubernetes cluster.
 auth:
   # Require the API token for writes. If false, anyone who can reach port 7480 can change the replicated data, and can
-  # run singletons unless `auth.adminToken` is true. Administrative requests still need a token. Default: true, except
-  # after an upgrade from the first 0.1.0 release if no token was configured there (docs/upgrade.md).
+  # run singletons unless `auth.adminToken` is true. Administrative requests still need a token. Default: true.
   enabled: null
   # Require the API token for reads too. This needs `auth.enabled`.
   reads: false
@@ -484,7 +483,8 @@ extraEnv: []
 extraVolumeMounts: []
 
 # Additional Kubernetes objects to include in the Helm release, each as an object or as a YAML string. They are rendered
-# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME (docs/install.md).
+# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME
+# (docs/install.md#add-objects-to-the-helm-release).
 extraObjects: []
 
 # If false, the chart renders no objects. A parent chart can also use this value as the `condition` of its dependency.
