@@ -120,11 +120,11 @@ nav:
       - releasing.md
       - SECURITY.md
       - CHANGELOG.md
+# The pages in docs/ below only forward the links of earlier releases (tests/compatibility/documentation_links.txt).
 not_in_nav: |
   /examples/four_nodes/README.md
   /failures.md
   /hardening.md
-  /hooks.md
   /direct-route.md
   /subchart.md
 validation:
