@@ -17,6 +17,8 @@ PAGES = [
     *(page for part in ("docs", "deploy", "examples", "simulator") for page in sorted((ROOT / part).rglob("*.md"))),
 ]
 _CODE_BLOCK = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
+_NAMED_PAGE = re.compile(r"\b((?:docs/[\w/-]+|CHANGELOG)\.md)(?:#([\w-]+))?")
+_TEXT_SUFFIXES = (".html", ".js", ".json", ".py", ".sh", ".tpl", ".txt", ".yaml")
 
 
 def test_the_generated_tables_are_up_to_date() -> None:
@@ -34,9 +36,21 @@ def test_links_inside_the_project_lead_to_a_file_and_a_heading(page: Path) -> No
 
 
 def _anchors(page: Path) -> set[str]:
-    """Anchors that GitHub gives to the headings of a page."""
-    headings = re.findall(r"^#+ (.+)$", _CODE_BLOCK.sub("", page.read_text()), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    """Anchors that GitHub gives to the headings of a page, and those that are written in HTML."""
+    text = _CODE_BLOCK.sub("", page.read_text())
+    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
+    written = re.findall(r'<a id="([^"]+)">', text)
+    return {*written, *(re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings)}
+
+
+@pytest.mark.parametrize("place", ["src", "deploy", "examples", "tools", "tests/compatibility/documentation_links.txt"])
+def test_pages_that_messages_alerts_and_values_name_exist_with_their_heading(place: str) -> None:
+    files = [ROOT / place, *(ROOT / place).rglob("*")]
+    texts = [path.read_text() for path in files if path.is_file() and path.suffix in _TEXT_SUFFIXES]
+    links = {link for text in texts for link in _NAMED_PAGE.findall(text)} - {("docs/runbooks/ALERT.md", "")}
+    assert links
+    assert sorted(page for page, _ in links if not (ROOT / page).is_file()) == []
+    assert sorted((page, anchor) for page, anchor in links if anchor and anchor not in _anchors(ROOT / page)) == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
