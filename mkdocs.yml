@@ -7,7 +7,7 @@ exclude_docs: |
   /*.py
   /__pycache__/
   !/.github/
-hooks: [docs/site_links.py, docs/site_callouts.py]
+hooks: [docs/site_links.py, docs/site_callouts.py, docs/site_openapi.py]
 theme:
   name: material
   font: false

@@ -51,7 +51,14 @@ The limit bounds memory use, because each download keeps overwritten values in m
 
 ROUND_S = 1.0
 """Maximum seconds that `/v1/cluster` waits for the other members to respond."""
-_CHANGE_RESPONSES = spec.response(spec.fields(name=spec.TEXT, incarnation=spec.TEXT)) | spec.REDIRECTED
+_CHANGE_RESPONSES = (
+    spec.response(
+        spec.fields(
+            name=(spec.TEXT, "Name of the member."), incarnation=(spec.TEXT, "Random ID of the member's volume.")
+        )
+    )
+    | spec.REDIRECTED
+)
 _CHANGE_PROBLEMS = {404: "the member does not exist, or `incarnation` does not match", **spec.REFUSED}
 
 
@@ -92,14 +99,18 @@ class MemberReport(MemberStatus, frozen=True, kw_only=True):
 
 class LabelHolder(msgspec.Struct, frozen=True):
     name: MemberId
+    """Name of the member."""
     term: Term
     """Term in which the member was the leader."""
 
 
 class MemberList(msgspec.Struct, frozen=True):
     term: Term
+    """Current Raft term of the responding member."""
     leader: MemberId | None
+    """Name of the leader. `None` if the responding member knows no leader."""
     members: tuple[MemberReport, ...]
+    """The members, as seen by the responding member."""
     label_holder: LabelHolder | None = None
     """The responding member, if it knows no leader and keeps the leader label until there is a successor. The member
     reports this only if the Kubernetes API has just confirmed the label.
@@ -113,6 +124,7 @@ class TransferRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     reason: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)] = ""
+    """Why the cluster is paused. The status shows this text until the cluster is resumed."""
 
 
 _MEMBER = spec.parameter("path", "name", {"type": "string", "minLength": 1}, "name of the member")
@@ -239,7 +251,12 @@ class ClusterApi:
     @route(
         "POST /v1/transfer",
         Access.ADMINISTER,
-        spec.response(spec.fields(leader=spec.TEXT, term=spec.NUMBER)) | spec.REDIRECTED,
+        spec.response(
+            spec.fields(
+                leader=(spec.TEXT, "Name of the new leader."), term=(spec.NUMBER, "Raft term after the transfer.")
+            )
+        )
+        | spec.REDIRECTED,
         {
             409: "the agent refused to start the transfer for the reason given in `detail`",
             503: "the agent cannot serve the request now, or the transfer failed or timed out: check which member "
@@ -270,7 +287,13 @@ class ClusterApi:
 
     # ----------------------------------------------------------------------------------------------------------- pause
 
-    @route("GET /v1/pause", Access.READ, spec.response(spec.fields(paused=spec.TEXT_OR_NULL)))
+    @route(
+        "GET /v1/pause",
+        Access.READ,
+        spec.response(
+            spec.fields(paused=(spec.TEXT_OR_NULL, "Reason for the pause. `null` if the cluster is not paused."))
+        ),
+    )
     async def get_pause(self, request: web.BaseRequest) -> web.StreamResponse:
         """Get whether automatic membership changes and leadership transfers are paused, and why."""
         return json_response({"paused": self._raftq.state.paused})
@@ -278,7 +301,7 @@ class ClusterApi:
     @route(
         "POST /v1/pause",
         Access.ADMINISTER,
-        spec.response(spec.fields(paused=spec.TEXT, revision=spec.NUMBER)),
+        spec.response(spec.fields(paused=(spec.TEXT, "Reason for the pause."), revision=spec.REVISION)),
         body=spec.body(PauseRequest, required=False),
     )
     async def pause(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -291,7 +314,9 @@ class ClusterApi:
         return json_response({"paused": reason, "revision": recorded.revision})
 
     @route(
-        "DELETE /v1/pause", Access.ADMINISTER, spec.response(spec.fields(paused={"type": "null"}, revision=spec.NUMBER))
+        "DELETE /v1/pause",
+        Access.ADMINISTER,
+        spec.response(spec.fields(paused=({"type": "null"}, "Always `null`."), revision=spec.REVISION)),
     )
     async def resume(self, request: web.BaseRequest) -> web.StreamResponse:
         """Resume automatic membership changes and leadership transfers.
@@ -303,7 +328,13 @@ class ClusterApi:
 
     # -------------------------------------------------------------------------------------------- history and snapshots
 
-    @route("GET /v1/history", Access.READ, spec.response(spec.fields(failovers={"type": "array", "items": Failover})))
+    @route(
+        "GET /v1/history",
+        Access.READ,
+        spec.response(
+            spec.fields(failovers=({"type": "array", "items": Failover}, "The leader changes, oldest first."))
+        ),
+    )
     async def get_history(self, request: web.BaseRequest) -> web.StreamResponse:
         """List the last 50 leader changes that this member recorded."""
         return json_response({"failovers": self._own_answer().failovers})

@@ -23,9 +23,10 @@ from raftq_k8s.util.control_loop import loop_time
 
 class LabelReport(msgspec.Struct, frozen=True):
     pending: bool = False
+    """Whether the labels may not yet show the current leader."""
     labelled_leaders: int | None = None
-    """Number of pods with the leader label. After the member starts or changes its role, this is `None` until the
-    member has read the pods.
+    """Number of pods with the leader label, normally 1. After the member starts or changes its role, this is `None`
+    until the member has read the pods.
     """
     leaders: tuple[str, ...] | None = None
     """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
@@ -37,7 +38,9 @@ class LabelReport(msgspec.Struct, frozen=True):
 
 class DurationReport(msgspec.Struct, frozen=True):
     count: int = 0
+    """Number of operations since the member started."""
     total_s: float = 0.0
+    """Total duration of those operations, in seconds."""
 
 
 class StatusReport(NodeStatus, frozen=True):
@@ -54,11 +57,7 @@ class StatusReport(NodeStatus, frozen=True):
     paused: str | None = None
     """Reason given when automatic membership changes and transfers were paused. `None` if they are not paused."""
     label: LabelReport | None = None
-    """State of the leader label, or `None` if pods are not labelled. `pending` is true while the labels may not yet
-    show the current leader. `labelled_leaders` is the number of pods with the leader label, normally 1. `leaders` lists
-    those pods. `held` is true while this former leader keeps the label for a successor, and `bridge` if the bridge is
-    on.
-    """
+    """State of the leader label, or `None` if pods are not labelled."""
     health: HealthReport = HealthReport()
     """Readiness of the member's pod, and health of its application."""
     durations: dict[str, DurationReport] = msgspec.field(default_factory=dict)
@@ -104,6 +103,7 @@ class MemberView(msgspec.Struct, frozen=True):
     """
 
     name: MemberId
+    """Name of the member."""
     role: str
     """Role of the member: `leader`, `follower`, `learner`, `candidate` or `away`. `away` means that the leader has no
     connection to the member. If the leader is unavailable, the connections of the responding agent are used instead.
@@ -111,8 +111,17 @@ class MemberView(msgspec.Struct, frozen=True):
     kind: str
     """Kind of membership: `voter` or `learner`."""
     lag: int | None
+    """Number of log entries that the member has not confirmed to the leader. `None` for the leader itself, and if the
+    leader is unavailable.
+    """
     last_seen_ms: Milliseconds | None
+    """Milliseconds since the member last responded to the leader. `None` for the leader itself, and if the leader is
+    unavailable.
+    """
     rtt_ms: Milliseconds | None
+    """Round-trip time of the latest acknowledged heartbeat, in milliseconds. `None` for the leader itself, and if the
+    leader is unavailable.
+    """
     log_entries: int | None
     """Number of entries in the member's log."""
     label: str | None
@@ -122,20 +131,26 @@ class MemberView(msgspec.Struct, frozen=True):
     compacted: float | None
     """Fraction of the member's Raft log that has been removed by compaction, from 0 to 1."""
     version: str | None
+    """raftq version that the member runs."""
     commit: str | None
+    """Git commit from which the member's raftq version was built."""
     node: str | None
     """Kubernetes node on which the member's pod runs."""
     address: str | None
     """Host at which other members reach this member."""
     http_address: str | None
+    """HTTP address of the member, `host:port`. `None` if it is unknown."""
     slow_sync_ms: Milliseconds
     """Duration in milliseconds of the member's most recent slow disk write. A write counts as slow if it could delay a
     Raft election. A single slow write is ignored unless it takes a second. The value returns to 0 after a minute
     without a slow write.
     """
     volume_full: bool
+    """Whether the member's disk counts as full."""
     term: int | None
+    """Current Raft term of the member."""
     waiting_for: str | None
+    """Why the member does not take part in a cluster or its Raft elections, or `None` if it does."""
     other_clusters: dict[MemberId, ClusterId]
     """Peers that belong to another cluster, each with the ID of that cluster."""
     durations: dict[str, DurationReport]
@@ -169,27 +184,34 @@ class ClusterView(msgspec.Struct, frozen=True):
     version: str | None
     """raftq version of the member that served the request."""
     commit: str | None
+    """Git commit from which the responding member's raftq version was built, or `None` if it is unknown."""
     cluster: ClusterId | None
+    """ID of the responding member's cluster. `None` before bootstrap."""
     waiting_for: str | None
     """Why the responding member does not take part in a cluster or its Raft elections, or `None` if it does."""
     term: int
+    """Highest Raft term among the members that responded."""
     leader: MemberId | None
+    """Name of the leader in `term`, or `None` if no leader is known."""
     leader_for_s: float | None
     """Seconds since the current leader was elected, or `None` if that is unknown."""
     leaderless_s: float
     """Seconds for which the responding member has been without a leader. The value is 0 if `leader` is set."""
     voters: int
+    """Number of voting members."""
     tolerates: int
     """Number of additional voters that can fail while the cluster keeps its quorum. The value is -1 if too few voters
     are connected for a quorum. If the leader is unavailable, the connections of the responding member are counted, so
     the other members may still have a quorum.
     """
     paused: str | None
+    """Reason given when automatic membership changes and transfers were paused. `None` if they are not paused."""
     label: LabelReport | None
     """State of the leader label, as seen by the leader. If the leader is unavailable, this is the state that the
     responding member sees. `None` if pods are not labelled.
     """
     members: tuple[MemberView, ...]
+    """State of each member."""
     last_failover: Failover | None
     """The most recent change from one leader to the next."""
     failovers: tuple[Failover, ...]

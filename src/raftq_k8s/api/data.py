@@ -41,7 +41,7 @@ MAX_LARGE_READS = 4
 
 _ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
-_WRITTEN = spec.fields(revision=spec.NUMBER)
+_WRITTEN = spec.fields(revision=spec.REVISION)
 _KEY_IN_PATH = spec.parameter(
     "path",
     "key",

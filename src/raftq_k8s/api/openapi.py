@@ -1,31 +1,37 @@
-"""Builds the OpenAPI 3.1 document at `/v1/openapi.json` from the operations that the routes declare."""
+"""Builds the OpenAPI 3.1 document at `/v1/openapi.json` from the operations that the routes declare.
 
-from collections.abc import Callable, Iterable
+The description of a struct's field is the docstring below that field.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
 from raftq_k8s.api import spec
 from raftq_k8s.api.agent import is_health_probe
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import OPERATIONS, Route
+from raftq_k8s.api.field_docstrings import field_docstrings
+from raftq_k8s.api.http import OPERATIONS
 from raftq_k8s.api.spec import Json, Operation
 from raftq_k8s.api.tls import TLS_PATH
 
 
-def document(routes: Iterable[Route], *, version: str, needs_token: Callable[[Access], bool]) -> Json:
-    """Describe `routes`. The schemas also include those of the routes that this agent has disabled."""
+def document(routes: Iterable[tuple[str, str]], *, version: str, needs_token: Callable[[Access], bool]) -> Json:
+    """Describe `routes`, given by method and path. The schemas also include those of all other routes."""
     structs: dict[str, type] = {}
 
     def refer(struct: type) -> Json:
         structs[struct.__name__] = struct
         return {"$ref": f"#/components/schemas/{struct.__name__}"}
 
-    operations = {key: Operation(*msgspec.to_builtins(each, enc_hook=refer)) for key, each in OPERATIONS.items()}
+    operations = {
+        key: Operation(*msgspec.to_builtins(each, enc_hook=refer))._replace(access=each.access)
+        for key, each in OPERATIONS.items()
+    }
     paths: dict[str, Json] = {}
-    for route in routes:
-        operation = _operation_object(route, operations[route.method, route.path], needs_token(route.access))
-        paths.setdefault(route.path, {})[route.method.lower()] = operation
-    _, schemas = msgspec.json.schema_components(list(structs.values()), ref_template="#/components/schemas/{name}")
+    for method, path in routes:
+        operation = operations[method, path]
+        paths.setdefault(path, {})[method.lower()] = _operation_object(path, operation, needs_token(operation.access))
     return {
         "openapi": "3.1.0",
         "info": {
@@ -36,20 +42,46 @@ def document(routes: Iterable[Route], *, version: str, needs_token: Callable[[Ac
         "servers": [{"url": "/"}],
         "paths": paths,
         "components": {
-            "schemas": schemas | {"Problem": _PROBLEM},
+            "schemas": _schemas(list(structs.values())) | {"Problem": _PROBLEM},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
 
 
-def _operation_object(route: Route, operation: Operation, needs_token: bool) -> Json:
-    problems = _common_problems(route, operation) | dict(operation.problems)
+def _schemas(structs: list[type]) -> Json:
+    """Return the schemas of `structs` and of the structs within them, with the descriptions of their fields."""
+    _, schemas = msgspec.json.schema_components(structs, ref_template="#/components/schemas/{name}")
+    for struct in _structs_within(msgspec.inspect.multi_type_info(structs)):
+        docstrings = field_docstrings(struct.cls)
+        for field in struct.fields:
+            if field.name in docstrings:
+                described = schemas[struct.cls.__name__]["properties"][field.encode_name]
+                described["description"] = docstrings[field.name].replace("`None`", "`null`")
+    for schema in schemas.values():
+        if "description" in schema:
+            schema["description"] = schema["description"].replace("`None`", "`null`")
+    return schemas
+
+
+def _structs_within(info: object) -> Iterator[msgspec.inspect.StructType]:
+    """Yield every struct in a tree of msgspec's type information. No struct of the API contains itself."""
+    if isinstance(info, msgspec.inspect.StructType):
+        yield info
+    if isinstance(info, msgspec.Struct):
+        info = msgspec.structs.astuple(info)
+    if isinstance(info, tuple):
+        for part in info:
+            yield from _structs_within(part)
+
+
+def _operation_object(path: str, operation: Operation, needs_token: bool) -> Json:
+    problems = _common_problems(path, operation) | dict(operation.problems)
     responses = dict(operation.responses)
     for status, meaning in sorted(problems.items()):
         responses |= spec.response(
             {"$ref": "#/components/schemas/Problem"}, meaning, "application/problem+json", status
         )
-    if route.access is Access.CANDIDATE:
+    if operation.access is Access.CANDIDATE:
         responses = {
             status: response | {"headers": response.get("headers", {}) | _CLUSTER_HEADER}
             for status, response in responses.items()
@@ -64,25 +96,25 @@ def _operation_object(route: Route, operation: Operation, needs_token: bool) -> 
     return described
 
 
-def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
+def _common_problems(path: str, operation: Operation) -> dict[int, str]:
     problems = {
         400: "the request is malformed, or has too many headers",
         431: "the request headers are too large",
         500: "an internal error occurred in the agent",
     }
-    if not is_health_probe(route.path):
+    if not is_health_probe(path):
         problems[429] = spec.LIMIT_REACHED
-        if route.path != TLS_PATH:
+        if path != TLS_PATH:
             problems[403] = spec.TLS_REQUIRED
-    if route.access is not Access.PROBE:
+    if operation.access is not Access.PROBE:
         problems |= {
             401: "the request has no bearer token",
             403: "the token is invalid, the agent has no token configured, a header such as `Host` or `Origin` is not "
             f"allowed, or {spec.TLS_REQUIRED}",
         }
-    if route.access not in (Access.PROBE, Access.METRICS):
+    if operation.access not in (Access.PROBE, Access.METRICS):
         problems[503] = "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry"
-    if route.access in (Access.WRITE, Access.ADMINISTER):
+    if operation.access in (Access.WRITE, Access.ADMINISTER):
         problems |= {
             429: spec.OVERLOADED,
             504: "it is unknown whether the request took effect, for example because it timed out",
@@ -100,10 +132,14 @@ _PROBLEM: Json = {
     "description": "Problem details (RFC 9457)",
     "type": "object",
     "properties": {
-        "type": {"type": "string", "pattern": "^urn:raftq:problem:[a-z-]+$"},
-        "title": {"type": "string"},
-        "status": {"type": "integer"},
-        "detail": {"type": "string"},
+        "type": {
+            "type": "string",
+            "pattern": "^urn:raftq:problem:[a-z-]+$",
+            "description": "kind of error, for programs to compare",
+        },
+        "title": {"type": "string", "description": "short summary of the kind of error"},
+        "status": {"type": "integer", "description": "HTTP status of the response"},
+        "detail": {"type": "string", "description": "explanation of the error for people"},
         "earlier_type": {
             "type": "string",
             "description": "Deprecated: the value that `type` had for this error in the first 0.1.0 release",

@@ -284,7 +284,8 @@ class HttpApi:
     @route("GET /v1/openapi.json", Access.READ, spec.response({"type": "object"}))
     async def _get_openapi(self, request: web.BaseRequest) -> web.StreamResponse:
         """Get the OpenAPI description of this API."""
-        describe = partial(openapi.document, self.routes, version=self._version, needs_token=self.auth.needs_token)
+        routes = [(each.method, each.path) for each in self.routes]
+        describe = partial(openapi.document, routes, version=self._version, needs_token=self.auth.needs_token)
         return json_response(await asyncio.to_thread(describe))
 
     def _all_problems(self) -> Mapping[str, int]:

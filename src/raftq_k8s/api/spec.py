@@ -5,6 +5,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
+from raftq_k8s.api.auth import Access
 from raftq_k8s.state.key_limit import MAX_KEY_BYTES
 
 Json: TypeAlias = dict[str, Any]
@@ -13,6 +14,7 @@ Schema: TypeAlias = Json | type[msgspec.Struct]
 
 class Operation(NamedTuple):
     summary: str
+    access: Access
     responses: Mapping[int, Json]
     problems: Mapping[int, str]
     """Descriptions of error responses, by status code. They add to or override those that all routes share."""
@@ -33,11 +35,18 @@ def response(
     return {status: described | {"headers": named} if named else described}
 
 
-def fields(**members: Schema) -> Json:
-    return {"type": "object", "properties": members, "required": list(members)}
+def properties(**members: tuple[Json, str]) -> Json:
+    """Describe an object that has no struct. Each argument is an optional field, with its schema and description."""
+    described = {name: schema | {"description": meaning} for name, (schema, meaning) in members.items()}
+    return {"type": "object", "properties": described}
 
 
-def only_fields(**members: Schema) -> Json:
+def fields(**members: tuple[Json, str]) -> Json:
+    """Describe an object in which all of these fields are required."""
+    return properties(**members) | {"required": list(members)}
+
+
+def only_fields(**members: tuple[Json, str]) -> Json:
     return fields(**members) | {"additionalProperties": False}
 
 
@@ -61,6 +70,7 @@ ANY: Json = {}
 TEXT: Json = {"type": "string"}
 NUMBER: Json = {"type": "integer", "minimum": 0, "maximum": (1 << 63) - 1}
 TEXT_OR_NULL: Json = {"type": ["string", "null"]}
+REVISION = NUMBER, "Revision of this write, which is its index in the Raft log."
 KEY: Json = {"type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES}
 STORED_KEY: Json = {"type": "string", "minLength": 1}
 """A key that an earlier release has stored may exceed the limit."""

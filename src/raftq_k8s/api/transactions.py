@@ -105,30 +105,31 @@ class DocumentWriter:
         return self._leader_header
 
 
+_CONDITION = spec.properties(
+    key=(spec.STORED_KEY, "Key to check. Without it, `revision` refers to the whole document."),
+    revision=(spec.NUMBER, "Required revision. For a key, 0 requires that the key does not exist."),
+    exists=({"type": "boolean"}, "Whether the key must exist or must not exist."),
+) | {"oneOf": [{"required": ["revision"]}, {"required": ["key", "exists"]}], "additionalProperties": False}
+_OPERATIONS = [
+    spec.only_fields(put=(spec.KEY, "Key to set."), value=(spec.ANY, "New value of the key.")),
+    spec.only_fields(delete=(spec.STORED_KEY, "Key to delete.")),
+    spec.only_fields(patch=(spec.ANY, "JSON Merge Patch (RFC 7396) to apply to the document.")),
+    spec.only_fields(replace=(spec.ANY, "New document.")),
+]
 _TRANSACTION: spec.Json = {
     "type": "object",
     "properties": {
         "if": {
+            "description": "Conditions that must all hold. Otherwise, nothing changes.",
             "type": "array",
             "maxItems": MAX_TRANSACTION_SIZE,
-            "items": {
-                "type": "object",
-                "properties": {"key": spec.STORED_KEY, "revision": spec.NUMBER, "exists": {"type": "boolean"}},
-                "oneOf": [{"required": ["revision"]}, {"required": ["key", "exists"]}],
-                "additionalProperties": False,
-            },
+            "items": _CONDITION,
         },
         "do": {
+            "description": "Operations to apply atomically and in order.",
             "type": "array",
             "maxItems": MAX_TRANSACTION_SIZE,
-            "items": {
-                "oneOf": [
-                    spec.only_fields(put=spec.KEY, value=spec.ANY),
-                    spec.only_fields(delete=spec.STORED_KEY),
-                    spec.only_fields(patch=spec.ANY),
-                    spec.only_fields(replace=spec.ANY),
-                ]
-            },
+            "items": {"oneOf": _OPERATIONS},
         },
     },
     "required": ["do"],
@@ -147,7 +148,15 @@ class TransactionApi:
     @route(
         "POST /v1/transactions",
         Access.WRITE,
-        spec.response(spec.fields(revision=spec.NUMBER, existed={"type": "array", "items": {"type": "boolean"}}))
+        spec.response(
+            spec.fields(
+                revision=spec.REVISION,
+                existed=(
+                    {"type": "array", "items": {"type": "boolean"}},
+                    "For each operation, whether its key existed before. Always true for `patch` and `replace`.",
+                ),
+            )
+        )
         | spec.REDIRECTED,
         spec.WRITE_PROBLEMS
         | spec.INVALID_WRITE
@@ -168,7 +177,11 @@ class TransactionApi:
         "POST /v1/sessions",
         Access.WRITE,
         spec.response(
-            spec.fields(session=spec.NUMBER, idle_ms=spec.NUMBER, window=spec.NUMBER),
+            spec.fields(
+                session=(spec.NUMBER, "ID of the session, for the header `Idempotency-Key`."),
+                idle_ms=(spec.NUMBER, "Milliseconds without use after which the session expires."),
+                window=(spec.NUMBER, "Number of recent sequence numbers whose writes can be retried."),
+            ),
             Location="path of the new session",
             status=201,
         )

@@ -41,7 +41,7 @@ class UploadApi:
     @route(
         "POST /v1/upload",
         Access.WRITE,
-        spec.response(spec.fields(revision=spec.NUMBER)) | spec.REDIRECTED,
+        spec.response(spec.fields(revision=spec.REVISION)) | spec.REDIRECTED,
         spec.WRITE_PROBLEMS
         | spec.INVALID_WRITE
         | {409: "the session has expired or was closed, or the cluster does not support uploads yet"},
@@ -69,7 +69,7 @@ class UploadApi:
     @route(
         "PUT /v1/upload",
         Access.WRITE,
-        spec.response(spec.fields(revision=spec.NUMBER)) | spec.REDIRECTED,
+        spec.response(spec.fields(revision=spec.REVISION)) | spec.REDIRECTED,
         spec.WRITE_PROBLEMS
         | spec.INVALID_WRITE
         | {

@@ -34,6 +34,7 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     namespace: str
     """Kubernetes namespace of the candidates. Empty for singletons outside Kubernetes."""
     name: str
+    """Name of the election."""
     holder: str | None
     """Pod or machine that was most recently allowed to start the program. `None` if the election has no holder."""
     runs: bool
@@ -91,6 +92,7 @@ class ElectionStatus(msgspec.Struct, frozen=True):
 
 class ElectionList(msgspec.Struct, frozen=True):
     elections: tuple[ElectionStatus, ...]
+    """The election of each singleton."""
 
 
 def full_name(namespace: str, name: str) -> str:

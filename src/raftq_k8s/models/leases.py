@@ -9,6 +9,7 @@ class HolderEnd(msgspec.Struct, frozen=True):
     """What happened to a Kubernetes Lease after its holder exited or stopped renewing it."""
 
     result: Literal["released", "ran-out"]
+    """`released` if an agent released the Lease, or `ran-out` if the Lease expired."""
     at: str
     """The time at which the agent released the Lease or noticed that it had expired, in RFC 3339 format."""
     why: str
@@ -19,7 +20,9 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     """The status of a Kubernetes Lease, as seen by the agent that responds."""
 
     namespace: str
+    """The Kubernetes namespace of the Lease."""
     name: str
+    """The name of the Lease."""
     holder: str | None
     """The identity of the Lease's current holder. `None` if the Lease is free, has expired or has not been found."""
     since: str | None
@@ -32,6 +35,7 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     An agent counts only while it is the Raft leader.
     """
     last: HolderEnd | None
+    """The most recent time that a holder stopped without releasing the Lease. Only the Raft leader knows this."""
     problem: str | None
     """Why the agents cannot release the Lease and, where possible, how to fix it. `None` if no problem is known."""
     advice: str | None = None
@@ -44,3 +48,4 @@ class LeaseStatus(msgspec.Struct, frozen=True):
 
 class LeaseList(msgspec.Struct, frozen=True):
     leases: tuple[LeaseStatus, ...]
+    """The Kubernetes Leases that the agents monitor."""

@@ -21,6 +21,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The status of one node at a single point in time."""
 
     member: MemberId
+    """Name of this member."""
     cluster: ClusterId | None = None
     """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
@@ -30,6 +31,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     role: RaftRole = RaftRole.FOLLOWER
     """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
     term: Term = NO_TERM
+    """Current Raft term of this member."""
     leader: MemberId | None = None
     """Name of the leader. `None` if this member knows no leader."""
     established: bool = False
@@ -51,10 +53,13 @@ class NodeStatus(msgspec.Struct, frozen=True):
     lease_left_ms: Milliseconds = 0.0
     """Milliseconds until the leader lease expires. 0 if this member holds no leader lease."""
     commit_index: Index = NO_INDEX
+    """Index of the last log entry that this member knows to be committed."""
     applied_index: Index = NO_INDEX
+    """Index of the last log entry that this member has applied to its copy of the data."""
     last_index: Index = NO_INDEX
     """Index of the last log entry, committed or not."""
     voters: tuple[MemberId, ...] = ()
+    """Names of the voting members."""
     learners: tuple[MemberId, ...] = ()
     """Non-voting members."""
     connected: tuple[MemberId, ...] = ()
@@ -138,7 +143,9 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     from_: MemberId | None
     """Previous leader. `None` if this process has not seen one."""
     to: MemberId
+    """New leader."""
     term: Term
+    """Term in which the new leader was elected."""
     reason: str
     """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
     `connection-lost`: the connection to the previous leader broke. `silent`: this member stopped receiving messages

@@ -7,7 +7,9 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     """The status of a leader Service, as seen by the agent that responds."""
 
     namespace: str
+    """The Kubernetes namespace of the leader Service."""
     name: str
+    """The name of the leader Service."""
     source: str
     """The name of the Service from whose pods the active pod is chosen."""
     leader: str | None
@@ -35,5 +37,6 @@ class ServiceStatus(msgspec.Struct, frozen=True):
 
 class ServiceList(msgspec.Struct, frozen=True):
     services: tuple[ServiceStatus, ...]
+    """The leader Services."""
     problems: dict[str, str]
     """An error message for each namespace that the agent cannot read."""

@@ -43,7 +43,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """
 
     name: MemberId
+    """Name of the member."""
     incarnation: Incarnation
+    """Random ID of the member's volume. It changes if the volume is replaced or emptied."""
     kind: str
     """Kind of member: `voter` or `learner`."""
     connected: bool

@@ -6,6 +6,7 @@ import re
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 import schemathesis
@@ -143,6 +144,33 @@ async def test_every_route_is_documented(http: ClientSession, api: HttpApi) -> N
         body = await response.json()
     named = {(method.upper(), path) for path, methods in body["paths"].items() for method in methods}
     assert named == {(route.method, route.path) for route in api.routes} == set(OPERATIONS)
+
+
+def _fields(part: Any, place: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the place and schema of each field. Later parts of an `allOf` only constrain the fields of the first."""
+    if isinstance(part, dict):
+        if not re.search(r"/allOf/[1-9]$", place):
+            yield from ((f"{place}/{name}", field) for name, field in part.get("properties", {}).items())
+        for name, inner in part.items():
+            yield from _fields(inner, f"{place}/{name}")
+    elif isinstance(part, list):
+        for number, inner in enumerate(part):
+            yield from _fields(inner, f"{place}/{number}")
+
+
+async def test_every_field_has_a_description(http: ClientSession) -> None:
+    async with http.get("/v1/openapi.json") as response:
+        fields = dict(_fields(await response.json(), ""))
+    missing = [place for place, field in fields.items() if not field.get("description")]
+    assert missing == [], "write a docstring below each of these fields"
+    assert [place for place, field in fields.items() if "`None`" in field["description"]] == []
+    assert fields["/components/schemas/Failover/from"]["description"].startswith("Previous leader.")
+
+
+async def test_status_has_exactly_the_described_fields(http: ClientSession) -> None:
+    async with http.get("/v1/openapi.json") as described, http.get("/v1/status") as status:
+        schema = (await described.json())["components"]["schemas"]["StatusReport"]
+        assert (await status.json()).keys() == schema["properties"].keys()
 
 
 async def test_document_is_made_beside_the_event_loop(http: ClientSession, monkeypatch: pytest.MonkeyPatch) -> None:

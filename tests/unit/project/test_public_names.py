@@ -18,7 +18,7 @@ TAUGHT = [
     path
     for folder in ("docs", "examples")
     for path in sorted((ROOT / folder).rglob("*"))
-    if path.suffix in (".md", ".py") and path != ROOT / "docs" / "generate.py"
+    if path.suffix in (".md", ".py") and path not in (ROOT / "docs").glob("*.py")
 ]
 SOURCES = "\n".join(path.read_text() for path in sorted((ROOT / "src").rglob("*.py")))
 

@@ -1,5 +1,6 @@
 """The documentation site builds without a warning, and works without a network."""
 
+import json
 import os
 import re
 import sys
@@ -28,3 +29,6 @@ def test_site_has_no_broken_link_renders_callouts_and_loads_nothing_from_elsewhe
     assert 'class="admonition warning"' in pages[Path("quick-start.html")]
     assert {page for page, text in pages.items() if "[!WARNING]" in text} == {Path("style.html")}  # in its example
     assert {(page, url) for page, text in pages.items() for url in _LOADED.findall(text)} == set()
+    api = json.loads((tmp_path / "openapi.json").read_text())
+    assert {"/v1/status", "/v1/elections"} <= api["paths"].keys()
+    assert api["components"]["schemas"]["LeaderStatus"]["properties"]["term"]["description"]

@@ -182,10 +182,13 @@ class ApplicationReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Request body of `PUT /v1/application`, in which a program reports its state. Omitted fields are not changed."""
 
     state: Literal["promoted", "stopped"] | None = None
+    """`promoted` if the application now serves as the leader, or `stopped` if it no longer does."""
     term: Term | None = None
     """Term to which the reported `state` refers."""
     healthy: bool | None = None
+    """Whether the application considers itself healthy."""
     reason: str = ""
+    """Why the application is unhealthy. The agent logs this text."""
 
 
 class ReportRejected(Exception):

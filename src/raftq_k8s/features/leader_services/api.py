@@ -42,7 +42,7 @@ class ServiceApi:
     @route(
         "POST /v1/services/{name}/move",
         Access.ADMINISTER,
-        spec.response(spec.fields(leader=spec.TEXT)) | spec.REDIRECTED,
+        spec.response(spec.fields(leader=(spec.TEXT, "The name of the new active pod."))) | spec.REDIRECTED,
         {404: "the leader Service does not exist", **spec.REFUSED},
         (_SERVICE,),
         spec.body(MoveRequest, required=False),

@@ -31,7 +31,9 @@ _T = TypeVar("_T", ElectionStatus, ServiceStatus)
 
 class Workloads(msgspec.Struct, frozen=True):
     elections: tuple[ElectionStatus, ...]
+    """The election of each singleton."""
     services: tuple[ServiceStatus, ...]
+    """The leader Services."""
     problem: str | None
     """Why the singletons could not be listed, or `None` if they were listed."""
     namespaces: dict[str, str]

@@ -70,6 +70,9 @@ class CandidateLocation(msgspec.Struct, frozen=True, kw_only=True):
     used instead.
     """
     namespace: _Place = ""
+    """Namespace of the election. If the request has a service account token, the namespace in that token is used
+    instead.
+    """
 
 
 class JoinRequest(CandidateLocation, frozen=True, kw_only=True):
@@ -117,13 +120,20 @@ class JoinAnswer(msgspec.Struct, frozen=True):
 
 class RenewRequest(msgspec.Struct, frozen=True):
     token: _Token
+    """Fencing token from the response to `join`."""
     key: _Key
+    """Secret key that the candidate sent with `join`."""
     hold_ms: _Hold = 0.0
+    """Long-polling timeout in milliseconds. The agent may delay its response for up to this time, so that it can tell
+    the program to stop without waiting for the next renewal.
+    """
     namespace: _Place = ""
+    """Namespace from the response to `join`."""
 
 
 class RenewAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
+    """`host:port` of each agent whose address is known. The Raft leader, if known, comes first."""
     lease_ms: Milliseconds | None
     """Milliseconds for which the program may run. The time counts from just before the candidate sent the request. If
     `None`, the program must stop immediately.
@@ -141,6 +151,7 @@ class RenewAnswer(msgspec.Struct, frozen=True):
 
 class StopReport(CandidateLocation, frozen=True, kw_only=True):
     token: _Token
+    """Fencing token of the program that has exited."""
     key: _Key | None = None
     """Secret key of the candidate that ran the program.
 
@@ -317,7 +328,9 @@ class ElectionApi:
     @route(
         "POST /v1/elections/{name}/stopped",
         Access.CANDIDATE,
-        spec.response(spec.fields(members={"type": "array", "items": spec.TEXT})),
+        spec.response(
+            spec.fields(members=({"type": "array", "items": spec.TEXT}, "The agents' addresses, as for `join`."))
+        ),
         _CANDIDATE_PROBLEMS,
         (_ELECTION, _CLUSTER, _FAILED),
         spec.body(StopReport),
@@ -370,7 +383,7 @@ class ElectionApi:
     @route(
         "POST /v1/elections/{name}/move",
         Access.ADMINISTER,
-        spec.response(spec.fields(holder=spec.TEXT)) | spec.REDIRECTED,
+        spec.response(spec.fields(holder=(spec.TEXT, "Name of the new holder."))) | spec.REDIRECTED,
         {
             404: "the election does not exist",
             **spec.REFUSED,
@@ -400,7 +413,7 @@ class ElectionApi:
     @route(
         "POST /v1/elections/{name}/release",
         Access.ADMINISTER,
-        spec.response(spec.fields(released=spec.TEXT)) | spec.REDIRECTED,
+        spec.response(spec.fields(released=(spec.TEXT, "Name of the former holder."))) | spec.REDIRECTED,
         {404: "the election does not exist", **spec.REFUSED},
         (_ELECTION,),
         spec.body(ReleaseRequest, required=False),

@@ -48,9 +48,11 @@ class Trial(msgspec.Struct, frozen=True):
     """The record of a revision's trial."""
 
     revision: Annotated[str, msgspec.Meta(max_length=256, pattern=r"^[A-Za-z0-9_./-]*\Z")]
+    """Name of the ReplicaSet that the trial tests."""
     token: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
     """Fencing token of the revision's first run."""
     outcome: Outcome
+    """State of the trial: `running`, `failed` or `passed`."""
 
 
 Trials: TypeAlias = tuple[Trial, ...]
