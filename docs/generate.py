@@ -6,7 +6,7 @@
 - cli.md: commands;
 - wrapper.md: the options of `raftq run`, from its help text;
 - consensus.md: modules of the core, from their docstrings;
-- http.md: requests, and the fields of responses, from the docstrings of their structs;
+- http.md: requests, from the docstrings of their handlers;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
 - the chart's folder dashboards: the Grafana dashboards, from tools/grafana;
 - metrics.md: metrics, and the alerts of the chart.
@@ -15,36 +15,27 @@ With `--check`, nothing is written, and the exit code is 1 if a page is outdated
 """
 
 import ast
-import inspect
 import json
 import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import redirect_stdout
+from functools import partial
 from io import StringIO
-from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
 import yaml
 from typer.main import get_command
 
 from raftq_k8s.agent.features import METRICS, OPERATIONS
-from raftq_k8s.api.cluster import LeaderStatus, MemberReport
-from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
-from raftq_k8s.api.routing_health import HealthReport
+from raftq_k8s.api.field_docstrings import field_docstrings
 from raftq_k8s.cli.app import load_application
 from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.help_page import summary
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
-from raftq_k8s.features.application.hooks import ApplicationState
-from raftq_k8s.models.elections import ElectionStatus
-from raftq_k8s.models.leases import LeaseStatus
-from raftq_k8s.models.services import ServiceStatus
-from raftq_k8s.node.status import MemberStatus, NodeStatus
 from raftq_k8s.run import command as wrapper
 from raftq_k8s.util.run_options import RUN_OPTIONS
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
@@ -107,32 +98,23 @@ def _test_files(tests: Sequence[Path]) -> str:
     return ", ".join(f"[{file.parent.name}/{file.stem}]({file}): {tests.count(file)}" for file in dict.fromkeys(tests))
 
 
-def route_table(_: str) -> str:
-    routes = sorted(OPERATIONS, key=lambda route: (not route[1].startswith("/v1/"), route[1]))
+_FIRST_PATHS = ("/leader", "/v1/leader", "/is-leader", "/is-follower", "/v1/cluster", "/v1/status", "/v1/history")
+_OPTIONAL_PATHS = (
+    *("/v1/data", "/v1/events", "/v1/transactions", "/v1/sessions", "/v1/upload", "/v1/snapshot"),
+    *("/v1/application", "/v1/services", "/v1/leases", "/v1/elections", "/ui/workloads"),
+)
+
+
+def route_table(_: str, *, optional: bool) -> str:
+    """List the routes of the optional features, or all other routes, in the order of the prefixes above."""
+    prefixes = _OPTIONAL_PATHS if optional else (*_FIRST_PATHS, "/v1/", "/")
+
+    def place(route: tuple[str, str]) -> tuple[int, str]:
+        return next(number for number, prefix in enumerate(prefixes) if route[1].startswith(prefix)), route[1]
+
+    routes = sorted((route for route in OPERATIONS if route[1].startswith(_OPTIONAL_PATHS) == optional), key=place)
     rows = [f"| `{method} {path}` | {OPERATIONS[method, path].summary} |" for method, path in routes]
     return "\n".join(["| Request | Purpose |", "| --- | --- |", *rows]) + "\n"
-
-
-def field_table(*structs: type[msgspec.Struct]) -> Callable[[str], str]:
-    """Return a function that lists the fields of a JSON object. Fields without a docstring are omitted."""
-    rows = [f"| `{field}` | {meaning} |" for struct in structs for field, meaning in _docstrings_below(struct)]
-    return lambda _: "\n".join(["| Field | Meaning |", "| --- | --- |", *rows]) + "\n"
-
-
-def _docstrings_below(struct_or_enum: type) -> Iterator[tuple[str, str]]:
-    """Yield the name and docstring of each field or member that has a docstring."""
-    (definition,) = ast.parse(inspect.getsource(struct_or_enum)).body
-    assert isinstance(definition, ast.ClassDef)
-    for field, below in pairwise(definition.body):
-        match field, below:
-            case (
-                ast.AnnAssign(target=ast.Name(name)) | ast.Assign(targets=[ast.Name(name)]),
-                ast.Expr(ast.Constant(str(docstring))),
-            ):
-                text = " ".join(docstring.split()).removesuffix(".")
-                yield name, _escape_pipes(text.replace("`None`", "`null`"))
-            case _:
-                pass
 
 
 def metric_table(_: str) -> str:
@@ -150,7 +132,8 @@ def fault_table(_: str) -> str:
 
 
 def invariant_table(_: str) -> str:
-    rows = [f"| {Invariant[name]} | {meaning} |" for name, meaning in _docstrings_below(Invariant)]
+    meanings = field_docstrings(Invariant)
+    rows = [f"| {Invariant[name]} | {_escape_pipes(text.removesuffix('.'))} |" for name, text in meanings.items()]
     return "\n".join(["| Invariant | What is checked |", "| --- | --- |", *rows]) + "\n"
 
 
@@ -282,17 +265,8 @@ TABLES = (
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),
-    Table(HERE / "http.md", "routes", route_table),
-    Table(HERE / "http.md", "leader", field_table(LeaderStatus)),
-    Table(HERE / "http.md", "members", field_table(MemberStatus, MemberReport)),
-    Table(HERE / "http.md", "cluster", field_table(ClusterView)),
-    Table(HERE / "http.md", "cluster-members", field_table(MemberView)),
-    Table(HERE / "http.md", "health", field_table(HealthReport)),
-    Table(HERE / "http.md", "services", field_table(ServiceStatus)),
-    Table(HERE / "http.md", "leases", field_table(LeaseStatus)),
-    Table(HERE / "http.md", "elections", field_table(ElectionStatus)),
-    Table(HERE / "http.md", "application", field_table(ApplicationState)),
-    Table(HERE / "http.md", "status", field_table(NodeStatus, StatusReport)),
+    Table(HERE / "http.md", "routes", partial(route_table, optional=False)),
+    Table(HERE / "http.md", "optional-routes", partial(route_table, optional=True)),
     Table(HERE / "metrics.md", "metrics", metric_table),
     Table(HERE / "metrics.md", "alerts", alert_list),
     Table(CHART / "README.md", "values", chart_table),

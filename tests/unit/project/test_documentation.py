@@ -82,7 +82,7 @@ def test_the_page_about_http_names_every_request_and_no_other() -> None:
     page = (ROOT / "docs" / "http.md").read_text()
     modules = [path.read_text() for path in (ROOT / "src" / "raftq_k8s").rglob("*.py")]
     routes = re.findall(r'@route\(\s*"([A-Z]+) ([^"]+)"', "\n".join(modules))
-    table = " ".join(line.split("|")[1] for line in page.partition("\n## ")[0].splitlines() if line.startswith("|"))
+    table = " ".join(line.split("|")[1] for line in page.splitlines() if line.startswith("|"))
     assert {*re.findall(r"`([A-Z]+) (/[^`]*)`", table)} == {*routes}
 
 

@@ -9,6 +9,42 @@ request that names another cluster is refused.
 
 Candidates run in the applications' containers and are upgraded independently of the agents, so unknown fields in
 their requests are ignored.
+
+**Write your own wrapper.** The routes `join`, `renew` and `stopped` under `/v1/elections/{name}/` are a public
+protocol. `/v1/openapi.json` describes their fields. Send the requests to any agent. If a follower finds no leader
+within 0.5 seconds, it responds with status 503 (`not-leader`) and two fields: `members` has the addresses of all
+agents, and `leader` has the leader's address if it is known.
+
+ 1. *Join.* For each run of the program, generate a new random `key` of 16 to 64 characters. Send `join` with that `key`
+    and the lease duration in `stops_within_ms`. Without a service account token, also send the name of your pod or
+    machine in `pod`. Repeat the request until the response has a fencing token in `token`. To poll less often, set
+    `hold_ms`.
+ 2. *Renew.* Send `renew` with your `key`, and the `token` and `namespace` from the response to `join`. Start the
+    program only after the first successful renewal, and then keep renewing at intervals of 10% of the lease. The
+    program may run for `lease_ms` milliseconds, counted from just before you sent the request. If `lease_ms` is `null`,
+    stop the program immediately. If `stop` is true, shut the program down, because another candidate is to take over.
+ 3. *Report the exit.* When all processes of the program have exited, send `stopped` with `token`, `namespace` and
+    `key`. Repeat the request until the status is 200.
+
+*Container restarts.* If a restart of your container always kills all processes of your program, also send `container`
+with `join`. The response may then have `previous` instead of `token`. That is the fencing token of the program that ran
+before the restart. Report that program's exit: send `stopped` with `previous` as its `token`, with your `container`,
+and without a `key`. Then join again.
+
+*Authentication.* `renew` and `stopped` are authenticated by their `key`. For `join`, and for `stopped` without a `key`,
+a pod sends its projected service account token with the audience `raftq` as the bearer token. Other clients send the
+admin token if the agents have one, and otherwise the API token if the agents require it for writes.
+
+*Trials.* To take part in trials (`trials.py`), send the header `Raftq-Trials` with `join` and `renew`. Its value is a
+JSON object such as `{"trials": [], "outcome": "running"}`. `trials` is the list that you last received, and `outcome`
+is your verdict on the current run of your program: `running`, `failed` or `passed`. A new leader learns the list only
+from the wrappers, so before you start the program, store the list where it survives a restart of your container.
+Report your pod as ready once the `outcome` in a response is `passed`.
+
+*Other clusters.* Each response has the agent's cluster ID in the header `Raftq-Cluster`. Send the same header with each
+request to an address from `members`. An agent of another cluster then does nothing, and responds with status 421
+(`wrong-cluster`). Accept a new cluster ID only from the address that you were configured with. `run/agent_choice.py`
+has the complete rules.
 """
 
 import asyncio
