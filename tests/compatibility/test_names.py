@@ -6,10 +6,12 @@
 
 import asyncio
 from functools import cache
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
+from raftq_k8s import MemberId, MemoryVolume, Raftq, RaftqOptions
 from tests.support.releases import public_names
 from tests.support.releases.released_main import RELEASED
 
@@ -50,6 +52,14 @@ def test_names_of_a_released_main_still_exist(main: str) -> None:
     assert len(recorded) > 1000
     missing = [name for name in recorded if name not in not_kept() and not exists(name)]
     assert missing == [], f"keep these names beside the new ones, or say in {NOT_KEPT.name} why they were never public"
+
+
+def test_documented_names_below_the_attributes_of_a_node_still_exist() -> None:
+    """Their classes are in no `__all__`, so the recorded names lack them. See "Public names" in docs/library.md."""
+    node = Raftq(RaftqOptions(), volume=MemoryVolume(MemberId("raftq-0")))
+    methods = attrgetter("members.statuses", "members.change", "members.leave", "state.changes.since")(node)
+    assert all(map(callable, methods))
+    assert node.state.document.revision == 0
 
 
 def test_each_name_that_is_not_kept_has_a_reason_and_is_missing() -> None:

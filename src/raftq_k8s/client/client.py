@@ -66,6 +66,12 @@ class Client(WriteMethods):
 
     Each request, including its retries, is limited to `timeout_s` seconds, and raises `ClientError` if it fails.
     Watches, snapshot downloads, `lead` and calls that send several requests, such as an upload, can run for longer.
+
+    `drain`, `recover` and `join` act on the first address in `servers`. For those methods, pass the address of one
+    agent, not of a Service.
+
+    A value to write is anything that JSON can represent, so NaN and infinity raise `ValueError`. To write JSON text
+    unchanged, pass `msgspec.Raw(text)`. The attribute `text` of a result is the JSON exactly as it was stored.
     """
 
     def __init__(
@@ -82,9 +88,11 @@ class Client(WriteMethods):
         """Create a client for `servers`, which are tried in the given order.
 
         Each server is the `http://HOST:PORT` or `https://HOST:PORT` address of a member or of the members' Service.
+        The client sends leader-only requests to the leader.
 
-        `token` is the bearer token, or the `Path` of a file that contains it. `resolver` finds the addresses of the
-        servers, by default from DNS.
+        `token` is the API token or the admin token, or the `Path` of a file that contains it. The file is read again
+        when it changes. `timeout_s` limits each request, including its retries. `resolver` is an aiohttp resolver that
+        finds the addresses of the servers, by default from DNS.
 
         With https, certificates must be signed by a CA in the file `ca_file`, which is reloaded when it changes, or in
         the text `ca_pem`. By default, the system's CAs are trusted. A certificate must contain `server_name`, which
@@ -316,6 +324,10 @@ class Client(WriteMethods):
     ) -> _T:
         """Run the coroutine function `work(token)` while this call holds `election`, and otherwise wait as a standby.
 
+        The name `election` is local to the pod's namespace. It has at most 253 letters, digits, dots, dashes and
+        underscores, and starts and ends with a letter or digit. `work` runs in a new task each time the call becomes
+        the holder. To pass further arguments to it, use a lambda or `functools.partial`.
+
         Two runs of `work` never overlap, provided that `work` ends promptly when cancelled and that its process keeps
         running. There is no watchdog. With a blocked event loop, a paused process or an ignored cancellation, `work`
         can outlive the lease, which is logged as an error. A thread or task that `work` leaves behind is not watched at
@@ -332,9 +344,9 @@ class Client(WriteMethods):
         cancelled when 30% of the lease is left. The call retries for as long as the agents are unreachable or refuse
         it, and logs the cause to a child of the logger `raftq_k8s.client`.
 
-        Each call is a separate candidate with its own connection, which does not use `resolver`. If
-        /var/run/secrets/raftq/token is mounted, it replaces the client's API token. The file `ca.crt` beside it is the
-        default for `ca_file`.
+        Each call is a separate candidate with its own connection and thread, to which the client's `timeout_s` and
+        `resolver` do not apply. If /var/run/secrets/raftq/token is mounted, it replaces the client's API token. The
+        file `ca.crt` beside it is the default for `ca_file`.
 
         Raises `ValueError` or `TypeError` for invalid arguments, and `TokenUnreadable` if the API token cannot be read
         at the start.

@@ -22,8 +22,11 @@ class FencingToken(int):
     def is_valid(self) -> bool:
         """Whether the lease is still valid, so that no other candidate can have started its work.
 
-        This only reads a clock, and any thread may use it. Once it is false, it stays false, and it is false in a
-        forked process. The process can be paused right after the check, so the check does not replace fencing.
+        It is true until the lease expires or the work ends. It stays true while cancelled work cleans up, so it does
+        not show that a handover has been requested. Once it is false, it stays false. It is false in a forked process.
+
+        This only reads a clock, and any thread may use it. It does not notice the pause of a virtual machine whose
+        clock is paused too. The process can be paused right after the check, so the check does not replace fencing.
         """
         return self._check()
 

@@ -60,8 +60,11 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     """Options of a `Raftq` node. All times are in milliseconds."""
 
     heartbeat: Milliseconds = 100
+    """Interval between the leader's heartbeats."""
     minimum_election_time: Milliseconds = 200
+    """Lower bound of the random election timeout."""
     maximum_election_time: Milliseconds = 800
+    """Upper bound of the random election timeout."""
     persist_agent: PersistAgent | None = None
     """Storage to use for this node's state instead of a volume. Suitable for documents of up to a few hundred
     kilobytes.
@@ -84,7 +87,7 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     """Whether `lease_read` may use the leader lease. A leader that holds the lease answers without contacting a quorum.
 
     The drawback is slower failover: a crashed leader is replaced only after an election timeout. The leader gets a
-    lease only if the option is enabled on the leader itself and on a quorum of the voters.
+    lease only if the option is enabled on the leader itself and on a quorum of the voters, so set it on all nodes.
     """
     max_message_bytes: int = 65536
     """Size limit in bytes for the messages that a node without a `transport` emits as events.

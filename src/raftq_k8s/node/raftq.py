@@ -373,8 +373,8 @@ class Raftq:
 
         If this node holds the leader lease, the call can return without contacting other members.
 
-        If this node does not hold the leader lease, this is the same as `read`. The lease is safe only if the members'
-        clocks run at nearly the same rate.
+        If this node does not hold the leader lease, this is the same as `read`. A leader holds the lease only with the
+        option `lease_reads`. The data can be stale if the members' clock rates differ by more than 10%.
         """
         timeout_s = arguments.timeout(timeout_s)
         running = self._running

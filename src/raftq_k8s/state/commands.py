@@ -62,7 +62,10 @@ class DeleteKey(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="del
 
 
 class PatchDocument(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="patch"):
-    """Apply a JSON merge patch (RFC 7396) to the whole document."""
+    """Apply a JSON merge patch (RFC 7396) to the whole document.
+
+    Values that the patch does not touch keep their exact text and their revision.
+    """
 
     patch: bytes
 
