@@ -114,7 +114,6 @@ nav:
       - CONTRIBUTING.md
       - style.md
       - tests/cluster/README.md
-      - consensus.md
       - simulator/README.md
       - decisions.md
       - releasing.md

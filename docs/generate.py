@@ -5,7 +5,6 @@
 - simulator/README.md: kinds of faults, and invariants;
 - cli.md: commands;
 - wrapper.md: the options of `raftq run`, from its help text;
-- consensus.md: modules of the core, from their docstrings;
 - http.md: requests, from the docstrings of their handlers;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
 - the chart's folder dashboards: the Grafana dashboards, from tools/grafana;
@@ -14,7 +13,6 @@
 With `--check`, nothing is written, and the exit code is 1 if a page is outdated.
 """
 
-import ast
 import json
 import re
 import sys
@@ -45,7 +43,6 @@ from tools.grafana.dashboards import DASHBOARDS, dashboard_json
 HERE = Path(__file__).parent
 TESTS = HERE.parent / "tests"
 CHART = HERE.parent / "deploy" / "helm" / "raftq"
-CORE = HERE.parent / "src" / "raftq_k8s" / "raft"
 
 
 class Table(NamedTuple):
@@ -135,15 +132,6 @@ def invariant_table(_: str) -> str:
     meanings = field_docstrings(Invariant)
     rows = [f"| {Invariant[name]} | {_escape_pipes(text.removesuffix('.'))} |" for name, text in meanings.items()]
     return "\n".join(["| Invariant | What is checked |", "| --- | --- |", *rows]) + "\n"
-
-
-def module_table(_: str) -> str:
-    """Modules of the consensus core, each with the first paragraph of its docstring."""
-    rows = []
-    for file in sorted(CORE.glob("[a-z]*.py")):
-        summary = (ast.get_docstring(ast.parse(file.read_text())) or "").partition("\n\n")[0]
-        rows.append(f"| `{file.name}` | {' '.join(summary.split()).removesuffix('.')} |")
-    return "\n".join(["| Module | Subject |", "| --- | --- |", *rows]) + "\n"
 
 
 _EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
@@ -261,7 +249,6 @@ TABLES = (
     Table(HERE / "configuration.md", "settings", settings_table),
     Table(HERE / "cli.md", "commands", command_table),
     Table(HERE / "wrapper.md", "options", wrapper_table),
-    Table(HERE / "consensus.md", "modules", module_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),

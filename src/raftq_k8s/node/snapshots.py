@@ -15,8 +15,10 @@ uses that space in the meantime, the snapshot is abandoned and the log is kept.
 
 Only a new snapshot allows old data to be deleted, so clients must not use up the space that it needs. The disk
 therefore counts as full while that space is still free, and the leader may then reject writes. Deleting keys resolves
-this, because it makes the next snapshot smaller. A snapshot is also due as soon as it would free enough space. That
-threshold is lower while space is scarce.
+this, because it makes the next snapshot smaller. A snapshot is also due as soon as it would free at least
+`after_bytes` and at least its own size. That threshold is lower while space is scarce.
+
+After a snapshot, the log entries that it covers are deleted, except for `RaftConfig.entries_kept_behind_snapshot`.
 
 **Restoring.** The state is restored at startup, and after a snapshot has arrived from the leader. It is read from the
 volume in chunks, and replaces the old state in one step. Committed entries and reads wait meanwhile.

@@ -18,6 +18,7 @@ every entry point first checks the deadlines that have passed.
 | `handshake` | which processes a member talks to |
 | `other_clusters` | no election while the peers belong to two conflicting clusters |
 | `bootstrap` | first configuration of a cluster; recovery |
+| `config` | timing and limits; clusters whose members run different versions |
 | `quorum`, `log`, `progress` | counting; entries; state of roles and peers |
 | `state`, `output`, `persistence` | shared state; what the caller has to do; what storage holds |
 """

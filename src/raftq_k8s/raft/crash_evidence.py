@@ -13,7 +13,7 @@ module decides which vote refusal periods the evidence cancels:
 - Evidence can be false, because a firewall or a restarted service mesh proxy also refuses connections. If this voter
   hears from the process again, it counts the false evidence, and ignores evidence about that process from then on.
   False evidence at a minority of the voters elects nobody, because the others refuse their votes. At a majority, it
-  costs one election.
+  costs one election, and the old leader may consider itself the leader for up to one more vote refusal period.
 
 Only the leader lease depends on refusal periods for its safety. Votes, commits, linearizable reads, sessions, the
 application lease and the label protocol do not.

@@ -6,6 +6,8 @@ configuration requires both majorities (§4.3). Neither argument holds for confi
 no change is proposed while another is uncommitted. Nor is a change proposed before an entry of the leader's own term is
 committed, because until then a rival could commit a different change (Ongaro's correction of 2015).
 
+**Availability.** The leader changes the voters only if enough of the resulting voters are available to form a quorum.
+
 **Leases, reads and transfers during a change.** They count quorums in the new configuration, while a rival may campaign
 with the previous one. As the two are one change apart, their majorities still share a voter. With an even older
 configuration a rival cannot win: the change after it is committed, so every majority has a voter with a longer log.
@@ -17,7 +19,8 @@ only the new voters.
 **Removed members** learn of their removal from the log entry (best effort), or when their next handshake is rejected. A
 removed leader keeps leading, without counting itself, until the change is committed (§4.2.2), and then tells another
 voter to campaign immediately. A removed voter may still campaign until it knows that the change is committed, because
-it may be the only member that has the entry (figure 4.6).
+it may be the only member that has the entry (figure 4.6). A removed member can rejoin only as a new incarnation, with
+an empty volume.
 """
 
 from raftq_k8s.raft import membership, replication, transfer

@@ -3,6 +3,9 @@
 Each append identifies the entry before its first one, and a follower accepts the append only if that entry matches. So
 two logs that match at one position match up to it. A rejection carries a hint that lets both sides skip a whole term.
 
+An entry is committed when a quorum has it on stable storage. An entry from an earlier term is committed only together
+with an entry from the leader's own term.
+
 At least once per heartbeat interval, the leader sends a *round*: an append to every peer, empty if there is nothing to
 send. The response renews the leader lease, and a rejection reveals lost messages. A follower answers immediately, even
 while its disk is busy, and acknowledges only what is synced.

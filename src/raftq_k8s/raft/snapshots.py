@@ -7,9 +7,9 @@ the first successful one shows that the peer has everything the snapshot covers.
 
 **Resuming.** Each response reports how many bytes the peer has on stable storage, and the leader continues from there.
 So chunks may be lost, duplicated or late. A chunk that is not answered within the vote refusal period is sent again, if
-the peer has acknowledged a later round. A new leader with the same snapshot continues the transfer, because replicas at
-the same index produce the same bytes. If the snapshot was replaced on the leader's volume, the transfer restarts with
-the new one.
+the peer has acknowledged a later round. A new leader with the same snapshot continues the transfer, because members
+that run the same version of raftq produce the same bytes at the same index. If the snapshot was replaced on the
+leader's volume, the transfer restarts with the new one.
 
 **Installing.** A snapshot covers only committed entries. A follower whose log already has the snapshot's last entry
 only advances its commit index. Otherwise its log conflicts with the snapshot or is shorter, and is replaced as a whole.
