@@ -2,7 +2,8 @@
 
 That client (`run/agents.py`) has the failover rules on which an election's safety depends, and needs no DNS while it
 holds a lease. Its calls block, so they run in a thread. The thread only carries out single requests. The event loop
-decides on each of them, so a process whose loop hangs stops renewing its lease and is replaced.
+decides on each of them, so a process whose loop hangs stops renewing its lease and is replaced. The price is that a
+call that blocks the event loop for several seconds can cost the lease.
 """
 
 import asyncio

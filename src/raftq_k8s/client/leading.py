@@ -6,7 +6,8 @@
 
 The agents treat a second candidate with the same `container` as proof that the first one has exited. That is not true
 of two workers in one container, so every candidate sends its own value. The value begins with the pod's UID, by which a
-leader Service finds the pod. It is empty if the candidate's token names no pod.
+leader Service finds the pod. It is empty if the candidate's token names no pod. The price is that a standby always
+waits for the lease to expire after a crash.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """Watches one Kubernetes object by its name, with plain list and watch requests.
 
 Unlike `namespace_watch.py`, such a watch needs no thread, so an agent can have a hundred of them. All requests select
-the object by its name, which also works under a Role that is limited with `resourceNames`.
+the object by its name, which also works under a Role that is limited with `resourceNames`. kopf would need a
+thread and an event loop for each object, because a kopf operator has only one selector for each kind of object.
 
  1. *List, then watch.* When a watch ends, the next one resumes from the last event, even after an outage or a response
     with status 401, 403, 429 or 503. No event is lost, so the listener gets the last state of an object that was

@@ -5,7 +5,8 @@ follows these rules:
 
  1. *Events are hints.* `enqueue` only makes the loop run the reconciler again, and several calls cause one run. The
     runtime has no cache, so a reconciler reads from the Kubernetes API whatever its decision depends on. A lost event
-    only causes a delay.
+    only causes a delay. A cache could fall behind without failing, whereas the proof that two pods never have the
+    leader label needs a recent pod list. A reconciler that remembers what it has seen must make its writes conditional.
  2. *Failures back off.* If the reconciler raises a `KubeError`, the loop logs the problem once and retries with the
     reconciler's `RetryDelays`. `enqueue` ends such a delay early.
  3. *A conflict is no failure.* A `KubeConflict` means that the reconciler decided on outdated state. It runs again

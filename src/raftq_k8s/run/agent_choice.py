@@ -10,7 +10,8 @@ therefore name their cluster in each response, and the wrapper follows these rul
  1. *`--server` defines the cluster.* Its responses are accepted whichever cluster they name, because a recovery, a
     restore and a reinstallation all create a new cluster ID.
  2. *Any other address must name the same cluster.* Otherwise its response counts as a failure, and has no other effect.
-    The request names the cluster too, so that an agent of another cluster does nothing.
+    The request names the cluster too, so that an agent of another cluster does nothing. The ID travels in an HTTP
+    header, because agents of version 0.2.0 reject unknown JSON fields.
  3. *Agents of version 0.2.0 name no cluster*, so IDs cannot always be compared during an upgrade or rollback. If either
     ID is missing, an address is accepted for 2 seconds after `--server` has listed it. While the wrapper knows no ID,
     the list of any agent that names none counts too. Other lists never count, because agents keep listing the last

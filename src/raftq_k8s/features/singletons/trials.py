@@ -16,7 +16,8 @@ the program has run healthily for a set time. Only wrappers with `--readiness-po
     Records only advance, so a leader can merge them in any order, and the Raft log needs no new format.
 
 These rules only choose among the standbys, and ask a holder to stop. They never shorten the wait for its exit, so a
-lost or forged record can cause a needless move, but never a second instance of the program.
+lost or forged record can cause a needless move, but never a second instance of the program. A lost record costs at most
+one more trial.
 """
 
 from collections.abc import Collection, Iterable

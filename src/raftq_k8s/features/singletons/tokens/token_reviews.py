@@ -4,7 +4,9 @@ A TokenReview rejects a token if its pod or ServiceAccount no longer exists, or 
 more than a minute in the past (`pkg/serviceaccount/claims.go` in Kubernetes). A pod's `deletionTimestamp` is the end of
 its grace period, so a terminating pod keeps a valid token. The API server caches an acceptance for 10 seconds.
 
- 1. *Only a rejection refuses a request.* If a review fails or is late, the token's signature is sufficient.
+ 1. *Only a rejection refuses a request.* If a review fails or is late, the token's signature is sufficient,
+    because a standby must be able to take over while the Kubernetes API is unavailable. The price is that a deleted
+    pod's token can work during such an outage.
  2. *A request rarely waits.* An acceptance is used for 60 seconds, and a request in the second half of that time
     refreshes it in the background. Without a usable result, all requests with the token share one review, and wait
     until at most 0.15 seconds after the first of them.
