@@ -136,10 +136,11 @@ def partition(first: str, second: str, one_way: bool = False, dropped: bool = Tr
     firewall.set_partitions([rule for each in rules.values() for rule in each])
 
 
+_UNDOING = component, slow_api_server, leader_election, proxy_sync, policies, node, _thaw_if_running, partition
+
+
 def heal() -> None:
     """Undo all faults, the latest first."""
-    undoing: tuple[Callable[..., None], ...]
-    undoing = component, slow_api_server, leader_election, proxy_sync, policies, node, _thaw_if_running, partition
-    by_name = {each.__name__: each for each in undoing}
+    by_name: dict[str, Any] = {each.__name__: each for each in _UNDOING}
     for name, *arguments in reversed(active().values()):
         by_name[name](*arguments)

@@ -42,7 +42,7 @@ def document(routes: Iterable[tuple[str, str]], *, version: str, needs_token: Ca
         "servers": [{"url": "/"}],
         "paths": paths,
         "components": {
-            "schemas": _schemas(list(structs.values())) | {"Problem": _PROBLEM},
+            "schemas": _schemas(list(structs.values())) | {"Problem": _PROBLEM, "NodeStatus": _NODE_STATUS},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
@@ -128,6 +128,11 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
     return problems
 
 
+_NODE_STATUS: Json = {
+    "$ref": "#/components/schemas/StatusReport",
+    "description": "Deprecated: the earlier name of `StatusReport`",
+    "deprecated": True,
+}
 _PROBLEM: Json = {
     "description": "Problem details (RFC 9457)",
     "type": "object",
