@@ -77,6 +77,7 @@ nav:
       - python-election.md
       - leader-services.md
       - leases.md
+      - security-optional.md
       - data.md
       - backup.md
       - operate-optional.md
