@@ -61,9 +61,9 @@ def test_lines_have_at_most_120_columns(page: Path) -> None:
 
 
 def test_every_make_target_that_the_pages_name_is_there() -> None:
-    targets = set(re.findall(r"^([a-z0-9]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    named = {name for page in PAGES for name in re.findall(r"(?:^|`)make ([a-z0-9]+)", page.read_text(), re.MULTILINE)}
-    assert named <= targets
+    targets = set(re.findall(r"^([a-z0-9-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    named = {name for page in PAGES for name in re.findall(r"(?:^|`)make ([a-z0-9-]+)", page.read_text(), re.MULTILINE)}
+    assert named - {"soak-"} <= targets  # `make soak-…` stands for several
 
 
 UNPUBLISHED = re.compile(r"ghcr\.io|oci://|\bOWNER\b|krew install|\b(?:pipx?|uv \w+) install\W+raftq")
@@ -103,6 +103,6 @@ def test_every_exception_is_needed() -> None:
 
 
 def test_what_needs_a_cluster_says_so() -> None:
-    needs = re.compile(r"\b(kubectl|helm|kind|docker)\b|--service ")
+    needs = re.compile(r"\b(kubectl|helm|kind|docker|cluster-up)\b|--service ")
     blocks = [block for block in command_blocks() if any(block.matches(place) for place in NEED_A_CLUSTER)]
     assert [block for block in blocks if not needs.search(block.commands)] == []
