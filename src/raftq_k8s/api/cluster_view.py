@@ -6,13 +6,14 @@ addresses that it knows from Raft. `GET /v1/cluster`, the web UI and the CLI all
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
+from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
@@ -220,6 +221,14 @@ class ClusterView(msgspec.Struct, frozen=True):
     """Reasons why traffic does not reach a healthy application on the leader."""
     label_holder: MemberId | None = None
     """While there is no leader, the former leader whose pod keeps the leader label and the traffic."""
+    leader_endpoints: tuple[str, ...] | None = None
+    """Names of the Ready pods with the leader label. `None` outside of Kubernetes, or if no agent can read the pods."""
+    outage: Outage | None = None
+    """For how long `leader_endpoints` has been empty, according to the agent that has observed that for longest."""
+
+
+_FRESH_S: Final = 2.0
+"""Maximum age, in seconds, of a report whose outage counts. An older report may be about an outage that has ended."""
 
 
 def summarize(
@@ -271,7 +280,14 @@ def summarize(
         failovers=failovers,
         routing_problems=tuple(find_routing_problems(leader, leader_health, endpoints)),
         label_holder=None if leader else next(holders, None),
+        leader_endpoints=endpoints,
+        outage=_longest_outage(current.values(), now) if endpoints == () else None,
     )
+
+
+def _longest_outage(answers: Iterable[Answer], now: float) -> Outage | None:
+    outages = (each.status.health.outage for each in answers if now - each.at <= _FRESH_S)
+    return max(filter(None, outages), key=lambda outage: outage.duration_s, default=None)
 
 
 def _summarize_member(

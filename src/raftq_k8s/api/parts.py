@@ -66,4 +66,5 @@ class AgentParts(NamedTuple):
             application_healthy=None if self.health_watch is None else self.health_watch.is_healthy,
             leader_endpoints=None if readiness is None else readiness.ready_leaders(),
             handover_blocked=blocked,
+            outage=None if readiness is None else readiness.outage(),
         )

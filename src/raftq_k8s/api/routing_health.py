@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.raft.types import MemberId
 
@@ -37,6 +38,8 @@ class HealthReport(msgspec.Struct, frozen=True):
     """Why this agent remains the leader although it should hand over. `None` if no handover is blocked. The reasons are
     `disabled`, `paused`, `starting`, `no-successor`, `back-off`, `api-unavailable` and `transfer-failed`.
     """
+    outage: Outage | None = None
+    """For how long `leader_endpoints` has been empty. `None` if it is not empty, or is unknown."""
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
+from raftq_k8s.controllers.outages import Outage, OutageTimer
 from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
 from raftq_k8s.handover.transfer_target import READY, UNSELECTED, PodHealth
 from raftq_k8s.kube.client import KubeClient
@@ -74,6 +75,7 @@ class PodReadiness(Reconciler):
         super().__init__(log, _RETRY_DELAYS)
         self._clock = clock
         self._contact = ApiContact()
+        self._outages = OutageTimer()
         self._client = client
         self._pod_set = pod_set
         self._read: dict[MemberId, ObservedPod] = {}
@@ -99,6 +101,7 @@ class PodReadiness(Reconciler):
         has_owner = [pod.has_owner for pod in self._pods.values() if pod.metadata.ours]
         few_lack_one = 0 < has_owner.count(False) < has_owner.count(True)
         self._few_unowned_since = min(self._few_unowned_since, self._clock()) if few_lack_one else math.inf
+        self._outages.observe(self.ready_leaders(), self._clock())
         for listener in self._listeners:
             listener()
 
@@ -145,6 +148,10 @@ class PodReadiness(Reconciler):
         ready = (name for name, pod in self._pods.items() if pod.metadata.role == LEADER and pod.health.ready)
         return tuple(sorted(ready)) if self._pods and not self.has_lost_api else None
 
+    def outage(self) -> Outage | None:
+        """Return for how long `ready_leaders` has been empty, or `None` if it is not empty or is unknown."""
+        return None if self.has_lost_api else self._outages.current(self._clock())
+
     def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
         """Update the stored state of a pod from a watch event."""
         name = pod.metadata.name
@@ -188,6 +195,7 @@ class PodReadiness(Reconciler):
 
     def _forget_stale_pods(self) -> None:
         if self.has_lost_api:
+            self._outages.observe(None, self._clock())
             self._pods = {name: pod for name, pod in self._pods.items() if name in self._changed}
 
     async def test_contact(self) -> None:

@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
+from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService
@@ -296,6 +297,9 @@ class FakePodReadiness:
 
     def ready_leaders(self) -> tuple[MemberId, ...] | None:
         return self.endpoints
+
+    def outage(self) -> Outage | None:
+        return Outage(3.0, at_least=False) if self.endpoints == () else None
 
 
 class FakeKubeClient:

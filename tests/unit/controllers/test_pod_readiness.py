@@ -7,6 +7,7 @@ import pytest
 
 from raftq_k8s.controllers import pod_readiness
 from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
 from raftq_k8s.handover.transfer_target import READY, UNSELECTED
 from raftq_k8s.kube import go_json
@@ -186,3 +187,19 @@ async def test_pod_that_its_statefulset_has_released_is_not_selected_unless_most
     assert readiness.health("raftq-0") == READY, "a new StatefulSet has replaced only raftq-2 so far"
     set_owner("raftq-1", True)
     assert readiness.health("raftq-0") == READY, "it is about to be adopted too"
+
+
+async def test_outage_goes_on_while_the_label_moves_between_unready_pods(api, readiness, clock):
+    await readiness.refresh()
+    assert readiness.outage() is None
+    for name in ("raftq-0", "raftq-1"):
+        api.set_ready(name, False)
+    await readiness.refresh()
+    for name, role in (("raftq-0", "follower"), ("raftq-1", "leader")):
+        clock.now += 10
+        api.touch(name, labels={"role": role})
+        readiness.pod_changed(watched(api, name), deleted=False)
+    assert readiness.outage() == Outage(20, at_least=False)
+    api.set_ready("raftq-1", True)
+    await readiness.refresh()
+    assert readiness.outage() is None

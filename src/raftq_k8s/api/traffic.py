@@ -1,0 +1,131 @@
+"""Decides whether traffic reaches a working leader. `raftq status`, `raftq doctor` and the web UI begin with this.
+
+"Traffic" is that of a Service that selects the leader label: it goes to the Ready pods with that label. The verdict
+rests on what the agents see of the pods. It cannot show a mistake in a Service, such as a wrong selector or port.
+"""
+
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+
+import msgspec
+
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, NO_ENDPOINT, POD_NOT_READY
+from raftq_k8s.controllers.outages import Outage
+
+
+class TrafficState(StrEnum):
+    OK = "ok"
+    """Traffic reaches the leader, and only the leader."""
+    IMPAIRED = "impaired"
+    """Traffic reaches a pod that is not the leader, or a leader whose application fails its health check."""
+    DOWN = "down"
+    """Traffic reaches no leader."""
+    UNKNOWN = "unknown"
+    """The agents cannot tell, for example because they cannot read the pods."""
+    UNLABELLED = "unlabelled"
+    """There is a leader, and raftq labels no pods, as outside of Kubernetes. Nothing is known to be wrong."""
+
+
+class TrafficVerdict(msgspec.Struct, frozen=True):
+    state: TrafficState
+    headline: str
+    """For example, `Traffic reaches the leader web-0` or `Traffic reaches no leader`."""
+    cause: str | None = None
+    """What is wrong or unknown, as a clause such as `no pod is ready`."""
+    outage: Outage | None = None
+    """For how long the state has been `DOWN`. `None` in other states, and if the agents are too old to report it."""
+
+    def sentence(self, format_seconds: Callable[[float], str]) -> str:
+        """Return the whole verdict without a full stop, as in `Traffic reaches no leader for 45 s: no pod is ready`."""
+        text = self.headline
+        if self.outage is not None:
+            text += f" for {'at least ' if self.outage.at_least else ''}{format_seconds(self.outage.duration_s)}"
+        return text if self.cause is None else f"{text}: {self.cause}"
+
+
+_NO_LEADER = "Traffic reaches no leader"
+_UNKNOWN = "Traffic is unknown"
+
+
+def judge_traffic(view: ClusterView) -> TrafficVerdict:
+    """Return whether traffic reaches a working leader, and if not, since when and why."""
+    endpoints = _find_endpoints(view)
+    if endpoints is None:
+        return _judge_without_endpoints(view)
+    if not endpoints:
+        return TrafficVerdict(TrafficState.DOWN, _NO_LEADER, _explain_outage(view), view.outage)
+    others = ", ".join(name for name in endpoints if name != view.leader)
+    if view.leader is None:
+        away = {member.name for member in view.members if member.role == "away"}
+        verb = "is routed to" if away.issuperset(endpoints) else "reaches"  # the pod of a lost node stays Ready
+        if may_be_cut_off(view) and view.label_holder is None:
+            return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic {verb} {others}", _explain_no_leader(view))
+        headline = f"Traffic {verb} the former leader {others}"
+        return TrafficVerdict(TrafficState.IMPAIRED, headline, _explain_no_leader(view))
+    if view.leader not in endpoints:
+        cause = f"the leader label has not moved to {view.leader}"
+        return TrafficVerdict(TrafficState.IMPAIRED, f"Traffic is routed to {others}, not to the leader", cause)
+    reaches = f"Traffic reaches the leader {view.leader}"
+    if _has_problem(view, APPLICATION_UNHEALTHY):
+        return TrafficVerdict(TrafficState.IMPAIRED, f"{reaches}, but its application is unhealthy")
+    if others:
+        return TrafficVerdict(TrafficState.IMPAIRED, f"{reaches}, but also {others}", "several pods have the label")
+    return TrafficVerdict(TrafficState.OK, reaches)
+
+
+def may_be_cut_off(view: ClusterView) -> bool:
+    """Return whether the responding agent knows no leader, and more than half of the voters are unreachable for it."""
+    away = sum(each.kind == "voter" and each.role == "away" for each in view.members)
+    return view.version is not None and view.leader is None and 2 * away > view.voters
+
+
+def _find_endpoints(view: ClusterView) -> Sequence[str] | None:
+    """Return the Ready pods with the leader label, or `None` if they are unknown."""
+    if view.leader_endpoints is not None:
+        return view.leader_endpoints
+    # Agents before 0.5.0 do not list the endpoints here.
+    if _has_problem(view, NO_ENDPOINT):
+        return ()
+    if view.label_holder is not None:
+        return (view.label_holder,)
+    return [member.name for member in view.members if member.label == "leader" and member.pod_ready] or None
+
+
+def _judge_without_endpoints(view: ClusterView) -> TrafficVerdict:
+    if view.label is not None:
+        leader = "no leader is known" if view.leader is None else f"the leader is {view.leader}"
+        return TrafficVerdict(TrafficState.UNKNOWN, _UNKNOWN, f"{leader}, and the pods' readiness is unknown")
+    if view.leader is None:
+        if may_be_cut_off(view):
+            return TrafficVerdict(TrafficState.UNKNOWN, "No leader is known", _explain_no_leader(view))
+        # The agent counts from its own start if it has not seen a leader since.
+        outage = Outage(view.leaderless_s, at_least=True) if view.leaderless_s else None
+        return TrafficVerdict(TrafficState.DOWN, _NO_LEADER, _explain_no_leader(view), outage)
+    if _has_problem(view, APPLICATION_UNHEALTHY):
+        return TrafficVerdict(TrafficState.IMPAIRED, f"The leader is {view.leader}, but its application is unhealthy")
+    return TrafficVerdict(TrafficState.UNLABELLED, f"The leader is {view.leader}")
+
+
+def _explain_outage(view: ClusterView) -> str:
+    if view.members and all(member.pod_ready is False for member in view.members) and view.tolerates >= 0:
+        return "no pod is ready"
+    if view.leader is None:
+        return _explain_no_leader(view)
+    if _has_problem(view, POD_NOT_READY):
+        return f"the leader's pod {view.leader} is not ready"
+    if _has_problem(view, APPLICATION_UNHEALTHY):
+        return f"the application on {view.leader} is unhealthy"
+    return "no ready pod has the leader label"
+
+
+def _explain_no_leader(view: ClusterView) -> str:
+    if view.cluster is None:
+        return f"{view.asked} does not belong to a cluster yet"
+    if may_be_cut_off(view):
+        return f"{view.asked} reaches no quorum"
+    return "there is no quorum" if view.tolerates < 0 else "no leader is elected"
+
+
+def _has_problem(view: ClusterView, code: str) -> bool:
+    return any(problem.code == code for problem in view.routing_problems)

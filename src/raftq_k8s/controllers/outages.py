@@ -1,0 +1,37 @@
+"""Measures for how long no Ready pod has the leader label, so that Services that select the label have no endpoint.
+
+Every agent watches all pods, so the time does not depend on which pod leads, and a handover between unready pods does
+not restart it. This module reads no clock.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+
+class Outage(msgspec.Struct, frozen=True):
+    """A period in which no Ready pod has the leader label."""
+
+    duration_s: float
+    """Seconds that the outage has lasted."""
+    at_least: bool
+    """Whether the outage may have begun earlier, before the agent started or while it could not read the pods."""
+
+
+class OutageTimer:
+    def __init__(self) -> None:
+        self._had_endpoint = False
+        self._since: float | None = None
+        self._at_least = True
+
+    def observe(self, endpoints: Sequence[str] | None, now: float) -> None:
+        """Record the Ready pods with the leader label, or `None` if they are unknown. `now` is in seconds."""
+        if endpoints is None or endpoints:
+            self._since = None
+        elif self._since is None:
+            self._since, self._at_least = now, not self._had_endpoint
+        self._had_endpoint = bool(endpoints)
+
+    def current(self, now: float) -> Outage | None:
+        """Return the outage that is going on, or `None` if there is none or the pods are unknown."""
+        return None if self._since is None else Outage(round(now - self._since, 3), self._at_least)

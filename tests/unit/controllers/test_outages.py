@@ -1,0 +1,25 @@
+"""An agent gives the time without an endpoint as a lower bound unless it saw the last endpoint go."""
+
+import pytest
+
+from raftq_k8s.controllers.outages import Outage, OutageTimer
+
+UP, DOWN, UNKNOWN = ("raftq-0",), (), None
+
+
+@pytest.mark.parametrize(
+    ("seconds", "expected"),
+    [
+        ([UP, DOWN, DOWN], Outage(2, at_least=False)),
+        ([DOWN, DOWN], Outage(2, at_least=True)),
+        ([UP, DOWN, UNKNOWN, DOWN], Outage(1, at_least=True)),
+        ([DOWN, UP, DOWN], Outage(1, at_least=False)),
+        ([DOWN, UP], None),
+        ([DOWN, UNKNOWN], None),
+    ],
+)
+def test_current_outage(seconds, expected):
+    timer = OutageTimer()
+    for now, endpoints in enumerate(seconds):
+        timer.observe(endpoints, now)
+    assert timer.current(len(seconds)) == expected
