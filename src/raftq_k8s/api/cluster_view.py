@@ -13,7 +13,7 @@ import msgspec
 
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
-from raftq_k8s.controllers.outages import Outage
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.handover.decision import StayReason
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.raft.types import MemberId
 
 POD_NOT_READY: Final = "leader-pod-not-ready"

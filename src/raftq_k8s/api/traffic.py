@@ -11,7 +11,7 @@ import msgspec
 
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, NO_ENDPOINT, POD_NOT_READY
-from raftq_k8s.controllers.outages import Outage
+from raftq_k8s.models.outage import Outage
 
 
 class TrafficState(StrEnum):

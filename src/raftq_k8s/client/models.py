@@ -6,6 +6,7 @@ import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
 from raftq_k8s.models.node import NodeStatus
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.util.renamed import deprecated_aliases
 
 _T = TypeVar("_T")
@@ -113,6 +114,8 @@ class HealthStatus(msgspec.Struct, frozen=True):
     """Names of the Ready pods with the leader label."""
     handover_blocked: str | None = None
     """Why this unhealthy leader has not transferred its leadership, for example `no-successor`."""
+    outage: Outage | None = None
+    """For how long `leader_endpoints` has been empty."""
 
 
 class AgentStatus(NodeStatus, frozen=True):

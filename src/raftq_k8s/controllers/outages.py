@@ -6,16 +6,7 @@ not restart it. This module reads no clock.
 
 from collections.abc import Sequence
 
-import msgspec
-
-
-class Outage(msgspec.Struct, frozen=True):
-    """A period in which no Ready pod has the leader label."""
-
-    duration_s: float
-    """Seconds that the outage has lasted."""
-    at_least: bool
-    """Whether the outage may have begun earlier, before the agent started or while it could not read the pods."""
+from raftq_k8s.models.outage import Outage
 
 
 class OutageTimer:

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
-from raftq_k8s.controllers.outages import Outage, OutageTimer
+from raftq_k8s.controllers.outages import OutageTimer
 from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
 from raftq_k8s.handover.transfer_target import READY, UNSELECTED, PodHealth
 from raftq_k8s.kube.client import KubeClient
@@ -31,6 +31,7 @@ from raftq_k8s.kube.objects import ContainerPort, Pod
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0

@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
-from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService
@@ -18,6 +17,7 @@ from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.errors import KeyTooLong

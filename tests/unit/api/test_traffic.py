@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.traffic import TrafficState, judge_traffic
-from raftq_k8s.controllers.outages import Outage
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole
 
 NAMES = A, B, C = "web-0", "web-1", "web-2"

@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftq_k8s.controllers.outages import Outage, OutageTimer
+from raftq_k8s.controllers.outages import OutageTimer
+from raftq_k8s.models.outage import Outage
 
 UP, DOWN, UNKNOWN = ("raftq-0",), (), None
 

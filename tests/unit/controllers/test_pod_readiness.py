@@ -7,13 +7,13 @@ import pytest
 
 from raftq_k8s.controllers import pod_readiness
 from raftq_k8s.controllers.label.protocol import PodSet
-from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
 from raftq_k8s.handover.transfer_target import READY, UNSELECTED
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.models.outage import Outage
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 
