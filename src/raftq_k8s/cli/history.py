@@ -7,18 +7,19 @@ merges the records of all members that it can reach.
 import asyncio
 import contextlib
 import time
-from collections.abc import Sequence
-from typing import Annotated
+from collections.abc import Callable, Sequence
+from typing import Annotated, NamedTuple
 
 import msgspec
 import typer
+from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
 from rich.table import Table
 
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_milliseconds, format_seconds, print_result, show
 from raftq_k8s.client import Client, ClientError, Failover
-from raftq_k8s.node.status import TransferCause
+from raftq_k8s.models.change_reasons import CHANGE_REASONS, describe_change
 
 _ATTEMPTS = 5
 """Maximum number of times that `raftq history --watch` fetches the history after a leader change.
@@ -33,6 +34,8 @@ After that, the transfer is printed without its cause.
 """
 _RETRY_S = 0.1
 """Step, in seconds, of the linear back-off between attempts to fetch the leader history."""
+_GAP = 2
+_REASON_WIDTH = max(len(each.text) for each in CHANGE_REASONS.values())
 
 commands = typer.Typer()
 
@@ -101,26 +104,8 @@ async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_c
     return max((failover.term for failover in new), default=last_term)
 
 
-_REASONS = {
-    "first": "first leader seen",
-    "transfer": "leadership transferred",
-    "connection-lost": "connection lost",
-    "silent": "no heartbeats",
-    "quorum-lost": "quorum lost",
-    "deposed": "replaced in a later term",
-}
-
-
-def describe_reason(failover: Failover) -> str:
-    """Return a short description of why the leader changed. An unknown reason code is shown unchanged."""
-    if failover.cause is None:
-        return _REASONS.get(failover.reason, failover.reason)
-    cause = next((each.description for each in TransferCause if each == failover.cause), failover.cause)
-    return f"transferred: {cause}"
-
-
 def format_duration(failover: Failover) -> str:
-    """Format how long the cluster had no leader, or return `-` if the previous leader is unknown."""
+    """Format how long the election took, or return `-` if the previous leader is unknown."""
     if failover.from_ is None:
         return "-"
     return (
@@ -130,18 +115,46 @@ def format_duration(failover: Failover) -> str:
     )
 
 
-def draw(failovers: Sequence[Failover], *, header: bool = True) -> Table:
+def draw(failovers: Sequence[Failover], *, header: bool = True) -> RenderableType:
     """Draw the table of failovers. Use `header=False` to append rows to a table that was already printed."""
-    table = Table(box=None, padding=(0, 3, 0, 0), header_style="dim", show_header=header)
-    for heading in ("time", "term", "from", "to", "leaderless", "reason"):
-        table.add_column(heading, no_wrap=heading != "reason", min_width=len(heading))
-    for failover in failovers:
-        table.add_row(
-            time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(failover.at)),
-            str(failover.term),
-            failover.from_ or "-",
-            failover.to,
-            format_duration(failover),
-            describe_reason(failover),
-        )
-    return table
+    return _History(failovers, header)
+
+
+class _History:
+    """The table of failovers. In a narrow terminal, it omits the term, and then the previous leader.
+
+    The widths do not depend on the reasons and times that occur, so that the rows of `--watch` line up.
+    """
+
+    def __init__(self, failovers: Sequence[Failover], header: bool) -> None:
+        self._failovers = failovers
+        self._header = header
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        name = max((len(each) for change in self._failovers for each in (change.from_ or "", change.to)), default=0)
+
+        def both_leaders(change: Failover) -> str:
+            previous = f"{change.from_} → " if change.from_ else ""
+            return f"{previous:>{name + 3}}{change.to}"
+
+        when = _Column("time", 19, lambda change: time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(change.at)))
+        term = _Column("term", 4, lambda change: str(change.term))
+        leaders = _Column("leader", 2 * name + 3, both_leaders)
+        new_leader = _Column("new leader", max(name, 10), lambda change: change.to)
+        election = _Column("election", 8, format_duration)
+        for columns in ((when, term, leaders, election), (when, leaders, election), (when, new_leader, election)):
+            if sum(each.width + _GAP for each in columns) + _REASON_WIDTH <= options.max_width:
+                break
+        table = Table(box=None, padding=(0, _GAP, 0, 0), pad_edge=False, header_style="dim", show_header=self._header)
+        for column in columns:
+            table.add_column(column.heading, no_wrap=True, min_width=column.width)
+        table.add_column("reason", overflow="fold")
+        for change in self._failovers:
+            table.add_row(*(column.cell(change) for column in columns), describe_change(change))
+        yield table
+
+
+class _Column(NamedTuple):
+    heading: str
+    width: int
+    cell: Callable[[Failover], str]

@@ -1,4 +1,4 @@
-"""`raftq status`: shows the leader, the members, and how many more failures the cluster can tolerate.
+"""`raftq status`: shows whether traffic reaches the leader, the members, and how many more failures are tolerated.
 
 Any member can report on the whole cluster, because it queries the other members (see `api/cluster_view.py`).
 """
@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Annotated
 
+import msgspec
 import typer
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.padding import Padding
@@ -14,17 +15,20 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.api.cluster_view import ClusterView, MemberView
+from raftq_k8s.api.traffic import TrafficState, judge_traffic, may_be_cut_off
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, format_milliseconds, format_seconds, print_result
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.history import describe_reason, format_duration
+from raftq_k8s.cli.history import format_duration
 from raftq_k8s.client import Client
+from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 
 _CALL_TIMEOUT_S = 3.0
+_VERDICT_FIELDS = ("leader_endpoints", "outage")
 
 commands = typer.Typer()
 
@@ -56,11 +60,16 @@ async def status(
     one line about once a second.
     """
     if watch:
-        await LiveView(partial(fetch_cluster, client), draw, _essentials).watch(as_json=as_json)
+        await LiveView(partial(fetch_cluster, client), draw, _essentials, _json_fields).watch(as_json=as_json)
         return 0
     seen = await fetch_cluster(client)
-    print_result(as_json, seen, draw(seen))
+    print_result(as_json, _json_fields(seen), draw(seen))
     return 0 if seen.leader is not None and seen.tolerates >= 0 else Exit.FAILURE
+
+
+def _json_fields(view: ClusterView) -> dict[str, object]:
+    """Return what `--json` prints. Scripts rely on its shape, so it lacks the fields that only the verdict needs."""
+    return {name: value for name, value in msgspec.to_builtins(view).items() if name not in _VERDICT_FIELDS}
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
@@ -70,10 +79,17 @@ def _essentials(view: ClusterView) -> tuple[object, ...]:
     """
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
-    return raft, members, view.routing_problems, view.label_holder
+    return raft, members, view.routing_problems, view.label_holder, view.leader_endpoints
 
 
 _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}
+_VERDICT_STYLES = {
+    TrafficState.OK: "bold green",
+    TrafficState.UNLABELLED: "bold green",
+    TrafficState.IMPAIRED: "bold yellow",
+    TrafficState.UNKNOWN: "bold yellow",
+    TrafficState.DOWN: "bold red",
+}
 
 
 def draw(view: ClusterView) -> RenderableType:
@@ -82,10 +98,13 @@ def draw(view: ClusterView) -> RenderableType:
 
 
 def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
+    verdict = judge_traffic(view)
+    yield Text(verdict.sentence(format_seconds), _VERDICT_STYLES[verdict.state])
+    if view.routing_problems:
+        yield _routing_problems(view)
+    yield Text()
     yield _title(view)
-    if held := describe_held_label(view):
-        yield Text(held, style="yellow")
-    if _may_be_cut_off(view):
+    if may_be_cut_off(view):
         yield Text(f"as seen by {view.asked}; the voters that it cannot reach may still have a quorum", style="dim")
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
@@ -95,9 +114,6 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}
     if slow:
         yield Text(f"slow disks: {describe_slow_disks(slow)}", style="yellow")
-    if view.routing_problems:
-        yield Text()
-        yield _routing_problems(view)
     if view.members:
         yield Text()
         yield _member_table(view)
@@ -105,20 +121,17 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     if failover is not None:
         ago = format_seconds(max(0.0, view.at - failover.at))
         yield Text()
-        change = f"{failover.from_} → {failover.to} in {format_duration(failover)} ({describe_reason(failover)})"
-        yield Text(f"last failover {ago} ago: {change}")
-
-
-def _may_be_cut_off(view: ClusterView) -> bool:
-    """Return whether the responding agent knows no leader, and more than half of the voters are unreachable for it."""
-    away = sum(each.kind == "voter" and each.role == "away" for each in view.members)
-    return view.version is not None and view.leader is None and 2 * away > view.voters
+        yield _Facts(
+            Text(f"last election took {format_duration(failover)}, {ago} ago"),
+            Text(f"{failover.from_} → {failover.to}"),
+            Text(describe_change(failover)),
+        )
 
 
 def _routing_problems(view: ClusterView) -> RenderableType:
     grid = Table.grid(padding=(0, 1, 0, 0))
     for problem in view.routing_problems:
-        grid.add_row("✗", Text(problem.message), style="bold red")
+        grid.add_row("✗", Text(problem.message), style="red")
     grid.add_row("→", Text(f"For advice, run: {selected().raftq('doctor')}"))
     return grid
 
@@ -210,16 +223,19 @@ _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "role": lambda member: member.role,
     "ready": lambda member: {True: "yes", False: "no", None: "-"}[member.pod_ready],
     "health check": lambda member: {True: "passing", False: "failing", None: "-"}[member.application_healthy],
+    "label": lambda member: member.label or "-",
+    "node": lambda member: member.node or "-",
     "lag": lambda member: "-" if member.lag is None else f"{member.lag:,}",
+    "version": lambda member: describe_release(member.version or "-", member.commit),
     "last seen": lambda member: format_milliseconds(member.last_seen_ms),
     "rtt": lambda member: format_milliseconds(member.rtt_ms),
-    "label": lambda member: member.label or "-",
-    "version": lambda member: describe_release(member.version or "-", member.commit),
-    "node": lambda member: member.node or "-",
     "address": lambda member: member.address or "-",
     "log entries": _log,
 }
-"""Columns of the `raftq status` table. Each heading maps to a function that formats the cell for one member."""
+"""Columns of the `raftq status` table. Each heading maps to a function that formats the cell for one member.
+
+A narrow terminal drops the last ones.
+"""
 _OPTIONAL = {"ready", "health check", "label", "node"}
 """Columns that are left out if no member has a value, for example outside of Kubernetes."""
 _MIN_COLUMNS = 2

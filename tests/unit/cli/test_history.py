@@ -9,9 +9,10 @@ import pytest
 from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
-from raftq_k8s.cli.history import describe_reason, draw, watch_failovers
+from raftq_k8s.cli.history import draw, watch_failovers
 from raftq_k8s.client import Failover, LeaderInfo
 from raftq_k8s.client.http import HttpRequest, HttpResponse
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
 
@@ -20,25 +21,24 @@ KILLED = Failover(200.0, "raftq-0", "raftq-1", 2, "connection-lost", 80.0)
 MOVED = Failover(300.0, "raftq-1", "raftq-2", 3, "transfer", 4.2)
 
 
-def test_table_has_a_line_for_each_failover(snapshot: Callable[..., None]) -> None:
-    console = Console(file=io.StringIO(), width=100)
-    console.print(draw([FIRST, KILLED, MOVED]))
-    lines = [line.split("   ", 1)[1].split() for line in console.file.getvalue().splitlines()]
-    assert [line[:4] for line in lines[1:]] == [
-        ["1", "-", "raftq-0", "-"],
-        ["2", "raftq-0", "raftq-1", "0.08"],
-        ["3", "raftq-1", "raftq-2", "4.2"],
-    ]
-    snapshot("\n".join(" ".join(line) for line in lines))
+def lines(table, width: int = 100) -> list[str]:
+    console = Console(file=io.StringIO(), width=width)
+    console.print(table)
+    return [line.rstrip() for line in console.file.getvalue().splitlines()]
 
 
-def test_later_lines_continue_the_table() -> None:
-    def lines(table) -> list[str]:
-        console = Console(file=io.StringIO(), width=100)
-        console.print(table)
-        return console.file.getvalue().splitlines()
+@pytest.mark.parametrize(("width", "name"), [(100, "raftq"), (80, "raftq"), (80, "payments-raftq")])
+def test_table_has_one_line_for_each_failover(width: int, name: str, snapshot: Callable[..., None]) -> None:
+    failovers = msgspec.json.encode([FIRST, KILLED, MOVED]).replace(b"raftq", name.encode())
+    table = lines(draw(msgspec.json.decode(failovers, type=list[Failover])), width)
+    assert len(table) == 4
+    snapshot("\n".join(line[21:] for line in table))  # the time depends on the time zone
 
-    assert lines(draw([KILLED, MOVED]))[2:] == lines(draw([MOVED], header=False))
+
+@pytest.mark.parametrize("width", [80, 100])
+def test_later_lines_continue_the_table(width: int) -> None:
+    later = [line for each in (KILLED, MOVED) for line in lines(draw([each], header=False), width)]
+    assert lines(draw([FIRST]), width) + later == lines(draw([FIRST, KILLED, MOVED]), width)
 
 
 class LateServer:
@@ -66,11 +66,10 @@ async def test_watched_failovers_are_printed_once_and_at_once(capsys: pytest.Cap
     assert [json.loads(line)["term"] for line in capsys.readouterr().out.splitlines()] == [1, 2, 3]
 
 
-@pytest.mark.parametrize(
-    ("cause", "shown"), [*((each.value, each.description) for each in TransferCause), ("later-cause", "later-cause")]
-)
-def test_transfer_is_described_by_its_cause(cause: str, shown: str) -> None:
-    assert shown in describe_reason(msgspec.structs.replace(MOVED, cause=cause))
+@pytest.mark.parametrize("cause", TransferCause)
+def test_transfer_is_described_by_its_cause_in_80_columns(cause: str) -> None:
+    _, row = lines(draw([msgspec.structs.replace(MOVED, cause=cause)]), 80)
+    assert row.endswith(CHANGE_REASONS[cause].text)
 
 
 class LateCause(LateServer):

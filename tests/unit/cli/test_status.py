@@ -11,8 +11,10 @@ from rich.console import Console
 from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem
 from raftq_k8s.cli.common.output import as_text
-from raftq_k8s.cli.status import _essentials, draw
+from raftq_k8s.cli.status import _essentials, _json_fields, draw
 from raftq_k8s.client import AgentStatus, Failover
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
 from tests.support.cli.cluster_views import cluster
 
@@ -69,11 +71,15 @@ def away(*names):
 
 def title(text):
     """Return the facts above the table, on one line."""
-    return " · ".join(line.strip() for line in text.split("\n\n")[0].strip("\n").splitlines())
+    return " · ".join(line.strip() for line in text.split("\n\n")[1].strip("\n").splitlines())
 
 
 def test_healthy_cluster(snapshot):
-    snapshot(picture(width=130))
+    snapshot(picture(width=130, health=HealthReport(pod_ready=True, leader_endpoints=("raftq-1",))))
+
+
+def test_node_is_kept_in_80_columns():
+    assert "worker-1" in picture(health=HealthReport(True, True, ("raftq-1",)), commit="530d61d")
 
 
 @pytest.mark.parametrize("width", [80, 60, 40])
@@ -129,7 +135,7 @@ def test_unconfirmed_label_is_pending():
 
 
 def test_label_and_node_are_shown_only_for_pods(snapshot):
-    header = picture(own={}, label=None, node=None, width=130).splitlines()[3]
+    header = picture(own={}, label=None, node=None, width=130).splitlines()[5]
     snapshot(" ".join(header.split()))
 
 
@@ -140,7 +146,7 @@ def test_commit_is_shown_beside_the_version():
 def test_fast_transfer_is_shown_in_milliseconds(snapshot):
     history = (Failover(NOW_S - 60, "raftq-0", "raftq-1", 3, "transfer", 9.9),)
     last = picture(history=history).strip().splitlines()[-1]
-    assert re.search(r"raftq-0 → raftq-1.*9\.9 ms", picture(history=history))
+    assert re.search(r"9\.9 ms.*raftq-0 → raftq-1", last)
     snapshot(last)
 
 
@@ -149,7 +155,9 @@ def test_first_leader_is_not_a_failover():
 
 
 def test_unready_leader_is_shown_above_the_members(snapshot):
-    health = HealthReport(pod_ready=False, leader_endpoints=(), handover_blocked="no-successor")
+    health = HealthReport(
+        pod_ready=False, leader_endpoints=(), handover_blocked="no-successor", outage=Outage(75, False)
+    )
     own = {"raftq-0": status("raftq-0", health=HealthReport(pod_ready=True, application_healthy=False))}
     text = picture(own=own, health=health)
     snapshot(text)
@@ -168,6 +176,7 @@ def test_routing_problem_of_a_later_release_is_shown_as_text():
         cluster(routing_problems=(RoutingProblem("no-leader-endpoint", "None."),)),
         cluster(by_member={1: {"pod_ready": False}}),
         cluster(label_holder="raftq-0"),
+        cluster(leader_endpoints=("raftq-1",)),
         cluster(by_member={1: {"application_healthy": False}}),
     ],
 )
@@ -177,11 +186,11 @@ def test_watch_prints_again_when_health_changes(changed):
 
 def test_last_failover_has_its_cause():
     history = (Failover(NOW_S - 60, "raftq-0", "raftq-1", 3, "transfer", 9.9, "pod-not-ready"),)
-    assert TransferCause.POD_NOT_READY.description in picture(history=history, width=200)
+    assert CHANGE_REASONS[TransferCause.POD_NOT_READY].text in picture(history=history, width=200)
 
 
 def test_client_receives_every_field_of_the_health_report():
-    sent = status("raftq-0", health=HealthReport(False, True, ("raftq-1",), "paused"))
+    sent = status("raftq-0", health=HealthReport(False, True, ("raftq-1",), "paused", Outage(3.0, True)))
     received = msgspec.json.decode(msgspec.json.encode(sent), type=AgentStatus)
     assert msgspec.convert(received, StatusReport, from_attributes=True).health == sent.health
 
@@ -205,6 +214,10 @@ def test_agent_that_is_cut_off_says_that_the_others_may_have_a_quorum():
 
 
 def test_holder_of_the_label_is_named(snapshot):
-    text = title(as_text(draw(cluster(leader=None, leaderless_s=4.0, tolerates=-1, label_holder="raftq-2"))))
+    text = as_text(draw(cluster(leader=None, leaderless_s=4.0, tolerates=-1, label_holder="raftq-2"))).splitlines()[1]
     assert "raftq-2" in text
     snapshot(text)
+
+
+def test_json_keeps_its_fields(snapshot):
+    snapshot("\n".join(_json_fields(cluster(leader_endpoints=(), outage=Outage(3.0, False)))))

@@ -29,6 +29,8 @@ class LiveView(NamedTuple, Generic[_View]):
     draw: Callable[[_View], RenderableType]
     essentials: Callable[[_View], object]
     """Function that extracts the fields that `--watch` compares. Piped output is printed again only if they change."""
+    json_fields: Callable[[_View], object] = lambda view: view
+    """Function that returns what `--json` prints."""
 
     async def watch(self, *, as_json: bool) -> None:
         """Refresh the output once per second until cancelled.
@@ -54,7 +56,7 @@ class LiveView(NamedTuple, Generic[_View]):
 
     async def _print_lines(self) -> None:
         async for seen in self._refreshed():
-            line = {"error": str(seen)} if isinstance(seen, ClientError) else seen
+            line = {"error": str(seen)} if isinstance(seen, ClientError) else self.json_fields(seen)
             print(msgspec.json.encode(line).decode(), flush=True)
 
     async def _print_changes(self) -> None:

@@ -135,7 +135,8 @@ def test_account_that_sees_only_pods_gets_what_they_tell(api, capsys, snapshot):
     assert run(["-n", "shop", "status"]) == 0
     output = capsys.readouterr()
     snapshot(output.err)
-    title = output.out.strip().splitlines()[0]
+    verdict, _, title, *_ = output.out.strip().splitlines()
+    assert verdict.endswith("the leader raftq-1")
     assert re.search("c1.*3.*7.*raftq-1", title)
     snapshot(title)
     assert [line.split()[:3] for line in output.out.splitlines() if "raftq-2" in line] == [["✗", "raftq-2", "away"]]
