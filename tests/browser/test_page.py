@@ -4,9 +4,13 @@ import asyncio
 import json
 import re
 
+import msgspec
 import pytest
 from aiohttp import ClientSession, web
 
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.api.ui import describe_view
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.release import VERSION
 from tests.support.agents.browser_cluster import page_of
@@ -44,6 +48,7 @@ async def open_data(page):
 async def pretend_cluster(page, agent, **changes):
     """Open an agent's web UI, and replace the given fields in the cluster state that it receives."""
     view = json.loads((await agent.request("GET", "/v1/cluster")).body) | changes
+    view |= msgspec.to_builtins(describe_view(msgspec.convert(view, ClusterView), ()))
     stream = {"content_type": "text/event-stream", "body": f"event: cluster\ndata: {json.dumps(view)}\n\n"}
     await page.route("**/ui/events*", lambda route: route.fulfill(**stream))
     await page.goto(page_of(agent))
@@ -96,7 +101,7 @@ async def test_former_leader_that_keeps_the_label_is_named(cluster, page):
     members = json.loads((await agent.request("GET", "/v1/cluster")).body)["members"]
     holder = members[0] | {"role": "follower", "label": "leader"}
     await pretend_cluster(page, agent, leader=None, label_holder=holder["name"], members=[holder])
-    await expect(page.locator(".summary h1 .dot.bad")).to_be_visible()
+    await expect(page.locator("h1 .dot.warn")).to_be_visible()
     await expect(page.locator(".summary .fact").nth(3).locator("strong.warn")).to_have_text(holder["name"])
     await expect(page.locator(".card .warning", has_text="label")).to_have_count(0)
 
@@ -115,11 +120,25 @@ async def test_unready_leader_is_not_green(agents, cluster, page):
         await expect(page.locator(".summary .good")).to_have_count(0)
         await expect(page.locator(".card.failing .about .bad")).to_have_count(1)
         await expect(page.locator(".card .about .warn")).to_have_count(2)
-        await expect(page.locator(".bands .failing")).to_have_count(0)  # the start of the failure is unknown
+        await page.reload()
+        await expect(page.get_by_role("heading", level=1)).to_contain_text(re.compile(r"no leader for \d"))
+        await expect(page.locator(".bands .no-traffic")).not_to_have_count(0)
     finally:
         for agent in (leader, *cluster.agents):
             kube.set_ready(agent.name, True)
     await expect(page.locator(".routing")).to_have_count(0)
+    await expect(page.locator("h1 .dot.good")).to_be_visible()
+    await expect(page.locator(".bands .no-traffic")).not_to_have_count(0)
+
+
+async def test_outage_from_before_the_page_was_opened_is_drawn_on_each_leader(cluster, page):
+    first, second = (agent.name for agent in cluster.agents[:2])
+    failovers = [change(900, None, first, 1, reason="first"), change(980, first, second, 2)]
+    outage = {"leader_endpoints": [], "outage": {"duration_s": 30, "at_least": True}}
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers, **outage)
+    await expect(page.get_by_role("heading", level=1)).to_contain_text("for at least 30 s")
+    await expect(page.locator(".bands .no-traffic")).to_have_count(2)
+    await expect(page.locator(".legend .no-traffic")).to_be_visible()
 
 
 async def test_routing_problem_of_a_later_release_is_text(cluster, page):
@@ -131,7 +150,9 @@ async def test_routing_problem_of_a_later_release_is_text(cluster, page):
 
 @pytest.mark.parametrize("half", [0, 1])  # the page lists only the last 8 changes
 async def test_transfers_show_the_same_causes_as_the_command_line(cluster, page, half):
-    causes = {"later-cause": "later-cause"} | {each.value: each.description for each in [*TransferCause][half::2]}
+    causes = {"later-cause": "later-cause"} | {
+        each.value: CHANGE_REASONS[each].text for each in [*TransferCause][half::2]
+    }
     failovers = [change(900 + n, "raftq-0", "raftq-1", n) | {"cause": cause} for n, cause in enumerate(causes)]
     await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers, last_failover=failovers[-1])
     newest_first = list(reversed(causes.values()))

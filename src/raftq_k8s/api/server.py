@@ -147,7 +147,9 @@ class HttpApi:
         )
         self.metrics = Metrics(raftq, identity.version, self.requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
-        self._page = PageApi(raftq, status.answer, limits.connections // 8, needs_token=reads_need_token, tls=tls)
+        self._page = PageApi(
+            raftq, status.answer, parts, limits.connections // 8, needs_token=reads_need_token, tls=tls
+        )
         self.on_close: list[Callable[[], None]] = [self._events.close, self._page.close]
         """Functions that end long-running requests when the server closes."""
         self.on_response: list[Callable[[web.BaseRequest, web.StreamResponse], None]] = []

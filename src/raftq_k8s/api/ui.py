@@ -9,20 +9,24 @@ require the token, the UI prompts for it, and this agent passes it on to the oth
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
+import msgspec
 from aiohttp import hdrs, web
 
 import raftq_k8s
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.cluster_view import Answer, Collector
+from raftq_k8s.api.cluster_view import Answer, ClusterView, Collector
 from raftq_k8s.api.events import Broadcast, EventStream
 from raftq_k8s.api.http import Redirect, encode_json, path_parameter, route
 from raftq_k8s.api.member_client import Credentials, MemberTls
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
+from raftq_k8s.api.traffic import judge_traffic
+from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 
@@ -61,6 +65,7 @@ class PageApi:
         self,
         raftq: Raftq,
         own_answer: Callable[[], Answer],
+        parts: AgentParts,
         max_pages: int,
         *,
         needs_token: bool,
@@ -72,6 +77,7 @@ class PageApi:
         """
         self._raftq = raftq
         self._own_answer = own_answer
+        self._parts = parts
         self._max_pages = max_pages
         self._needs_token = needs_token
         self._tls = tls
@@ -164,7 +170,9 @@ class PageApi:
         async with Collector(self._own_answer, self._tls) as collector:
             while True:
                 view = await collector.collect(ROUND_S, self._credentials)
-                self._latest = b"event: cluster\ndata: %s\n\n" % encode_json(view)
+                operator = self._parts.operator
+                outages = [] if operator is None else operator.readiness.outage_periods()
+                self._latest = b"event: cluster\ndata: %s\n\n" % encode_json(describe_view(view, outages))
                 await self._pages.send(partial(self._event_for, self._latest))
                 await asyncio.sleep(MIN_REFRESH_S)
                 try:
@@ -179,6 +187,18 @@ class PageApi:
         if stream in self._polls:
             stream.end()
         return event
+
+
+def describe_view(view: ClusterView, outages: Iterable[tuple[float, float]]) -> dict[str, object]:
+    """Return the page's event: the view, the verdict, the wording of each term's leader change, and the outages.
+
+    `outages` has the seconds since each outage that this agent remembers began and ended.
+    """
+    return msgspec.structs.asdict(view) | {
+        "traffic": judge_traffic(view),
+        "reasons": {str(change.term): describe_change(change) for change in view.failovers},
+        "outages": [{"from": view.at - began_s, "until": view.at - ended_s} for began_s, ended_s in outages],
+    }
 
 
 async def _file_response(file: Path) -> web.Response:

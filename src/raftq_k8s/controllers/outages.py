@@ -4,9 +4,15 @@ Every agent watches all pods, so the time does not depend on which pod leads, an
 not restart it. This module reads no clock.
 """
 
+from collections import deque
 from collections.abc import Sequence
+from typing import Final
 
 from raftq_k8s.models.outage import Outage
+
+MAX_PERIODS: Final = 50
+MIN_PERIOD_S: Final = 1.0
+"""No pod has the label for a moment whenever it moves. The bridge covers that gap, so `periods` leaves it out."""
 
 
 class OutageTimer:
@@ -14,10 +20,12 @@ class OutageTimer:
         self._had_endpoint = False
         self._since: float | None = None
         self._at_least = True
+        self._ended: deque[tuple[float, float]] = deque(maxlen=MAX_PERIODS)
 
     def observe(self, endpoints: Sequence[str] | None, now: float) -> None:
         """Record the Ready pods with the leader label, or `None` if they are unknown. `now` is in seconds."""
         if endpoints is None or endpoints:
+            self._ended.extend(self._ongoing(now))
             self._since = None
         elif self._since is None:
             self._since, self._at_least = now, not self._had_endpoint
@@ -26,3 +34,10 @@ class OutageTimer:
     def current(self, now: float) -> Outage | None:
         """Return the outage that is going on, or `None` if there is none or the pods are unknown."""
         return None if self._since is None else Outage(round(now - self._since, 3), self._at_least)
+
+    def periods(self, now: float) -> list[tuple[float, float]]:
+        """Return how many seconds ago each of the latest outages began and ended, oldest first."""
+        return [(now - start, now - end) for start, end in (*self._ended, *self._ongoing(now))]
+
+    def _ongoing(self, now: float) -> list[tuple[float, float]]:
+        return [] if self._since is None or now - self._since < MIN_PERIOD_S else [(self._since, now)]

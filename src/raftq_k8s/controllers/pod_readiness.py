@@ -153,6 +153,10 @@ class PodReadiness(Reconciler):
         """Return for how long `ready_leaders` has been empty, or `None` if it is not empty or is unknown."""
         return None if self.has_lost_api else self._outages.current(self._clock())
 
+    def outage_periods(self) -> list[tuple[float, float]]:
+        """See `OutageTimer.periods`."""
+        return self._outages.periods(self._clock())
+
     def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
         """Update the stored state of a pod from a watch event."""
         name = pod.metadata.name

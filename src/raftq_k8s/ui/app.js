@@ -1,4 +1,4 @@
-/** Main page of the web UI. It shows the leader, the failure tolerance, each member's state and the leader history. */
+/** Main page of the web UI. It shows whether traffic reaches the leader, each member's state and the history. */
 
 import { html, render, useEffect, useReducer, useRef, useState } from "./preact.js";
 import { Data } from "./data.js";
@@ -8,26 +8,8 @@ import { ofBrowser } from "./storage.js";
 import { follow, keepToken, wake } from "./stream.js";
 import { Workloads } from "./workloads.js";
 
-/** Descriptions of the reasons for a leader change. They match the output of `raftq history`. */
-const REASONS = {
-  first: "first leader seen",
-  transfer: "leadership transferred",
-  "connection-lost": "connection lost",
-  silent: "no heartbeats",
-  "quorum-lost": "quorum lost",
-  deposed: "replaced in a later term",
-};
-/** Descriptions of the causes of a leadership transfer. They match `TransferCause.description` in the agent. */
-const CAUSES = {
-  requested: "a client requested it",
-  shutdown: "the leader shut down",
-  "pod-not-ready": "the leader's pod was not ready",
-  "application-unhealthy": "the leader's application was unhealthy",
-  preference: "another member is preferred",
-  "disk-full": "the leader's disk was full",
-  "api-unreachable": "the leader could not reach the Kubernetes API",
-  "pod-not-selected": "the leader's pod no longer matched the selector",
-};
+/** Colour of each state of the traffic (see `api/traffic.py`). */
+const TONES = { ok: "good", unlabelled: "good", impaired: "warn", unknown: "warn", down: "bad" };
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {
   "leader-pod-not-ready": "but the pod is not ready",
@@ -56,8 +38,8 @@ function Page() {
     setInterval(tick, 1000);
   }, []);
   useEffect(() => {
-    document.title = view ? `${headline(view)} · raftq` : "raftq";
-  }, [view && headline(view)]);
+    document.title = view ? `${traffic(view).headline} · raftq` : "raftq";
+  }, [view && traffic(view).headline]);
 
   const silence = (performance.now() - receivedAt.current) / 1000;
   const isLive = connection.state === "live" || connection.state === "polling";
@@ -75,12 +57,12 @@ function Page() {
       ${connection.state === "token" && html`<${Token} detail=${connection.detail} />`}
       ${view &&
       html`<div class=${isLive ? "" : "stale"}>
-        <${RoutingProblems} view=${view} />
+        <${Traffic} view=${view} />
         <${Summary} view=${view} />
         <section class="panel" aria-labelledby="roles">
           <div class="head">
             <h2 id="roles">Roles over time</h2>
-            <${Legend} view=${view} range=${range} />
+            <${Legend} view=${view} recording=${recording} range=${range} />
             <${Range} range=${range} onRange=${setRange} />
           </div>
           <${Bands} view=${view} recording=${recording} range=${range} />
@@ -112,29 +94,34 @@ function Page() {
 /** Return the routing problems of the cluster. Agents of earlier versions do not send this field. */
 const routingProblems = (view) => view.routing_problems ?? [];
 
-function headline(view) {
-  if (!view.leader) return "no leader";
-  return routingProblems(view).length ? `routing to ${view.leader} is failing` : `${view.leader} is the leader`;
-}
+/** Return the agent's verdict on the traffic. An agent of an earlier version, as in a rollback, sends none. */
+const traffic = (view) => view.traffic ?? { state: "unknown", headline: "Traffic is unknown" };
 
-function RoutingProblems({ view }) {
+/** Say whether traffic reaches a working leader, in the words of `raftq status`. */
+function Traffic({ view }) {
+  const { state, headline, outage, cause } = traffic(view);
   const problems = routingProblems(view);
-  if (problems.length === 0) return null;
-  return html`<div class="notice bad routing" role="alert">
-    <strong class="bad">Traffic does not reach a healthy leader</strong>
-    ${problems.map(({ code, message }) => html`<p key=${code} data-code=${code}>${message}</p>`)}
-    <p class="muted">Run <code>raftq doctor</code> to find the cause.</p>
-  </div>`;
+  const tone = TONES[state] ?? "warn";
+  // Screen readers would otherwise announce the time every second.
+  const time = outage && ` for ${outage.at_least ? "at least " : ""}${duration(outage.duration_s)}`;
+  return html`<section class=${`traffic ${state}`} aria-label="Traffic">
+    <h1 aria-live="polite">
+      <i class=${`dot ${tone}`}></i>${headline}<span aria-live="off">${time}</span>${cause && `: ${cause}`}
+    </h1>
+    ${problems.length > 0 &&
+    html`<div class="notice bad routing" role="alert">
+      ${problems.map(({ code, message }) => html`<p key=${code} data-code=${code}>${message}</p>`)}
+      <p class="muted">Run <code>raftq doctor</code> to find the cause.</p>
+    </div>`}
+  </section>`;
 }
 
 function Summary({ view }) {
   const last = view.last_failover;
   return html`<section class="summary" aria-label="Summary">
-    <div class="fact main">
-      <h1 aria-live="polite">
-        <i class=${`dot ${view.leader && !routingProblems(view).length ? "good" : "bad"}`}></i>
-        ${view.leader ? html`${view.leader} <small>is the leader</small>` : "No leader"}
-      </h1>
+    <div class="fact">
+      <h2>Raft leader</h2>
+      <strong class=${view.leader ? "" : "bad"}>${view.leader ?? "none"}</strong>
       <p>
         ${view.leader
           ? `for ${duration(leaderships(view).at(-1)?.lasted ?? 0)}, in term ${view.term}`
@@ -143,10 +130,9 @@ function Summary({ view }) {
     </div>
     <${Tolerance} tolerates=${view.tolerates} voters=${view.voters} />
     <div class="fact">
-      <h2>Last failover</h2>
+      <h2>${last ? "Last election took" : "Leader changes"}</h2>
       <strong>${last ? duration(last.duration_ms / 1000) : "none"}</strong>
-      <p>${last ? `without a leader, ${ago(view.at - last.at)}` : "in the recorded history"}</p>
-      ${last?.cause && html`<p class="cause">${reason(last)}</p>`}
+      <p class="cause">${last ? `${ago(view.at - last.at)}, ${reason(last, view)}` : "in the recorded history"}</p>
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
   </section>`;
@@ -257,7 +243,7 @@ function Changes({ view }) {
     <h2 id="changes">Leader history</h2>
     <table>
       <thead>
-        <tr><th>elected at</th><th class="wide">term</th><th>leader</th><th>leader for</th><th>failover time</th>
+        <tr><th>elected at</th><th class="wide">term</th><th>leader</th><th>leader for</th><th>election took</th>
           <th class="wide">reason</th></tr>
       </thead>
       <tbody>
@@ -270,7 +256,7 @@ function Changes({ view }) {
             </td>
             <td>${isCut(change, view) ? "at least " : ""}${duration(lasted)}</td>
             <td>${change.from ? duration(change.duration_ms / 1000) : "–"}</td>
-            <td class="wide reason">${reason(change)}</td>
+            <td class="wide reason">${reason(change, view)}</td>
           </tr>`,
         )}
       </tbody>
@@ -283,8 +269,7 @@ function Changes({ view }) {
 /** Return whether a past leadership may have begun before the recorded history, so its duration is a lower bound. */
 const isCut = (change, view) => change.from === null && change.term !== view.term;
 
-const reason = (change) =>
-  change.cause ? `transferred: ${CAUSES[change.cause] ?? change.cause}` : (REASONS[change.reason] ?? change.reason);
+const reason = (change, view) => view.reasons?.[change.term] ?? change.cause ?? change.reason;
 
 /** Collapsible panel that shows the replicated document. It sends no requests until the user opens it. */
 function DataPanel() {
@@ -341,13 +326,15 @@ function Token({ detail }) {
   </form>`;
 }
 
-function Legend({ view, range }) {
+function Legend({ view, recording, range }) {
+  const hasOutage = recording.outages.some(({ until }) => until > view.at - range);
   const latest = changesWithin(view, range).at(-1);
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
+    ${hasOutage && html`<span><i class="no-traffic"></i>leader, but no traffic</span>`}
     <span><i class="follows"></i>follower</span>
     <span><i class="away"></i>unreachable</span>
-    ${latest && html`<span><b>${duration(latest.duration_ms / 1000)}</b> without a leader</span>`}
+    ${latest && html`<span>election took <b>${duration(latest.duration_ms / 1000)}</b></span>`}
   </p>`;
 }
 

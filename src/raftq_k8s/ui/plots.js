@@ -8,6 +8,8 @@ const KEPT_S = 10800;
 const [[, SHORTEST_S], [, USUAL_S]] = RANGES;
 /** If two events are at least this many seconds apart, the bands show a gap between them. */
 const GAP_S = 10;
+/** Shorter outages are not drawn, as in `controllers/outages.py`. */
+const MIN_OUTAGE_S = 1;
 
 // --------------------------------------------------------------------------------------------------------- recording
 
@@ -15,6 +17,8 @@ const GAP_S = 10;
 export class Recording {
   /** Periods in which each member was reachable or not, as `{away, from, until}` in seconds since the epoch. */
   presence = new Map();
+  /** Periods in which Services had no endpoint, as `{from, until}`. The agents also report those before the page. */
+  outages = [];
   times = [];
   /** Latencies in milliseconds by plot and member, one for each entry of `times`. `null` means no measurement. */
   series = { rtt: new Map(), persist: new Map(), commit: new Map() };
@@ -24,6 +28,7 @@ export class Recording {
   add(view) {
     // Start again if time went backwards, which happens if the agent's clock is set back or another agent responds.
     if (view.at < this.times.at(-1) - GAP_S) Object.assign(this, new Recording());
+    this.#addOutages(view);
     for (const member of view.members) {
       const periods = this.presence.get(member.name) ?? [];
       this.presence.set(member.name, periods);
@@ -47,6 +52,19 @@ export class Recording {
     if (this.times[0] < view.at - KEPT_S) {
       this.times.shift();
       for (const lines of Object.values(this.series)) for (const line of lines.values()) line.shift();
+    }
+  }
+
+  /** Merge the reported outages into the known ones, which the agent forgets if it restarts. */
+  #addOutages(view) {
+    const lasted = view.traffic?.outage?.duration_s ?? 0;
+    const current = lasted >= MIN_OUTAGE_S ? [{ from: view.at - lasted, until: view.at }] : [];
+    const periods = [...this.outages, ...(view.outages ?? []), ...current].sort((a, b) => a.from - b.from);
+    this.outages = [];
+    for (const { from, until } of periods.filter(({ until }) => until > view.at - KEPT_S)) {
+      const last = this.outages.at(-1);
+      if (last && from <= last.until) last.until = Math.max(last.until, until);
+      else this.outages.push({ from, until });
     }
   }
 
@@ -109,7 +127,10 @@ const BAR = 18;
 const TOP = 22;
 const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
-/** Draw one band per member: a bar while it is the leader, a line as a follower, and hatching while unreachable. */
+/**
+ * Draw one band per member: a bar while it is the leader, a line as a follower, and hatching while unreachable. The bar
+ * is hollow while traffic does not reach the leader.
+ */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
   const start = view.at - range;
@@ -121,6 +142,8 @@ export function Bands({ view, recording, range }) {
   const x = (time) => Math.max(0, Math.min(width, ((time - start) / range) * width));
   const middle = (name) => TOP + names.indexOf(name) * ROW + ROW / 2;
   const changes = changesWithin(view, range);
+  const unreached = leads.flatMap((lead) => overlaps(lead, recording.outages)).filter(({ until }) => until > start);
+  const isInOutage = (time) => recording.outages.some(({ from, until }) => from <= time && time <= until);
 
   return html`<div class="bands">
     <ul class="band-names" aria-hidden="true">
@@ -131,7 +154,7 @@ export function Bands({ view, recording, range }) {
       )}
     </ul>
     <div class="band-plot" ref=${box}>
-      <svg width=${width} height=${height} role="img" aria-label=${describe(view, changes, range)}>
+      <svg width=${width} height=${height} role="img" aria-label=${describe(view, changes, unreached, range)}>
         <defs>
           <pattern id="hatch" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
             <rect class="hatch" width="2.5" height="6" />
@@ -157,11 +180,18 @@ export function Bands({ view, recording, range }) {
           ({ change, from, until }) => html`<rect key=${change.term} class="leads" x=${x(from)}
             y=${middle(change.to) - BAR / 2} width=${Math.max(2, x(until) - x(from))} height=${BAR} rx="3" />`,
         )}
+        ${unreached.map(({ name, from, until }) => {
+          const [left, length] = [x(from), Math.max(2, x(until) - x(from))];
+          return html`<g class="no-traffic">
+            <rect x=${left} y=${middle(name) - BAR / 2} width=${length} height=${BAR} rx="3" />
+            ${length > 70 && html`<text x=${left + length / 2} y=${middle(name) + 4}>no traffic</text>`}
+          </g>`;
+        })}
         ${changes
           .filter((change) => names.includes(change.from) && names.includes(change.to) && change.from !== change.to)
           .map(
-            (change) => html`<line key=${change.term} class="passes" x1=${x(change.at)} x2=${x(change.at)}
-              y1=${middle(change.from)} y2=${middle(change.to)} />`,
+            (change) => html`<line key=${change.term} class=${isInOutage(change.at) ? "passes in-vain" : "passes"}
+              x1=${x(change.at)} x2=${x(change.at)} y1=${middle(change.from)} y2=${middle(change.to)} />`,
           )}
         ${spaced(changes, x, 58).map(
           (change) => html`<g key=${change.term}>
@@ -176,11 +206,19 @@ export function Bands({ view, recording, range }) {
   </div>`;
 }
 
-function describe(view, changes, range) {
+/** Return the parts of a leadership that lie within `outages`. */
+function overlaps({ change, from, until }, outages) {
+  return outages
+    .map((outage) => ({ name: change.to, from: Math.max(from, outage.from), until: Math.min(until, outage.until) }))
+    .filter((part) => part.from < part.until);
+}
+
+function describe(view, changes, unreached, range) {
   const leader = view.leader ? `${view.leader} is the leader` : "there is no leader";
   const away = view.members.filter((member) => member.role === "away").map((member) => member.name);
   return (
-    `Roles of the members in the last ${duration(range)}: ${count(changes.length, "failover")}, ${leader}` +
+    `Roles of the members in the last ${duration(range)}: ${count(changes.length, "election")}, ${leader}` +
+    (unreached.length ? `, ${count(unreached.length, "period")} in which a leader got no traffic` : "") +
     (away.length ? `, ${away.join(" and ")} unreachable` : "")
   );
 }

@@ -301,6 +301,9 @@ class FakePodReadiness:
     def outage(self) -> Outage | None:
         return Outage(3.0, at_least=False) if self.endpoints == () else None
 
+    def outage_periods(self) -> list[tuple[float, float]]:
+        return [(30.0, 20.0)]
+
 
 class FakeKubeClient:
     def __init__(self) -> None:

@@ -95,6 +95,13 @@ async def test_stream_for_polling_ends_after_an_event(http: ClientSession) -> No
         assert (await response.text()).count("event: cluster") == 1
 
 
+async def test_event_has_the_verdict_and_the_earlier_outages(http: ClientSession) -> None:
+    async with asyncio.timeout(20), http.get("/ui/events?once=1") as response:
+        event = msgspec.json.decode((await response.text()).partition("data: ")[2])
+    assert event["traffic"]["state"] == "ok"
+    assert event["outages"] == [{"from": event["at"] - 30, "until": event["at"] - 20}]
+
+
 async def test_no_member_is_asked_after_the_last_page_was_closed(
     api: HttpApi, http: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
