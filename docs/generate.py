@@ -8,7 +8,8 @@
 - http.md: requests, from the docstrings of their handlers;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
 - the chart's folder dashboards: the Grafana dashboards, from tools/grafana;
-- metrics.md: metrics, and the alerts of the chart.
+- metrics.md: metrics, and the alerts of the chart;
+- the runbooks: the reasons that raftq reports, and their wording.
 
 With `--check`, nothing is written, and the exit code is 1 if a page is outdated.
 """
@@ -34,6 +35,11 @@ from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.help_page import summary
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
+from raftq_k8s.features.leader_services import reason as service_reason
+from raftq_k8s.features.leases.proof import REASONS as LEASE_REASONS
+from raftq_k8s.handover.decision import StayReason
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.proxy.forwarder import DropReason
 from raftq_k8s.run import command as wrapper
 from raftq_k8s.util.run_options import RUN_OPTIONS
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
@@ -245,6 +251,25 @@ def alert_list(_: str) -> str:
     return "\n".join(lines) + "\n"
 
 
+def reason_table(alert: str, reasons: Sequence[Sequence[str]]) -> Table:
+    """Return a runbook's table with one row for each of `reasons`, which are the first cells of the rows.
+
+    The first cell identifies a row. The headings, the order and the remaining cells are taken from the page, so a new
+    reason needs a row with advice before the manual builds.
+    """
+    generated = {cells[0]: cells for cells in reasons}
+
+    def renew(old: str) -> str:
+        lines = old.splitlines()
+        rows = [line.strip("| ").split(" | ") for line in lines[2:]]
+        if differing := generated.keys() ^ {row[0] for row in rows}:
+            raise SystemExit(f"{alert}.md: add or remove the rows of these reasons: {sorted(differing)}")
+        cells = ([*generated[row[0]], *row[len(generated[row[0]]) :]] for row in rows)
+        return "\n".join([*lines[:2], *(f"| {' | '.join(row)} |" for row in cells)]) + "\n"
+
+    return Table(HERE / "runbooks" / f"{alert}.md", "reasons", renew)
+
+
 TABLES = (
     Table(HERE / "configuration.md", "settings", settings_table),
     Table(HERE / "cli.md", "commands", command_table),
@@ -257,6 +282,11 @@ TABLES = (
     Table(HERE / "metrics.md", "metrics", metric_table),
     Table(HERE / "metrics.md", "alerts", alert_list),
     Table(CHART / "README.md", "values", chart_table),
+    reason_table("RaftqLeaderPodNotReady", [(f"`{each}`", each.description) for each in StayReason]),
+    reason_table("RaftqFrequentLeaderChanges", [(f"`{code}`", each.text) for code, each in CHANGE_REASONS.items()]),
+    reason_table("RaftqLeaderServiceFlapping", [(service_reason.describe(each),) for each in service_reason.Reason]),
+    reason_table("RaftqLeasesRunOut", [(f"`{each}`",) for each in LEASE_REASONS]),
+    reason_table("RaftqProxyDroppingClients", [(f"`{each}`",) for each in DropReason]),
 )
 
 
