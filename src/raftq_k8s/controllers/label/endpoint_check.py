@@ -20,6 +20,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
 from raftq_k8s.kube.events import create_event
 from raftq_k8s.kube.objects import ObjectReference, Uid
+from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import MemberId, Term
@@ -139,7 +140,5 @@ class EndpointCheck:
 def _describe_election(member: MemberId, term: Term, failovers: Sequence[Failover]) -> str:
     election = f"{member} was elected leader in term {term}"
     if failovers and failovers[-1].term == term and failovers[-1].from_ is not None:
-        return (
-            f"{election}; the previous leader was {failovers[-1].from_} (reason for the change: {failovers[-1].reason})"
-        )
+        return f"{election}; the previous leader was {failovers[-1].from_} ({describe_change(failovers[-1])})"
     return election

@@ -17,6 +17,7 @@ from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import ObjectMeta
 from raftq_k8s.kube.resources import POD_METADATA
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from tests.support.kube.fake_leadership import VOTERS, FakeApplication, FakeNode, NoHold
 from tests.support.kube.logged import logged
 
@@ -634,7 +635,7 @@ async def test_event_tells_once_a_term_who_leads(api, members):
         await api.until(lambda: not api.labelled())
     await api.until(lambda: api.statuses("POST") == [201, 409, 201])
     first, second = api.events.values()
-    for named in ("raftq-0", "5", "raftq-1", "connection-lost"):
+    for named in ("raftq-0", "5", "raftq-1", CHANGE_REASONS["connection-lost"].text):
         assert named in first["message"]
     assert [named in second["message"] for named in ("raftq-0", "6", "raftq-1")] == [True, True, False]
     assert first["involvedObject"]["uid"] == api.pods["raftq-0"]["metadata"]["uid"]
