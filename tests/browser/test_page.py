@@ -10,6 +10,7 @@ from aiohttp import ClientSession, web
 
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.api.ui import describe_view
+from raftq_k8s.controllers.outages import OutageHistory
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.release import VERSION
@@ -48,7 +49,7 @@ async def open_data(page):
 async def pretend_cluster(page, agent, **changes):
     """Open an agent's web UI, and replace the given fields in the cluster state that it receives."""
     view = json.loads((await agent.request("GET", "/v1/cluster")).body) | changes
-    view |= msgspec.to_builtins(describe_view(msgspec.convert(view, ClusterView), ()))
+    view |= msgspec.to_builtins(describe_view(msgspec.convert(view, ClusterView), OutageHistory(10.0, ())))
     stream = {"content_type": "text/event-stream", "body": f"event: cluster\ndata: {json.dumps(view)}\n\n"}
     await page.route("**/ui/events*", lambda route: route.fulfill(**stream))
     await page.goto(page_of(agent))
@@ -139,6 +140,7 @@ async def test_outage_from_before_the_page_was_opened_is_drawn_on_each_leader(cl
     await expect(page.get_by_role("heading", level=1)).to_contain_text("for at least 30 s")
     await expect(page.locator(".bands .no-traffic")).to_have_count(2)
     await expect(page.locator(".legend .no-traffic")).to_be_visible()
+    await expect(page.locator(".bands .traffic-unknown")).to_have_count(1)  # the agent started 10 seconds ago
 
 
 async def test_routing_problem_of_a_later_release_is_text(cluster, page):

@@ -9,7 +9,7 @@ require the token, the UI prompts for it, and this agent passes it on to the oth
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -26,6 +26,7 @@ from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
 from raftq_k8s.api.traffic import judge_traffic
+from raftq_k8s.controllers.outages import OutageHistory
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
@@ -171,7 +172,7 @@ class PageApi:
             while True:
                 view = await collector.collect(ROUND_S, self._credentials)
                 operator = self._parts.operator
-                outages = [] if operator is None else operator.readiness.outage_periods()
+                outages = None if operator is None else operator.readiness.outage_history()
                 self._latest = b"event: cluster\ndata: %s\n\n" % encode_json(describe_view(view, outages))
                 await self._pages.send(partial(self._event_for, self._latest))
                 await asyncio.sleep(MIN_REFRESH_S)
@@ -189,15 +190,17 @@ class PageApi:
         return event
 
 
-def describe_view(view: ClusterView, outages: Iterable[tuple[float, float]]) -> dict[str, object]:
+def describe_view(view: ClusterView, outages: OutageHistory | None) -> dict[str, object]:
     """Return the page's event: the view, the verdict, the wording of each term's leader change, and the outages.
 
-    `outages` has the seconds since each outage that this agent remembers began and ended.
+    `outages` is `None` if this agent labels no pods.
     """
+    periods = () if outages is None else outages.periods
     return msgspec.structs.asdict(view) | {
         "traffic": judge_traffic(view),
         "reasons": {str(change.term): describe_change(change) for change in view.failovers},
-        "outages": [{"from": view.at - began_s, "until": view.at - ended_s} for began_s, ended_s in outages],
+        "outages": [{"from": view.at - began_s, "until": view.at - ended_s} for began_s, ended_s in periods],
+        "outages_known_from": 0.0 if outages is None else view.at - outages.observed_s,
     }
 
 

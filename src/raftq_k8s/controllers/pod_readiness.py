@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
-from raftq_k8s.controllers.outages import OutageTimer
+from raftq_k8s.controllers.outages import OutageHistory, OutageTimer
 from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
 from raftq_k8s.handover.transfer_target import READY, UNSELECTED, PodHealth
 from raftq_k8s.kube.client import KubeClient
@@ -153,9 +153,8 @@ class PodReadiness(Reconciler):
         """Return for how long `ready_leaders` has been empty, or `None` if it is not empty or is unknown."""
         return None if self.has_lost_api else self._outages.current(self._clock())
 
-    def outage_periods(self) -> list[tuple[float, float]]:
-        """See `OutageTimer.periods`."""
-        return self._outages.periods(self._clock())
+    def outage_history(self) -> OutageHistory:
+        return self._outages.history(self._clock())
 
     def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
         """Update the stored state of a pod from a watch event."""

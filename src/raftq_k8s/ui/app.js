@@ -3,7 +3,7 @@
 import { html, render, useEffect, useReducer, useRef, useState } from "./preact.js";
 import { Data } from "./data.js";
 import { ago, count, dayAndTime, duration, milliseconds } from "./format.js";
-import { Bands, changesWithin, leaderships, Lines, RANGES, Recording, usualRange } from "./plots.js";
+import { Bands, changesWithin, leaderships, Lines, RANGES, Recording, unobserved, usualRange } from "./plots.js";
 import { ofBrowser } from "./storage.js";
 import { follow, keepToken, wake } from "./stream.js";
 import { Workloads } from "./workloads.js";
@@ -132,7 +132,8 @@ function Summary({ view }) {
     <div class="fact">
       <h2>${last ? "Last election took" : "Leader changes"}</h2>
       <strong>${last ? duration(last.duration_ms / 1000) : "none"}</strong>
-      <p class="cause">${last ? `${ago(view.at - last.at)}, ${reason(last, view)}` : "in the recorded history"}</p>
+      <p>${last ? ago(view.at - last.at) : "in the recorded history"}</p>
+      ${last && html`<p class="cause">${reason(last, view)}</p>`}
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
   </section>`;
@@ -332,6 +333,8 @@ function Legend({ view, recording, range }) {
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
     ${hasOutage && html`<span><i class="no-traffic"></i>leader, but no traffic</span>`}
+    ${unobserved(view, recording, range).length > 0 &&
+    html`<span><i class="leads traffic-unknown"></i>leader, traffic unknown</span>`}
     <span><i class="follows"></i>follower</span>
     <span><i class="away"></i>unreachable</span>
     ${latest && html`<span>election took <b>${duration(latest.duration_ms / 1000)}</b></span>`}

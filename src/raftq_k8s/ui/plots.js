@@ -19,6 +19,8 @@ export class Recording {
   presence = new Map();
   /** Periods in which Services had no endpoint, as `{from, until}`. The agents also report those before the page. */
   outages = [];
+  /** The time before which `outages` may be incomplete, because the agent was not running yet. */
+  outagesKnownFrom = Infinity;
   times = [];
   /** Latencies in milliseconds by plot and member, one for each entry of `times`. `null` means no measurement. */
   series = { rtt: new Map(), persist: new Map(), commit: new Map() };
@@ -57,6 +59,7 @@ export class Recording {
 
   /** Merge the reported outages into the known ones, which the agent forgets if it restarts. */
   #addOutages(view) {
+    this.outagesKnownFrom = Math.min(this.outagesKnownFrom, view.outages_known_from ?? Infinity);
     const lasted = view.traffic?.outage?.duration_s ?? 0;
     const current = lasted >= MIN_OUTAGE_S ? [{ from: view.at - lasted, until: view.at }] : [];
     const periods = [...this.outages, ...(view.outages ?? []), ...current].sort((a, b) => a.from - b.from);
@@ -129,7 +132,7 @@ const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
 /**
  * Draw one band per member: a bar while it is the leader, a line as a follower, and hatching while unreachable. The bar
- * is hollow while traffic does not reach the leader.
+ * is hollow while traffic does not reach the leader, and pale where that is unknown.
  */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
@@ -180,6 +183,10 @@ export function Bands({ view, recording, range }) {
           ({ change, from, until }) => html`<rect key=${change.term} class="leads" x=${x(from)}
             y=${middle(change.to) - BAR / 2} width=${Math.max(2, x(until) - x(from))} height=${BAR} rx="3" />`,
         )}
+        ${unobserved(view, recording, range).map(
+          ({ name, from, until }) => html`<rect class="traffic-unknown" x=${x(from)} y=${middle(name) - BAR / 2}
+            width=${x(until) - x(from)} height=${BAR} />`,
+        )}
         ${unreached.map(({ name, from, until }) => {
           const [left, length] = [x(from), Math.max(2, x(until) - x(from))];
           return html`<g class="no-traffic">
@@ -211,6 +218,13 @@ function overlaps({ change, from, until }, outages) {
   return outages
     .map((outage) => ({ name: change.to, from: Math.max(from, outage.from), until: Math.min(until, outage.until) }))
     .filter((part) => part.from < part.until);
+}
+
+/** Return the parts of the leaderships in the last `range` seconds of which it is unknown whether they had traffic. */
+export function unobserved(view, recording, range) {
+  const until = Math.min(recording.outagesKnownFrom, recording.outages[0]?.from ?? Infinity);
+  const parts = leaderships(view).flatMap((lead) => overlaps(lead, [{ from: view.at - range, until }]));
+  return parts.filter((part) => part.until - part.from >= MIN_OUTAGE_S);
 }
 
 function describe(view, changes, unreached, range) {

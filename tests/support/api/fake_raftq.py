@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
+from raftq_k8s.controllers.outages import OutageHistory
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService
@@ -301,8 +302,8 @@ class FakePodReadiness:
     def outage(self) -> Outage | None:
         return Outage(3.0, at_least=False) if self.endpoints == () else None
 
-    def outage_periods(self) -> list[tuple[float, float]]:
-        return [(30.0, 20.0)]
+    def outage_history(self) -> OutageHistory:
+        return OutageHistory(60.0, [(30.0, 20.0)])
 
 
 class FakeKubeClient:

@@ -100,6 +100,7 @@ async def test_event_has_the_verdict_and_the_earlier_outages(http: ClientSession
         event = msgspec.json.decode((await response.text()).partition("data: ")[2])
     assert event["traffic"]["state"] == "ok"
     assert event["outages"] == [{"from": event["at"] - 30, "until": event["at"] - 20}]
+    assert event["outages_known_from"] == event["at"] - 60
 
 
 async def test_no_member_is_asked_after_the_last_page_was_closed(

@@ -28,6 +28,6 @@ def test_current_outage(seconds, expected):
 
 def test_periods_leave_out_the_moment_in_which_the_label_moves():
     timer = OutageTimer()
-    for now, endpoints in ((0, UP), (10, DOWN), (10.5, UP), (20, DOWN), (25, UP), (26, UP), (90, DOWN)):
+    for now, endpoints in ((-5, UNKNOWN), (0, UP), (10, DOWN), (10.5, UP), (20, DOWN), (25, UP), (26, UP), (90, DOWN)):
         timer.observe(endpoints, now)
-    assert timer.periods(100) == [(80, 75), (10, 0)]
+    assert timer.history(100) == (100, [(80, 75), (10, 0)])
