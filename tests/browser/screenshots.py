@@ -36,6 +36,7 @@ def take_picture(release: Release) -> None:
         release.kubectl("delete", "pod", "raftq-1", "--wait=false")
         page.wait_for_timeout(LED_MS)
         release.wait_settled()
+        page.locator(".card .warning").first.wait_for(state="detached")  # the new pod may not have responded yet
         members = page.locator(".cards").bounding_box()
         assert members is not None
         height = members["y"] + members["height"] + 7
