@@ -688,7 +688,9 @@ groups:
     expr: |
       (
         min by (namespace, cluster) (
-          predict_linear(raftq_volume_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="free"}[2h], 4 * 3600)
+          predict_linear(raftq_volume_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="free"}[2h], 0)
+          + deriv(raftq_volume_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="free"}[2h]) * 4 * 3600
+            * count_over_time(last_over_time(raftq_volume_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="free"}[5m])[2h:1m]) / 120
           and last_over_time(raftq_volume_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="free"}[5m])
         ) < 0
       )

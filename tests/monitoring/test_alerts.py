@@ -484,11 +484,23 @@ CASES = [
         {'raftq_event_loop_stalls_total{pod="0"}': "0+5x10 50x80"},
     ),
     fires(
-        *("RaftqVolumeFillingUp", "when one volume fills fast", "30m"),
+        *("RaftqVolumeFillingUp", "while one volume fills steadily", "180m"),
         {
-            'raftq_volume_bytes{pod="0",kind="free"}': "900000000x120",
-            'raftq_volume_bytes{pod="1",kind="free"}': "900000000-1000000x120",
+            'raftq_volume_bytes{pod="0",kind="free"}': "900000000x720",
+            'raftq_volume_bytes{pod="1",kind="free"}': "900000000-1000000x720",
         },
+    ),
+    fires(
+        *("RaftqVolumeFillingUp", "before a volume is full that fills in a new pod's first 45 minutes", "32m"),
+        {'raftq_volume_bytes{pod="0",kind="free"}': "900000000-5000000x128"},
+    ),
+    fires(
+        *("RaftqVolumeFillingUp", "almost four hours before an old volume is full", "160m"),
+        {'raftq_volume_bytes{pod="0",kind="free"}': "900000000-600000x640"},
+    ),
+    quiet(
+        *("RaftqVolumeFillingUp", "for a volume that lasts more than four hours", "150m"),
+        {'raftq_volume_bytes{pod="0",kind="free"}': "900000000-550000x600"},
     ),
     quiet(
         *("RaftqVolumeFillingUp", "while compaction frees every 20 minutes what the log took", "180m"),
@@ -870,6 +882,14 @@ def test_restart_of_prometheus_pages_only_if_the_pods_are_gone(
     series = {'raftq_leaderless_seconds{pod="0"}': f"0 _x15 {first_scrape}", 'up{pod="other"}': "1x4 _x7 1x20"}
     query = 'count(max_over_time(ALERTS{alertstate="firing"}[5m]))'
     check_query(tmp_path, series, query, "4m45s", expected, [RULES["RaftqNoLeader"]])
+
+
+@pytest.mark.parametrize(
+    "free", ["50e9x4 45e9x115", "50e9-100e6x39 46e9x80"], ids=["one image pull", "ten minutes of other writes"]
+)
+def test_volume_alert_is_not_pending_for_a_new_pod_on_a_shared_disk(free: str, tmp_path: Path) -> None:
+    series = {'raftq_volume_bytes{pod="0",kind="free"}': free}
+    check_query(tmp_path, series, "max_over_time(ALERTS[30m])", "30m", {}, [RULES["RaftqVolumeFillingUp"]])
 
 
 def test_new_label_raises_no_alert_in_a_healthy_cluster(tmp_path: Path) -> None:
