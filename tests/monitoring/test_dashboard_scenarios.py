@@ -17,6 +17,7 @@ from tests.support.deploy.dashboard_files import (
 from tests.support.deploy.promtool import RELEASE_LABELS, check_situations, with_labels
 from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, of_neighbour, relabelled
 from tests.support.prerequisites import PROMETHEUS
+from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING
 
 pytestmark = PROMETHEUS.mark
 
@@ -200,7 +201,7 @@ def test_pod_that_was_replaced_while_prometheus_was_down_is_ignored(shows, title
         ("Leader", None, {'pod="no leader"': 0}),
         ("Pods", "Role", by_pod(0, 2, 0)),
         ("Failure tolerance", None, {}),
-        ("No leader for", None, {"": 30}),
+        ("No Raft leader for", None, {"": 30}),
     ],
 )
 def test_pod_that_vanished_while_prometheus_was_down_is_ignored(shows, title, column, shown):
@@ -267,6 +268,121 @@ def test_variable_offers_the_release(shows, series):
     shows(series, {"expr": variable["query"].removeprefix("query_result")}, {'raftq_release="raftq"': 1})
 
 
+def reports(ordinal: int, role: str, *, leader: int, term: int, labelled: int | None = None, **others):
+    """Return the series of an agent on Kubernetes that knows `leader`. By default, that pod has the label."""
+    others = {"raftq_leader_endpoints": 1, "raftq_label_pending": 0} | others
+    series = agent(ordinal, role, term=term, **others) | follows(leader, ordinal)
+    for each in range(3):
+        name = f'raftq_member_labelled{{pod="raftq-{ordinal}",instance="{ordinal}-0",member="raftq-{each}"}}'
+        series[name] = values(int(each == (leader if labelled is None else labelled)))
+    return series
+
+
+def routed(**options) -> dict[str, str]:
+    """Return the series of three agents on Kubernetes, of which `raftq-0` leads."""
+    agents = (reports(ordinal, role, leader=0, term=7, **options) for ordinal, role in enumerate(THREE))
+    return {name: each for series in agents for name, each in series.items()} | voters(3, connected=2)
+
+
+NOT_YET_SCRAPED = reports(2, "follower", leader=0, term=7)
+FIRST_SCRAPE_AFTER_A_FAILOVER = {
+    "former leader": reports(0, "follower", leader=2, term=8) | reports(1, "follower", leader=0, term=7),
+    "other follower": reports(0, "leader", leader=0, term=7) | reports(1, "follower", leader=2, term=8),
+    "new leader": routed() | reports(2, "leader", leader=2, term=8) | unmarked(follows(0, 2, last=38)),
+}
+"""`raftq-2` has succeeded `raftq-0`, and Prometheus has scraped only one pod since."""
+
+
+@pytest.mark.parametrize("scraped", FIRST_SCRAPE_AFTER_A_FAILOVER)
+def test_clean_failover_shows_neither_a_gap_nor_two_leaders(shows, scraped):
+    series, timeline = NOT_YET_SCRAPED | FIRST_SCRAPE_AFTER_A_FAILOVER[scraped], panel("Roles over time")
+    shows(series, target(timeline), as_values(by_pod("follower", "follower", "leader"), timeline))
+    shows(series, target(panel("State")), as_values({IN_OVERVIEW: "healthy"}, panel("State")))
+    shows(series, target(panel("Traffic")), verdict("Traffic reaches the leader raftq-2", GOOD))
+
+
+@pytest.mark.parametrize(
+    ("series", "role"),
+    [(UNREADY_LEADER, "leader, not ready"), (NOT_YET_SCRAPED | agent(1, "follower"), "leader, not scraped")],
+    ids=["not ready", "not scraped"],
+)
+def test_timeline_marks_a_leader_that_may_not_work(shows, series, role):
+    timeline = panel("Roles over time")
+    shows(series, target(timeline), as_values(by_pod(role, "follower", "follower"), timeline))
+
+
+def verdict(sentence: str, colour: str) -> dict[str, int]:
+    """Return the result for which the panel Traffic shows `sentence` in `colour`."""
+    steps = panel("Traffic")["fieldConfig"]["defaults"]["thresholds"]["steps"]
+    return {f'text="{sentence}"': {step["color"]: step["value"] for step in steps}[colour]}
+
+
+NONE, REACHES = "Traffic reaches no leader:", "Traffic reaches the leader raftq-0"
+UNKNOWN_READINESS = "Traffic is unknown: no agent reports the pods' readiness"
+TRAFFIC = {
+    "healthy": (routed(), REACHES, GOOD),
+    "leader is not scraped": (NOT_YET_SCRAPED, REACHES, GOOD),
+    "agents without the pods' labels": (cluster(*THREE, raftq_leader_endpoints=1), REACHES, GOOD),
+    "all pods unready": (routed(ready=0, raftq_leader_endpoints=0), f"{NONE} no pod is ready", BAD),
+    "only the unready leader is scraped": (
+        cluster("leader", ready=0, raftq_leader_endpoints=0) | voters(3, connected=2),
+        *(f"{NONE} the leader's pod raftq-0 is not ready", BAD),
+    ),
+    "no label": (routed(labelled=9, raftq_leader_endpoints=0), f"{NONE} no ready pod has the leader label", BAD),
+    "election": (cluster("candidate", raftq_leader_endpoints=0), f"{NONE} no leader is elected", BAD),
+    "lost quorum": (
+        cluster("candidate", raftq_leader_endpoints=0) | voters(3, connected=0),
+        *(f"{NONE} there is no quorum", BAD),
+    ),
+    "held label": (
+        cluster("candidate", raftq_leader_endpoints=1) | voters(3, connected=0),
+        *("Traffic is routed to a former leader: there is no quorum", WARNING),
+    ),
+    "label on a follower": (routed(labelled=1), "Traffic is not routed to the leader raftq-0", WARNING),
+    "two endpoints": (routed(raftq_leader_endpoints=2), f"{REACHES}, but also another pod", WARNING),
+    "unhealthy": (routed(raftq_application_healthy=0), f"{REACHES}, but its application is unhealthy", WARNING),
+    "empty direct route": (routed(raftq_direct_route_endpoints=0), f"{REACHES}, but not by the direct route", WARNING),
+    "agents without the endpoints": (cluster(*THREE, raftq_label_pending=0), UNKNOWN_READINESS, NEUTRAL),
+    "outdated endpoints": (routed(raftq_api_last_success_timestamp_seconds=500), UNKNOWN_READINESS, NEUTRAL),
+    "outside Kubernetes": (cluster(*THREE), "The leader is raftq-0", GOOD),
+    "unhealthy outside Kubernetes": (
+        cluster(*THREE, raftq_application_healthy=0),
+        *("The leader is raftq-0, but its application is unhealthy", WARNING),
+    ),
+    "election outside Kubernetes": (cluster("candidate"), f"{NONE} no leader is elected", BAD),
+    "no agent": (cluster(*THREE, last=20) | RULES, "Traffic is unknown: Prometheus scrapes no agent", NEUTRAL),
+}
+
+
+@pytest.mark.parametrize("situation", TRAFFIC)
+def test_first_panel_says_whether_traffic_reaches_a_working_leader(shows, situation):
+    series, sentence, colour = TRAFFIC[situation]
+    shows(series, target(DASHBOARDS["overview"]["panels"][0]), verdict(sentence, colour))
+
+
+WORKED_FOR_5M = agent(0, "leader", last=20, raftq_leader_endpoints=1)
+
+
+@pytest.mark.parametrize(
+    ("series", "shown"),
+    [
+        (routed(), {"": 0}),
+        (WORKED_FOR_5M | agent(1, "leader", first=21, term=8, raftq_leader_endpoints=0), {"": 300}),
+        (cluster(*THREE, first=32, raftq_leader_endpoints=0), {"": 120}),
+        (WORKED_FOR_5M, {}),
+    ],
+    ids=["healthy", "a leader without an endpoint", "never had an endpoint", "no agent is scraped"],
+)
+def test_time_without_an_endpoint_is_shown(shows, series, shown):
+    shows(series, target(panel("No leader endpoint for")), shown)
+
+
+def test_request_graph_leaves_out_probes_and_polls(shows):
+    routes = ("/readyz", "/is-leader", "/metrics", "/v1/members", "/v1/status", "/v1/data/{key}", "/v1/transactions")
+    series = {f'raftq_http_requests_total{{route="{route}",code="200"}}': "0+15x40" for route in routes}
+    shows(series, target(panel("Requests to the agents' data API")), {'code="200"': 2})
+
+
 def test_missing_leader_is_shown(shows):
     shows(cluster("candidate"), target(panel("Leader")), {'pod="no leader"': 0})
 
@@ -289,7 +405,7 @@ def test_scrapes_from_before_a_failover_do_not_add_a_second_label(shows):
 def test_time_without_a_leader_survives_restarts(shows):
     series = agent(0, "leader", last=20, raftq_leaderless_seconds=0)
     series |= agent(0, "candidate", first=39, raftq_leaderless_seconds=15)
-    shows(series, target(panel("No leader for")), {"": 300})
+    shows(series, target(panel("No Raft leader for")), {"": 300})
 
 
 @pytest.mark.parametrize(("state", "rank"), [("pending", 1), ("firing", 3)])

@@ -13,7 +13,7 @@ from tests.support.waiting import until
 
 pytestmark = [PROMETHEUS.mark, pytest.mark.slow]
 
-LABEL = "Pod with role=leader"
+LABEL, OUTAGE = "Pod with role=leader", "No leader endpoint for"
 
 
 class Overview(NamedTuple):
@@ -47,7 +47,8 @@ class Overview(NamedTuple):
 
 
 def routed_to(leader):
-    return {"Leader": leader.name, LABEL: leader.name, "Leader endpoints": "1", "No leader for": "0 s"}
+    traffic = {"Traffic": f"Traffic reaches the leader {leader.name}", OUTAGE: "0 s", "Leader endpoints": "1"}
+    return traffic | {"Leader": leader.name, LABEL: leader.name, "No Raft leader for": "-"}
 
 
 async def test_overview_names_each_state_of_a_cluster(tmp_path):
@@ -72,7 +73,9 @@ async def test_overview_names_each_state_of_a_cluster(tmp_path):
 
             set_ready(False)
             unready = {"State": "no leader endpoint", "Leader endpoints": "0", "Readiness": ["not ready"] * 3}
-            await overview.until_shown(routed_to(first) | unready)
+            unready |= {"Traffic": "Traffic reaches no leader: no pod is ready", "Leader": first.name}
+            await overview.until_shown(unready | {LABEL: first.name, "No Raft leader for": "-"})
+            assert float(await overview.read(OUTAGE)) > 0
             set_ready(True)
 
             await first.kill()
@@ -83,7 +86,8 @@ async def test_overview_names_each_state_of_a_cluster(tmp_path):
             [third] = [agent for agent in cluster.agents if agent not in (first, second)]
             await third.kill()
             lost = failover | {"State": "quorum lost", "Leader": "no leader", "Alerts": "RaftqQuorumLost is firing"}
-            await overview.until_shown(lost | {LABEL: second.name, "Leader endpoints": "1"})
+            held = {"Traffic": "Traffic is routed to a former leader: there is no quorum"}
+            await overview.until_shown(lost | held | {LABEL: second.name, "Leader endpoints": "1"})
             assert await server.now("raftq_label_held == 1 and raftq_leaderless_seconds > 0")
 
             set_ready(False)  # which ends the hold
@@ -92,4 +96,4 @@ async def test_overview_names_each_state_of_a_cluster(tmp_path):
             await second.kill()
             down = {"State": "all agents down", "Leader": "no metrics", LABEL: "unknown", "Leader endpoints": "unknown"}
             await overview.until_shown(failover | down | {"Role": ["down"] * 3, "Alerts": "The alerts have no metrics"})
-            assert float(await overview.read("No leader for")) > 0
+            assert float(await overview.read("No Raft leader for")) > 0

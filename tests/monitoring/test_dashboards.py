@@ -201,7 +201,7 @@ async def test_timeline_shows_leaders_followers_and_members_that_were_down(prome
     bands = await prometheus.since_start(filled_in(target(timeline)["expr"], prometheus))
     assert len(bands) == 3
     shown = {state_names(timeline)[int(value)] for band in bands for _, value in band["values"]}
-    assert shown - {"candidate"} == {"leader", "follower", "down"}
+    assert shown - {"candidate", "leader, not scraped", "leader, not ready"} == {"leader", "follower", "down"}
 
 
 async def test_each_failover_is_counted(prometheus):

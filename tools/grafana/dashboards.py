@@ -1,6 +1,6 @@
 """Assembles the Grafana dashboards. `make docs` writes them as JSON to the chart's `dashboards` folder.
 
-- Overview: the leader, the pods and the optional features of one Helm release.
+- Overview: the traffic, the leader, the pods and the optional features of one Helm release.
 - Internals: latencies and resource use of one Helm release.
 - Fleet: a summary of all Helm releases.
 """
@@ -55,9 +55,9 @@ def build_dashboard(name: str) -> dashboard.Dashboard:
         for panel in panels:
             builder.with_panel(panel)
     built = builder.build()
-    failovers = f"({_ELECTED_AT}) * 1000"
+    changes = f"({_ELECTED_AT}) * 1000"
     built.annotations = dashboard.AnnotationContainer(
-        [EventTimes("Failover", select(failovers, scope, is_range=True), "{{pod}} leads", WARNING)]
+        [EventTimes("Leader change", select(changes, scope, is_range=True), "{{pod}} leads", WARNING)]
     )
     for position, built_panel in enumerate(_rows_and_panels(built), start=1):
         built_panel.id_val = position  # Grafana uses the ID in links to the panel

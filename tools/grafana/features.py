@@ -26,7 +26,7 @@ def feature_rows() -> list[Section]:
         "Singletons": _singletons(),
         "Leader Services": _leader_services(),
         "Lease releases": _lease_releases(),
-        "Replicated data": [commit_latency().span(24)],
+        "Replicated data": _replicated_data(),
     }
     return [Section(title, panels, collapsed=True) for title, panels in rows.items()]
 
@@ -166,6 +166,23 @@ def _leader_services() -> Panels:
             "leader_service",
             states,
         ),
+    ]
+
+
+def _replicated_data() -> Panels:
+    requests = 'raftq_http_requests_total{route=~"/v1/(data|transactions|sessions|upload).*"}'
+    return [
+        commit_latency().span(12),
+        graph(
+            "Requests to the agents' data API",
+            "Requests per second that read or write the replicated data, by status code. Probes, status polls and "
+            "your application's own traffic are not included.",
+            {"{{code}}": f"sum by (code) (rate({requests}[$__rate_interval])) > 0"},
+            "reqps",
+            stacked=True,
+        )
+        .no_value("No client read or wrote data in this time range")
+        .span(12),
     ]
 
 

@@ -116,10 +116,10 @@ def internals() -> list[Section]:
                 {"won": _NEW_TERMS, "{{outcome}}": increments('raftq_elections_total{outcome!="won"}', "outcome")},
             ),
             graph(
-                "Time without a leader",
-                "The duration of the last failover, and how long each member has currently been without a leader.",
+                "Time without a Raft leader",
+                "The duration of the last election, and how long each member has currently been without a leader.",
                 {
-                    "last failover": f"max(raftq_failover_duration_seconds {ON_LEADER})",
+                    "last election": f"max(raftq_failover_duration_seconds {ON_LEADER})",
                     "current, {{pod}}": "max by (pod) (raftq_leaderless_seconds)",
                 },
                 "s",

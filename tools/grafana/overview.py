@@ -1,4 +1,4 @@
-"""The Overview dashboard. Its first three rows fit a laptop's screen, and say what is wrong with one Helm release."""
+"""The Overview dashboard of one Helm release. Its first four rows fit a laptop's screen, and begin with the traffic."""
 
 from grafana_foundation_sdk.builders.common import VizTextDisplayOptions
 from grafana_foundation_sdk.builders.stat import Panel as Stat
@@ -6,6 +6,7 @@ from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 from grafana_foundation_sdk.builders.table import Panel as Table
 from grafana_foundation_sdk.models import common, dashboard
 
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from tools.grafana.features import feature_rows
 from tools.grafana.panels import (
@@ -17,7 +18,6 @@ from tools.grafana.panels import (
     Section,
     States,
     coloured,
-    graph,
     names,
     number,
     table,
@@ -26,8 +26,9 @@ from tools.grafana.panels import (
 )
 from tools.grafana.queries import (
     BUILDS,
-    LEADER_ENDPOINTS,
+    LABELS,
     LEADER_TERM,
+    MEMBERS_UP,
     ON_LEADER,
     POD_ROLES,
     ROLES,
@@ -40,67 +41,62 @@ from tools.grafana.queries import (
     with_label,
 )
 from tools.grafana.selection import RULES_INSTALLED
+from tools.grafana.traffic import ENDPOINTS, TIME_WITHOUT_ENDPOINT, VERDICT, VERDICT_COLOURS
 
 _RUNBOOK = "/alerting/list?search=${__field.labels.alertname}"
 """Grafana's page of an alert rule, which names the runbook. The chart replaces this with `runbookUrl`, if set."""
 
-_REASONS: States = {
-    "first": ("agents started", "text"),
-    "transfer": ("handover", "text"),
-    "connection-lost": ("leader crashed or disconnected", WARNING),
-    "silent": ("leader stopped responding", WARNING),
-    "quorum-lost": ("leader lost the quorum", WARNING),
-    "deposed": ("leader saw a higher term", WARNING),
-    TransferCause.REQUESTED: ("handover: requested", "text"),
-    TransferCause.SHUTDOWN: ("handover: pod shut down", "text"),
-    TransferCause.PREFERENCE: ("handover: preferred leader", "text"),
-    TransferCause.POD_NOT_READY: ("handover: pod not ready", WARNING),
-    TransferCause.POD_NOT_SELECTED: ("handover: pod labels changed", WARNING),
-    TransferCause.APPLICATION_UNHEALTHY: ("handover: health check failed", WARNING),
-    TransferCause.DISK_FULL: ("handover: disk full", WARNING),
-    TransferCause.API_UNREACHABLE: ("handover: no Kubernetes API", WARNING),
-}
+_REASONS: States = {code: (each.text, WARNING if each.is_fault else "text") for code, each in CHANGE_REASONS.items()}
 _RED_AT_ZERO = {0: BAD, 1: GOOD}
-_ENDPOINTS = f"min({LEADER_ENDPOINTS})"
-_LABELS = (
-    "raftq_member_labelled and on (pod) topk(1, 2 * raftq_term + raftq_is_leader and on (pod) raftq_member_labelled)"
-)
-"""The labels as the best-informed agent sees them. Mixing scrapes from before and after a failover would show two."""
 
 
 def overview() -> list[Section]:
-    first_screen = [*_summary(), _pods(), _alerts(), _latest_changes(), _roles()]
-    return [Section("", [*first_screen, *_figures(), *_traffic()]), *feature_rows()]
+    first_screen = [*_verdict(), *_leadership(), _pods(), _alerts(), _latest_changes(), _roles()]
+    return [Section("", [*first_screen, *_members(), _routing()]), *feature_rows()]
 
 
-def _summary() -> Panels:
+def _verdict() -> Panels:
+    traffic = names(
+        "Traffic",
+        "Whether Services that select the leader label route to a working leader. This is what the agents see of the "
+        "pods' labels and readiness, so it cannot show a mistake in a Service, such as a wrong selector or port.",
+        {"{{text}}": VERDICT},
+    )
+    outage = number(
+        "No leader endpoint for",
+        "The time since a Ready pod last had the leader label, accurate to about one scrape interval. If the outage "
+        "began before the dashboard's time range, it has lasted longer than this.",
+        {"time": TIME_WITHOUT_ENDPOINT},
+        "s",
+    )
+    state = number(
+        "State",
+        "The most serious problem of the Helm release. An agent is down if Prometheus cannot scrape it. To find "
+        "the cause, open the runbook of an alert, or run `raftq --namespace NAMESPACE doctor`.",
+        {"state": STATE},
+        otherwise="no metrics",
+    )
+    solid = common.BigValueColorMode.BACKGROUND_SOLID
+    return [
+        coloured(traffic, VERDICT_COLOURS).color_mode(solid).span(14),
+        coloured(outage, {0: BAD}).mappings([value_map({0: ("0 s", GOOD)})]).decimals(0).span(5),
+        state.mappings([value_map(STATES)]).color_mode(solid).span(5),
+    ]
+
+
+def _leadership() -> Panels:
     leader = first_of(
         f"max by (pod) ({LEADER_TERM})",
         with_label("count(raftq_term) * 0", "pod", "no leader"),
         with_label("vector(-1)", "pod", "no metrics"),
     )
-    labelled = f"max by (pod) ({as_pod(_LABELS, 'member')}) == 1"
+    labelled = f"max by (pod) ({as_pod(LABELS, 'member')}) == 1"
     label = first_of(
         f"{labelled} and on (pod) {LEADER_TERM} or ({labelled}) * 0",
         with_label("count(raftq_member_labelled) * 0", "pod", "no pod"),
         with_label("vector(-1)", "pod", "unknown"),
     )
-    has_leader = "min(raftq_leaderless_seconds) == 0"
-    # The agents' own count comes last, because it starts again whenever an agent restarts.
-    leaderless = first_of(
-        has_leader, f"time() - max_over_time(timestamp({has_leader})[$__range:15s])", "max(raftq_leaderless_seconds)"
-    )
     return [
-        number(
-            "State",
-            "The most serious problem of the Helm release. An agent is down if Prometheus cannot scrape it. To find "
-            "the cause, open the runbook of an alert, or run `raftq --namespace NAMESPACE doctor`.",
-            {"state": STATE},
-            otherwise="no metrics",
-        )
-        .mappings([value_map(STATES)])
-        .color_mode(common.BigValueColorMode.BACKGROUND_SOLID)
-        .span(5),
         coloured(names("Leader", "The pod that is the Raft leader.", {"{{pod}}": leader}), _RED_AT_ZERO).span(5),
         number(
             "Term",
@@ -121,32 +117,35 @@ def _summary() -> Panels:
             number(
                 "Leader endpoints",
                 "The number of Ready pods with the leader label. At 0, Services that select the label cannot route.",
-                {"endpoints": _ENDPOINTS},
+                {"endpoints": ENDPOINTS},
             ),
             _RED_AT_ZERO | {2: BAD},
         ),
-        coloured(
-            number(
-                "No leader for",
-                "The time since Prometheus last saw an agent that knew a leader.",
-                {"time": leaderless},
-                "s",
-            ),
-            {0: BAD},
-        )
-        .mappings([value_map({0: ("0 s", GOOD)})])
-        .decimals(0)
-        .span(3),
+        number(
+            "Leader changes",
+            "The number of leader changes in the time range, including re-elections of the same pod. Changes in quick "
+            "succession can count as one: a leader may be missed unless it leads for one scrape interval plus 15 "
+            "seconds.",
+            {"changes": leader_changes("$__range")},
+        ),
+        number(
+            "Last election took",
+            "How long the cluster had no Raft leader before the current one. Clients notice a longer interruption, "
+            "because the label and the Services' endpoints must move too. The time is unknown if the leader's agent "
+            "has not seen an earlier leader since it started.",
+            {"duration": f"max(raftq_failover_duration_seconds {ON_LEADER})"},
+            "s",
+        ),
     ]
 
 
 def _pods() -> Table:
     started = "max by (pod) (process_start_time_seconds)"
     uptime = f"max by (pod, version) ({BUILDS}) * on (pod) group_left () (time() - {started})"
-    restarts = f"changes({started}[1h:15s]) and on (pod) ({POD_ROLES})"
+    restarts = f"changes({started}[1h:15s]) and on (pod) ({MEMBERS_UP})"
     columns = [
         Column("Pod", label="pod"),
-        Column("Role", 90, query=POD_ROLES, states={**ROLES, 1: ("follower", "text")}),
+        Column("Role", 150, query=POD_ROLES, states={**ROLES, 1: ("follower", "text")}),
         Column(
             "Readiness", 95, query="min by (pod) (raftq_pod_ready)", states={1: ("ready", GOOD), 0: ("not ready", BAD)}
         ),
@@ -214,67 +213,56 @@ def _latest_changes() -> Table:
 
 def _roles() -> StateTimeline:
     description = (
-        "The Raft role of each pod. A member is down if Prometheus cannot scrape it. The band of a member stops when "
-        "the member is removed from the cluster."
+        "The Raft role of each pod. A leader whose pod is not Ready gets no traffic. A member is down if Prometheus "
+        "cannot scrape it. The band of a member stops when the member is removed from the cluster."
     )
-    return timeline("Roles over time", description, {"{{pod}}": POD_ROLES}, ROLES).span(13)
+    roles = f"group by (pod) (raftq_pod_ready == 0 and on (pod) {LEADER_TERM}) * 5 or {POD_ROLES}"
+    states = {**ROLES, 5: ("leader, not ready", BAD)}
+    return timeline("Roles over time", description, {"{{pod}}": roles}, states).span(13)
 
 
-def _figures() -> Panels:
+def _members() -> Panels:
     up = number("Agents up", "The number of agents that Prometheus scrapes.", {"up": "count(raftq_term) or vector(0)"})
     down = number(
         "Members down",
         "The number of members that Prometheus cannot scrape.",
-        {"down": f"sum(({POD_ROLES}) == bool 0)"},
+        {"down": f"sum(({MEMBERS_UP}) == bool 0)"},
     )
     tolerance = number(
         "Failure tolerance",
         "The number of additional voters that can fail without loss of the quorum. Only a leader reports it.",
         {"failures": "min(raftq_tolerable_failures)"},
     )
+    has_leader = "min(raftq_leaderless_seconds) == 0"
+    # The agents' own count comes last, because it starts again whenever an agent restarts.
+    seconds = first_of(
+        has_leader, f"time() - max_over_time(timestamp({has_leader})[$__range:15s])", "max(raftq_leaderless_seconds)"
+    )
+    leaderless = number(
+        "No Raft leader for",
+        "The time since Prometheus last saw an agent that knew a Raft leader, or a dash while there is one.",
+        {"time": seconds},
+        "s",
+    )
     return [
         number("Voters", "The number of members that vote.", {"voters": VOTERS}),
-        coloured(up, {0: BAD, 1: "text"}),
-        coloured(down, {0: GOOD, 1: BAD}),
-        coloured(tolerance, {0: WARNING, 1: GOOD}),
-        number(
-            "Leader changes",
-            "The number of leader changes in the time range, including re-elections of the same pod. Changes in quick "
-            "succession can count as one: a leader may be missed unless it leads for one scrape interval plus 15 "
-            "seconds.",
-            {"changes": leader_changes("$__range")},
-        ),
-        number(
-            "Last failover took",
-            "How long the cluster had no leader before the current one. This is unknown if the leader's agent has not "
-            "seen an earlier leader since it started.",
-            {"duration": f"max(raftq_failover_duration_seconds {ON_LEADER})"},
-            "s",
-        ),
+        coloured(up, {0: BAD, 1: "text"}).span(5),
+        coloured(down, {0: GOOD, 1: BAD}).span(5),
+        coloured(tolerance, {0: WARNING, 1: GOOD}).span(5),
+        coloured(leaderless, {0: BAD}).mappings([value_map({0: ("-", "text")})]).decimals(0).span(5),
     ]
 
 
-def _traffic() -> Panels:
+def _routing() -> StateTimeline:
     counts = {
         "Raft leaders": f"count({LEADER_TERM}) or count(raftq_term) * 0",
-        "labelled pods": f"sum(max by (member) ({_LABELS})) or max(raftq_labelled_leaders)",
-        "leader endpoints": _ENDPOINTS,
+        "labelled pods": f"sum(max by (member) ({LABELS})) or max(raftq_labelled_leaders)",
+        "leader endpoints": ENDPOINTS,
     }
-    return [
-        timeline(
-            "Leader routing",
-            "Whether there was a Raft leader, a pod with the leader label, and a Ready pod with that label. There "
-            "should be one of each, except briefly during a failover.",
-            {name: f"clamp_max({query}, 2) or vector(-1)" for name, query in counts.items()},
-            {1: ("one", GOOD), 0: ("none", BAD), 2: ("several", WARNING)},
-        ).span(12),
-        graph(
-            "Requests to the agents",
-            "Requests per second to the agents' HTTP API, by status code. Your application's traffic is not included.",
-            {"{{code}}": "sum by (code) (rate(raftq_http_requests_total[$__rate_interval]))"},
-            "reqps",
-            stacked=True,
-        )
-        .span(12)
-        .height(6),
-    ]
+    return timeline(
+        "Leader routing",
+        "Whether there was a Raft leader, a pod with the leader label, and a Ready pod with that label. There "
+        "should be one of each, except briefly during a failover.",
+        {name: f"clamp_max({query}, 2) or vector(-1)" for name, query in counts.items()},
+        {1: ("one", GOOD), 0: ("none", BAD), 2: ("several", WARNING)},
+    )

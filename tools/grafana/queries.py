@@ -47,6 +47,10 @@ LEADER_TERM = (
 """The leader's term, with the leader in the label `pod`. Followers know it even if the leader is not scraped."""
 
 LEADER_ENDPOINTS = f"min {BY_RELEASE} (raftq_leader_endpoints {ON_LEADER}) or min {BY_RELEASE} (raftq_leader_endpoints)"
+LABELS = (
+    "raftq_member_labelled and on (pod) topk(1, 2 * raftq_term + raftq_is_leader and on (pod) raftq_member_labelled)"
+)
+"""The labels as the best-informed agent sees them. Mixing scrapes from before and after a failover would show two."""
 BUILDS = "raftq_build_info and ignoring (version) raftq_term"
 """The version of each pod. The join drops a replaced pod that ran another version."""
 VOTERS = f'max {BY_RELEASE} (raftq_members{{kind="voter"}})'
@@ -57,11 +61,24 @@ _MEMBERS = first_of(
     "max by (member) (raftq_member_info)",
     f"{_LAST_LISTED} == scalar(max({_LAST_LISTED}))",
 )
+MEMBERS_UP = f"group by (pod) (raftq_term) or group by (pod) ({as_pod(_MEMBERS, 'member')}) * 0"
+"""1 for each agent that is scraped, and 0 for each other member."""
 POD_ROLES = (
-    'max by (pod) (raftq_role{role="leader"} * 3 or raftq_role{role="candidate"} * 2 or raftq_role{role="follower"})'
-    f" or max by (pod) ({as_pod(_MEMBERS, 'member')}) * 0"
+    f"group by (pod) ({LEADER_TERM}) * 4 - on (pod) ({MEMBERS_UP})"
+    f' or group by (pod) (raftq_role{{role="candidate"}} == 1) * 2 or {MEMBERS_UP}'
 )
-ROLES: States = {3: ("leader", GOOD), 2: ("candidate", WARNING), 1: ("follower", NEUTRAL), 0: ("down", BAD)}
+"""The role of each member, as a key of `ROLES`.
+
+The pods are scraped at different times. After a leader change, their own reports would show two leaders or none for up
+to one scrape interval, so only the leader of the highest term counts.
+"""
+ROLES: States = {
+    3: ("leader", GOOD),
+    4: ("leader, not scraped", WARNING),
+    2: ("candidate", WARNING),
+    1: ("follower", NEUTRAL),
+    0: ("down", BAD),
+}
 
 _SEEN = "last_over_time(raftq_term[$__range])"
 RELEASES = f"group {BY_RELEASE} ({_SEEN} or {RULES_INSTALLED})"
@@ -70,19 +87,22 @@ RELEASES = f"group {BY_RELEASE} ({_SEEN} or {RULES_INSTALLED})"
 _UNLESS = f"unless on (namespace, {RELEASE})"
 HAS_LEADER = f"(raftq_is_leader == 1 or {_KNOWN_LEADERS})"
 _CONNECTED = f'(max {BY_RELEASE} (raftq_members{{kind="connected"}}) + 1)'
+QUORUM_LOST = f"2 * {_CONNECTED} <= {VOTERS} {_UNLESS} {HAS_LEADER}"
+NO_LEADER = f"raftq_term {_UNLESS} {HAS_LEADER}"
+API_LOST = "timestamp(raftq_term) - raftq_api_last_success_timestamp_seconds > 60"
 _CONDITIONS = (
     ("all agents down", BAD, f"{_SEEN} {_UNLESS} raftq_term"),
-    ("quorum lost", BAD, f"2 * {_CONNECTED} <= {VOTERS} {_UNLESS} {HAS_LEADER}"),
-    ("no leader", BAD, f"raftq_term {_UNLESS} {HAS_LEADER}"),
+    ("quorum lost", BAD, QUORUM_LOST),
+    ("no leader", BAD, NO_LEADER),
     ("no leader endpoint", BAD, f"({LEADER_ENDPOINTS}) == 0"),
     ("no metrics", WARNING, f"{RULES_INSTALLED} {_UNLESS} raftq_term"),
     ("critical alert", BAD, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),
-    ("leader not scraped", WARNING, f"raftq_term {_UNLESS} raftq_is_leader == 1"),
-    ("no Kubernetes API", WARNING, "timestamp(raftq_term) - raftq_api_last_success_timestamp_seconds > 60"),
+    ("leader not scraped", WARNING, f"{LEADER_TERM} unless on (namespace, pod) raftq_term"),
+    ("no Kubernetes API", WARNING, API_LOST),
     ("no failure tolerance", WARNING, "raftq_tolerable_failures == 0"),
     ("member down", WARNING, f"count {BY_RELEASE} (raftq_term) < {VOTERS} or {_CONNECTED} < {VOTERS}"),
     ("leader unhealthy", WARNING, f"raftq_application_healthy == 0 {ON_LEADER}"),
-    ("healthy", GOOD, "raftq_is_leader == 1"),
+    ("healthy", GOOD, HAS_LEADER),
 )
 STATE = " or ".join(f"group {BY_RELEASE} ({query}) * {rank}" for rank, (_, _, query) in enumerate(_CONDITIONS))
 """The first condition that holds for each Helm release. Lower values are worse."""

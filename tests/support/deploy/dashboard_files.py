@@ -45,7 +45,7 @@ def with_variables(query: str, *, time_range: str, interval: str, rate_interval:
     periods = {"__range": time_range, "__interval": interval, "__rate_interval": rate_interval}
     for name, value in (RELEASE | periods).items():
         query = query.replace(f"${name}", value)
-    assert "$" not in query.replace('"$1"', "")
+    assert "$" not in query.replace("$1", "")
     return query
 
 
