@@ -130,9 +130,9 @@ def _leadership() -> Panels:
         ),
         number(
             "Last election took",
-            "How long the cluster had no Raft leader before the current one. Clients notice a longer interruption, "
-            "because the label and the Services' endpoints must move too. The time is unknown if the leader's agent "
-            "has not seen an earlier leader since it started.",
+            "How long the cluster had no Raft leader before the current one. Clients can notice a longer "
+            "interruption, because the label and the Services' endpoints must move too. The time is unknown if the "
+            "leader's agent has not seen an earlier leader since it started.",
             {"duration": f"max(raftq_failover_duration_seconds {ON_LEADER})"},
             "s",
         ),
