@@ -284,6 +284,7 @@ def routed(**options) -> dict[str, str]:
     return {name: each for series in agents for name, each in series.items()} | voters(3, connected=2)
 
 
+NO_POD = -1
 NOT_YET_SCRAPED = reports(2, "follower", leader=0, term=7)
 FIRST_SCRAPE_AFTER_A_FAILOVER = {
     "former leader": reports(0, "follower", leader=2, term=8) | reports(1, "follower", leader=0, term=7),
@@ -311,6 +312,19 @@ def test_timeline_marks_a_leader_that_may_not_work(shows, series, role):
     shows(series, target(timeline), as_values(by_pod(role, "follower", "follower"), timeline))
 
 
+@pytest.mark.parametrize(("elected_at", "endpoints"), [(599.6, 1), (590, 0)], ids=["label moves", "label is stuck"])
+def test_scrape_in_the_moment_in_which_the_label_moves_shows_no_outage(shows, elected_at, endpoints):
+    new_leader = {"raftq_leader_endpoints": 0, "raftq_last_failover_timestamp_seconds": elected_at}
+    series = reports(0, "leader", leader=0, term=7) | NOT_YET_SCRAPED
+    series |= reports(1, "leader", leader=1, term=8, labelled=NO_POD, **new_leader)
+    shows(series, target(panel("Leader endpoints")), {"": endpoints})
+    label, traffic = {'pod="no pod"': 0}, verdict(f"{NONE} no ready pod has the leader label", BAD)
+    if endpoints:
+        label, traffic = {'pod="unknown"': -1}, verdict("Traffic reaches the leader raftq-1", GOOD)
+    shows(series, target(panel("Pod with role=leader")), label)
+    shows(series, target(panel("Traffic")), traffic)
+
+
 def verdict(sentence: str, colour: str) -> dict[str, int]:
     """Return the result for which the panel Traffic shows `sentence` in `colour`."""
     steps = panel("Traffic")["fieldConfig"]["defaults"]["thresholds"]["steps"]
@@ -328,7 +342,7 @@ TRAFFIC = {
         cluster("leader", ready=0, raftq_leader_endpoints=0) | voters(3, connected=2),
         *(f"{NONE} the leader's pod raftq-0 is not ready", BAD),
     ),
-    "no label": (routed(labelled=9, raftq_leader_endpoints=0), f"{NONE} no ready pod has the leader label", BAD),
+    "no label": (routed(labelled=NO_POD, raftq_leader_endpoints=0), f"{NONE} no ready pod has the leader label", BAD),
     "election": (cluster("candidate", raftq_leader_endpoints=0), f"{NONE} no leader is elected", BAD),
     "lost quorum": (
         cluster("candidate", raftq_leader_endpoints=0) | voters(3, connected=0),

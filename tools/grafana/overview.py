@@ -93,7 +93,7 @@ def _leadership() -> Panels:
     labelled = f"max by (pod) ({as_pod(LABELS, 'member')}) == 1"
     label = first_of(
         f"{labelled} and on (pod) {LEADER_TERM} or ({labelled}) * 0",
-        with_label("count(raftq_member_labelled) * 0", "pod", "no pod"),
+        with_label(f"count({LABELS}) * 0", "pod", "no pod"),
         with_label("vector(-1)", "pod", "unknown"),
     )
     return [
@@ -108,7 +108,7 @@ def _leadership() -> Panels:
             names(
                 "Pod with role=leader",
                 "The pods with the leader label. A pod is red if it is not the Raft leader. The label is unknown if no "
-                "agent reaches the Kubernetes API.",
+                "agent reaches the Kubernetes API, or if the latest scrape fell into a leader change.",
                 {"{{pod}}": label},
             ),
             _RED_AT_ZERO,

@@ -46,9 +46,18 @@ LEADER_TERM = (
 )
 """The leader's term, with the leader in the label `pod`. Followers know it even if the leader is not scraped."""
 
-LEADER_ENDPOINTS = f"min {BY_RELEASE} (raftq_leader_endpoints {ON_LEADER}) or min {BY_RELEASE} (raftq_leader_endpoints)"
+_CHANGED_AT = "raftq_last_failover_timestamp_seconds"
+_UNLESS_MOVING = f"unless on (namespace, pod, instance) abs(timestamp({_CHANGED_AT}) - {any_age(_CHANGED_AT)}) < 5"
+"""Omits a scrape from the first seconds after a leader change. It can fall into the moment in which the label moves,
+and would then show an outage for a whole scrape interval.
+"""
+LEADER_ENDPOINTS = " or ".join(
+    f"min {BY_RELEASE} (raftq_leader_endpoints {reporters})"
+    for reporters in (f"{ON_LEADER} {_UNLESS_MOVING}", _UNLESS_MOVING, "")
+)
 LABELS = (
     "raftq_member_labelled and on (pod) topk(1, 2 * raftq_term + raftq_is_leader and on (pod) raftq_member_labelled)"
+    f" {_UNLESS_MOVING}"
 )
 """The labels as the best-informed agent sees them. Mixing scrapes from before and after a failover would show two."""
 BUILDS = "raftq_build_info and ignoring (version) raftq_term"
@@ -87,13 +96,12 @@ RELEASES = f"group {BY_RELEASE} ({_SEEN} or {RULES_INSTALLED})"
 _UNLESS = f"unless on (namespace, {RELEASE})"
 HAS_LEADER = f"(raftq_is_leader == 1 or {_KNOWN_LEADERS})"
 _CONNECTED = f'(max {BY_RELEASE} (raftq_members{{kind="connected"}}) + 1)'
-QUORUM_LOST = f"2 * {_CONNECTED} <= {VOTERS} {_UNLESS} {HAS_LEADER}"
-NO_LEADER = f"raftq_term {_UNLESS} {HAS_LEADER}"
+NO_QUORUM = f"2 * {_CONNECTED} <= {VOTERS}"
 API_LOST = "timestamp(raftq_term) - raftq_api_last_success_timestamp_seconds > 60"
 _CONDITIONS = (
     ("all agents down", BAD, f"{_SEEN} {_UNLESS} raftq_term"),
-    ("quorum lost", BAD, QUORUM_LOST),
-    ("no leader", BAD, NO_LEADER),
+    ("quorum lost", BAD, f"{NO_QUORUM} {_UNLESS} {HAS_LEADER}"),
+    ("no leader", BAD, f"raftq_term {_UNLESS} {HAS_LEADER}"),
     ("no leader endpoint", BAD, f"({LEADER_ENDPOINTS}) == 0"),
     ("no metrics", WARNING, f"{RULES_INSTALLED} {_UNLESS} raftq_term"),
     ("critical alert", BAD, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),

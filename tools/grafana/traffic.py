@@ -6,11 +6,11 @@
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING
 from tools.grafana.queries import (
     API_LOST,
+    HAS_LEADER,
     LABELS,
     LEADER_ENDPOINTS,
     LEADER_TERM,
-    NO_LEADER,
-    QUORUM_LOST,
+    NO_QUORUM,
     as_pod,
     first_of,
 )
@@ -18,8 +18,7 @@ from tools.grafana.queries import (
 VERDICT_COLOURS = dict(enumerate((BAD, WARNING, NEUTRAL, GOOD)))
 _DOWN, _IMPAIRED, _UNKNOWN, _OK = VERDICT_COLOURS
 
-ENDPOINTS = f"(min({LEADER_ENDPOINTS}) unless on () count({API_LOST}) == count(raftq_term))"
-"""The number of leader endpoints, if it is known. Agents before 0.4.0 repeat their last value without the API."""
+ENDPOINTS = f"min({LEADER_ENDPOINTS})"
 
 
 def _say(value: int, sentence: str, condition: str) -> str:
@@ -32,10 +31,11 @@ def _say(value: int, sentence: str, condition: str) -> str:
 
 
 def _without_leader(value: int, headline: str) -> str:
-    return first_of(
-        _say(value, f"{headline}: there is no quorum", QUORUM_LOST),
-        _say(value, f"{headline}: no leader is elected", NO_LEADER),
+    cause = first_of(
+        _say(value, f"{headline}: there is no quorum", NO_QUORUM),
+        _say(value, f"{headline}: no leader is elected", "raftq_term"),
     )
+    return f"({cause}) unless on () {HAS_LEADER}"
 
 
 _REACHES, _REACHES_NONE = "Traffic reaches the leader POD", "Traffic reaches no leader"
@@ -61,10 +61,13 @@ _OUTSIDE_KUBERNETES = first_of(
     _say(_IMPAIRED, "The leader is POD, but its application is unhealthy", _UNHEALTHY_LEADER),
     _say(_OK, "The leader is POD", LEADER_TERM),
 )
+_NO_READINESS = "Traffic is unknown: no agent reports the pods' readiness"
 VERDICT = first_of(
+    # Without the Kubernetes API, agents before 0.4.0 keep exporting the last number of endpoints that they knew.
+    _say(_UNKNOWN, _NO_READINESS, f"count({API_LOST}) == count(raftq_term)"),
     f"({_WITHOUT_ENDPOINT}) and on () {ENDPOINTS} == 0",
     f"({_WITH_ENDPOINT}) and on () {ENDPOINTS} > 0",
-    _say(_UNKNOWN, "Traffic is unknown: no agent reports the pods' readiness", "raftq_label_pending"),
+    _say(_UNKNOWN, _NO_READINESS, "raftq_label_pending"),
     _OUTSIDE_KUBERNETES,
     _say(_UNKNOWN, "Traffic is unknown: Prometheus scrapes no agent", "vector(1)"),
 )
