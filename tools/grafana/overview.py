@@ -218,7 +218,7 @@ def _roles() -> StateTimeline:
     )
     roles = f"group by (pod) (raftq_pod_ready == 0 and on (pod) {LEADER_TERM}) * 5 or {POD_ROLES}"
     states = {**ROLES, 5: ("leader, not ready", BAD)}
-    return timeline("Roles over time", description, {"{{pod}}": roles}, states).span(13)
+    return timeline("Roles over time", description, {"{{pod}}": roles}, states, present="raftq_term").span(13)
 
 
 def _members() -> Panels:

@@ -117,15 +117,16 @@ def _thresholds(base: str, colours: Mapping[int, str]) -> ThresholdsConfig:
     return ThresholdsConfig().mode(dashboard.ThresholdsMode.ABSOLUTE).steps(steps)
 
 
-def timeline(title: str, description: str, queries: Queries, states: States) -> StateTimeline:
+def timeline(title: str, description: str, queries: Queries, states: States, *, present: str = "") -> StateTimeline:
     """Build a panel with a coloured band for each series. The value -1 is shown as "no metrics".
 
     Grafana shows an error in a timeline without series, so a single query that is empty throughout the time range gets
-    a placeholder. Several queries must fall back to -1 themselves.
+    a placeholder. Several queries must fall back to -1 themselves. `present` is a cheaper query that is empty whenever
+    the single query is.
     """
     if len(queries) == 1:
         [query] = queries.values()
-        placeholder = f"vector(-1) unless on () last_over_time(({query})[$__range:$__interval] @ end())"
+        placeholder = f"vector(-1) unless on () last_over_time(({present or query})[$__range:$__interval] @ end())"
         queries = {**queries, "-": placeholder}
     panel = _panel(StateTimeline(), title, description, queries).span(24).height(6)
     panel.mappings([value_map({-1: ("no metrics", NEUTRAL), **states})])
