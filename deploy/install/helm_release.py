@@ -135,7 +135,7 @@ The Service {name}-leader routes to the pod with the label {label}=leader. Try t
   # Check the health of the agents.
   .venv/bin/{place.raftq("doctor")}
 
-  # Show the addresses of the Services, and any warnings about your values.
+  # Show how to send your traffic to the leader, and any warnings about your values.
   {place.helm(f"get notes {NAME}")}
 
 docs/quick-start.md continues with "Route an application". After a code change, run make deploy again."""

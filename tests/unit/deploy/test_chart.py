@@ -930,9 +930,9 @@ def test_every_value_has_a_description() -> None:
 def test_notes_forward_a_port_that_outlives_the_leader(
     deployment: Deployment, tmp_path: Path, members: int, service: str
 ) -> None:
-    """The next command of the notes deletes the leader."""
+    """Another command of the notes deletes the leader."""
     notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), replicaCount=members).notes()
-    assert f"port-forward service/{service} 7480 &" in notes
+    assert f"port-forward service/{service} 7480\n" in notes
 
 
 def test_notes_of_a_default_installation(deployment: Deployment, tmp_path: Path, snapshot: Callable[..., None]) -> None:

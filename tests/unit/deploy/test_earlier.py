@@ -258,7 +258,7 @@ def test_notes_name_the_new_values(deployment: Deployment, reusing: Callable[...
     before = installed(deployment, "8fbebe1")
     values = {"token": {"secretName": "mine", "reads": True}, "service": {"annotations": {"a": "b"}}}
     text = upgraded(deployment, before, chart=reusing("8fbebe1"), **values).notes()
-    [grace] = [line for line in text.splitlines() if "terminationGracePeriodSeconds" in line]
+    [grace] = [each for each in text.split("\n\n") if "terminationGracePeriodSeconds" in each]
     assert {"45", "56"} <= set(re.findall(r"\d+", grace))
     for value in (
         "auth.secretName=mine",

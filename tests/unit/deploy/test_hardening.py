@@ -275,4 +275,4 @@ def test_helm_test_verifies_the_certificate(
 def test_notes_of_a_hardened_installation_use_tls(deployment: Deployment, tmp_path: Path) -> None:
     notes = hardened(deployment, chart=copy_with_notes(tmp_path / "chart")).notes()
     assert "http://" not in notes
-    assert all(value in notes for value in ("raftq-http-tls", "--cacert", "admin-token", "--role=raftq-cli"))
+    assert all(value in notes for value in ("raftq-http-tls", "raftq-ca.crt", "admin-token", "--role=raftq-cli"))

@@ -59,6 +59,6 @@ def test_notes_show_how_to_write_one_and_the_rights_to_grant(
     assert setting(chart) == "here"
     assert not [kind for kind, _ in chart.names() if kind.startswith("Role")]
     notes = chart.notes()
-    assert "kubectl --namespace here label service orders-leader raftq.io/leader-of=orders" in notes
+    assert "kubectl --namespace here label service orders-leader \\\n    raftq.io/leader-of=orders" in notes
     assert "leaderservices.raftq.io" in notes, "it lists the permissions to grant"
     snapshot(notes)

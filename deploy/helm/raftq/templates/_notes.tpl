@@ -1,0 +1,57 @@
+{{/*
+Return the addresses at which the values expose an application on the leader, each on a new line with the name of its
+port. They come from service.extraPorts, and from the Services in extraObjects that select the leader label.
+*/}}
+{{- define "raftq.leaderAddresses" -}}
+{{- $route := printf "%s-leader%s" (include "raftq.name" .) (empty .Values.directRoute.enabled | ternary "" "-direct") -}}
+{{- $services := list (list $route .Values.service.extraPorts) -}}
+{{- $leader := merge (dict .Values.roleLabel "leader") (include "raftq.labels" . | fromYaml) (.Values.podLabels | default dict) -}}
+{{- range regexSplit "(?m)^---" (include (print .Template.BasePath "/extra-objects.yaml") .) -1 -}}
+{{- $object := fromYaml . -}}
+{{- if eq "Service" (toString $object.kind) -}}
+{{- $selector := ($object.spec).selector | default dict -}}
+{{- $namespace := ($object.metadata).namespace | default $.Release.Namespace | toString -}}
+{{- $selectsLeader := and (hasKey $selector $.Values.roleLabel) (eq $namespace $.Release.Namespace) -}}
+{{- range $key, $value := $selector -}}
+{{- if ne (toString $value) (toString (get $leader $key)) }}{{ $selectsLeader = false }}{{ end -}}
+{{- end -}}
+{{- if $selectsLeader }}{{ $services = append $services (list ($object.metadata).name $object.spec.ports) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- $rows := list -}}
+{{- $width := 0 -}}
+{{- range $service := $services -}}
+{{- range index $service 1 -}}
+{{- $address := printf "%v.%s:%d" (first $service) $.Release.Namespace (int .port) -}}
+{{- $rows = append $rows (list $address (.name | default "")) -}}
+{{- $width = max $width (len $address) -}}
+{{- end -}}
+{{- end -}}
+{{- range $rows -}}
+{{- printf "%-*s   %v" (int $width) (first .) (last .) | trim | nindent 2 -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Break the paragraphs and the list items ("  - ") of a text at 80 columns. Other indented lines stay as they are, because
+they are commands. The notes contain names of any length, so their lines cannot be broken in the source.
+*/}}
+{{- define "raftq.fillLines" -}}
+{{- $lines := list -}}
+{{- range splitList "\n" . -}}
+{{- $previous := last $lines | default "" -}}
+{{- if or (and (regexMatch "^\\S" $previous) (regexMatch "^\\S" .)) (and (hasPrefix "  - " $previous) (hasPrefix "    " .)) -}}
+{{- $lines = append (initial $lines) (print $previous " " (trim .)) -}}
+{{- else -}}
+{{- $lines = append $lines . -}}
+{{- end -}}
+{{- end -}}
+{{- range $index, $line := $lines -}}
+{{- if $index }}{{ "\n" }}{{ end -}}
+{{- if hasPrefix "  - " $line -}}
+{{- print "  - " (trimPrefix "  - " $line | wrap 76 | replace "\n" "\n    ") -}}
+{{- else -}}
+{{- hasPrefix " " $line | ternary $line (wrap 80 $line) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

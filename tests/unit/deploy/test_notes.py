@@ -1,0 +1,62 @@
+"""The chart's notes begin with the user's traffic, and fit a terminal."""
+
+import re
+from pathlib import Path
+
+import yaml
+
+from tests.support.deploy.rendered_chart import Deployment, Object
+
+LEADER = {"app.kubernetes.io/name": "raftq", "role": "leader"}
+
+
+def service(name: str, selector: dict[str, str], **metadata: str) -> Object:
+    spec = {"selector": selector, "ports": [{"port": 80}]}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, **metadata}, "spec": spec}
+
+
+def test_selector_is_that_of_the_leader_service(deployment: Deployment, chart_with_notes: Path) -> None:
+    chart = deployment.template(chart=chart_with_notes, release="shop", roleLabel="example.org/duty")
+    printed = yaml.safe_load("\n".join(re.findall(r"(?m)^  \S+: \S+$", chart.notes())))
+    assert printed == chart.one("Service", "shop-leader")["spec"]["selector"]
+
+
+def test_services_that_route_to_the_leader_replace_the_selector(deployment: Deployment, chart_with_notes: Path) -> None:
+    objects = [
+        service("web", LEADER | {"team": "shop"}),
+        yaml.safe_dump(service("{{ .Release.Name }}-text", LEADER)),
+        service("followers", LEADER | {"role": "follower"}),
+        service("all-pods", {"app.kubernetes.io/name": "raftq"}),
+        service("other-pods", {"app": "postgres", "role": "leader"}),
+        service("elsewhere", LEADER, namespace="other"),
+        {"apiVersion": "v1", "kind": "Service"},
+    ]
+    notes = deployment.template(
+        chart=chart_with_notes,
+        extraObjects=objects,
+        podLabels={"team": "shop"},
+        service={"extraPorts": [{"name": "mqtt", "port": 1883, "targetPort": 1883}]},
+        directRoute={"enabled": False},
+    ).notes()
+    assert re.findall(r"(\S+)\.here:(\d+)", notes) == [("raftq-leader", "1883"), ("web", "80"), ("raftq-text", "80")]
+    assert "role: leader" not in notes
+
+
+def test_notes_with_many_warnings_have_80_columns(deployment: Deployment, chart_with_notes: Path) -> None:
+    notes = deployment.template(
+        chart=chart_with_notes,
+        replicaCount=4,
+        rbac={"create": False},
+        tls={"enabled": True, "secretName": "mine"},
+        auth={"reads": True},
+        leaderServices={"enabled": True},
+        networkPolicy={"allowExternal": False},
+        monitoring={"podMonitor": {"enabled": True}},
+    ).notes()
+    assert notes.count("WARNING") == 2
+    assert [line for line in notes.splitlines() if len(line) > 80] == []
+
+
+def test_web_ui_is_forwarded_to_an_unprivileged_port(deployment: Deployment, chart_with_notes: Path) -> None:
+    notes = deployment.template(chart=chart_with_notes, service={"port": 80}).notes()
+    assert all(text in notes for text in ("localhost:7480/ui", "service/raftq-followers 7480:80"))
