@@ -46,6 +46,12 @@ class LoopMonitor:
 
         A stall is counted when the monitor's timer is late by more than 25% of the minimum election timeout.
         """
+        self._stalled_at: float | None = None
+
+    @property
+    def stalled_s_ago(self) -> float | None:
+        """Seconds since the latest stall ended, or `None` if there has been none."""
+        return None if self._stalled_at is None else round(self._clock() - self._stalled_at, 1)
 
     async def run(self) -> None:
         while True:
@@ -59,6 +65,7 @@ class LoopMonitor:
         if lag_s <= self._limit_s:
             return
         self.stalls += 1
+        self._stalled_at = now
         if now < self._next_log:
             self._not_logged += 1
             return

@@ -65,6 +65,10 @@ class StatusReport(NodeStatus, frozen=True):
     """Count and total seconds of two kinds of operation since the member started. `persist` covers its disk writes.
     `commit` covers its client and internal writes, from submission until they are applied.
     """
+    stalled_s_ago: float | None = None
+    """Seconds since the agent's event loop last stalled for more than 25% of the minimum election timeout. `None` if it
+    has not stalled since the agent started.
+    """
 
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):

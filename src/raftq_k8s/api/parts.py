@@ -27,6 +27,10 @@ class LoopStatistics(Protocol):
     def stalls(self) -> int:
         """Number of event loop stalls. A stall counts if it lasts longer than 25% of the minimum election timeout."""
 
+    @property
+    def stalled_s_ago(self) -> float | None:
+        """Seconds since the latest stall ended, or `None` if there has been none."""
+
 
 class HealthWatch(Protocol):
     @property

@@ -441,6 +441,7 @@ class FakeTransport:
 class FakeLoopMonitor:
     def __init__(self) -> None:
         self.stalls = 1
+        self.stalled_s_ago = 12.5
         self.lag = Histogram((0.01, 0.5))
         self.lag.observe(0.0)
         self.lag.observe(2.5)

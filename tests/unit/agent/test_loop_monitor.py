@@ -39,7 +39,7 @@ async def watched(*late):
 
 async def test_lag_without_a_stall():
     monitor = await watched((0.0, 0.0), (0.002, 0.0), (QUARTER_S, 0.0))
-    assert monitor.stalls == 0
+    assert (monitor.stalls, monitor.stalled_s_ago) == (0, None)
     assert list(monitor.lag.cumulative())[-1] == (float("inf"), 3)
     assert monitor.lag.total == pytest.approx(0.0645)
 
@@ -51,6 +51,10 @@ async def test_stall_is_counted_and_logged_with_its_cause(caplog, snapshot):
     frozen, busy = caplog.messages
     snapshot(frozen)
     snapshot(busy)
+
+
+async def test_age_is_that_of_the_latest_stall():
+    assert (await watched((0.5, 0.0), (0.5, 0.0), *[(0.0, 0.0)] * 8)).stalled_s_ago == 1.0
 
 
 async def test_frequent_stalls_are_counted_and_logged_rarely(caplog):

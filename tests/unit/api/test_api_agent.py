@@ -28,6 +28,7 @@ async def test_status_tells_version_place_and_label(http: ClientSession) -> None
     assert state["paused"] is None
     assert state["label"] == {"pending": True, "labelled_leaders": 1, "leaders": [], "held": False, "bridge": False}
     assert (state["node"], state["address"]) == ("worker-1", "10.0.0.1")
+    assert state["stalled_s_ago"] is None
 
 
 async def test_diagnostics_have_settings_and_log(http: ClientSession) -> None:

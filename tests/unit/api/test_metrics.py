@@ -184,6 +184,11 @@ async def test_values_of_the_node_and_its_parts(http: ClientSession) -> None:
     assert {name: samples.get(name) for name in EXPECTED} == EXPECTED
 
 
+async def test_status_has_the_age_of_the_latest_stall(http: ClientSession) -> None:
+    async with http.get("/v1/status") as response:
+        assert (await response.json())["stalled_s_ago"] == 12.5
+
+
 async def test_every_declared_metric_is_exported(http: ClientSession, api: HttpApi) -> None:
     api.requests.limit_refusals["namespace_join_limit", "shop"] += 1
     for path in "/v1/snapshot", "/v1/data/a":

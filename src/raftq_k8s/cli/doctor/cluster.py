@@ -1,13 +1,14 @@
 """Checks of the Raft cluster over HTTP: leader, voters, clocks, disks, stalls, labels and versions."""
 
 import asyncio
+import math
 import re
 import time
 from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 
-from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
+from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView, StatusReport
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
 from raftq_k8s.cli.common.client_options import chosen_cluster, error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
@@ -16,10 +17,11 @@ from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.cli.status import describe_held_label, describe_slow_disks
-from raftq_k8s.client import AgentStatus, Client, ClientError, RequestRejected, Unauthorized, Unreachable
+from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
+from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
@@ -30,16 +32,25 @@ _MAX_CLOCK_DIFFERENCE_S = 2.0
 _MAX_LAG_ENTRIES = 10_000
 _QUORUM_LOST_AFTER_S = 60.0
 """Seconds for which a cluster must be without a leader before `raftq doctor` suggests `raftq recover`."""
+_RECENT_STALL_S = 300.0
+"""Seconds for which a stall is reported. The alert RaftqEventLoopStalls looks back equally far."""
 _READ_LOGS = "read the agents' logs"
 
 
 class MemberTiming(NamedTuple):
-    """A member's clock offset and number of event loop stalls, measured by contacting that member directly."""
+    """A member's clock offset and event loop stalls, measured by contacting that member directly."""
 
     clock_ahead_s: float
     """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
-    stalls: int
-    """Number of event loop stalls since the member's agent started."""
+    stalled_s_ago: float | None = math.inf
+    """Seconds since the latest stall, or infinity if there was none. `None` if an older agent only counts stalls."""
+    has_fast_timeouts: bool = False
+    """Whether the member has the election timeout of the profile `fast`."""
+
+    @property
+    def has_stalled_recently(self) -> bool | None:
+        """Whether the latest stall is recent enough for a warning, or `None` if its time is unknown."""
+        return None if self.stalled_s_ago is None else self.stalled_s_ago < _RECENT_STALL_S
 
 
 async def fetch_view(client: Client) -> ClusterView | Finding:
@@ -84,7 +95,7 @@ def _advise_on_failure(error: ClientError) -> str:
 
 
 async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext) -> list[Finding]:
-    reports = await asyncio.gather(*(_fetch_report(client, member) for member in cluster.members))
+    reports = await asyncio.gather(*(fetch_timing(client, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
     return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
 
@@ -99,8 +110,8 @@ async def check_api_certificate(client: Client) -> list[Finding]:
     return [Finding.warning("certificates", found, SELF_SIGNED_REMEDY)] if tls.self_signed else []
 
 
-async def _fetch_report(client: Client, member: MemberView) -> MemberTiming | None:
-    """Measure a member's clock offset, and read its number of event loop stalls.
+async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | None:
+    """Measure a member's clock offset, and read when its event loop last stalled.
 
     Returns `None` if no valid response comes from that member.
     """
@@ -112,13 +123,20 @@ async def _fetch_report(client: Client, member: MemberView) -> MemberTiming | No
         ended_s = time.time()
         metrics = await client.send_once(HttpRequest("GET", "/metrics"), member.http_address)
         date_s = parsedate_to_datetime(response.headers["date"]).timestamp()
-        status = decode(response.body, AgentStatus)
+        status = decode(response.body, StatusReport)
     except (ClientError, KeyError, ValueError):
         return None
     if status.member != member.name:
         return None
-    stalls = re.search(r"^raftq_event_loop_stalls_total (\S+)", metrics.body.decode(errors="replace"), re.MULTILINE)
-    return MemberTiming(clock_difference_s(date_s, began_s, ended_s), int(float(stalls[1])) if stalls else 0)
+    return read_timing(status, metrics.body.decode(errors="replace"), clock_difference_s(date_s, began_s, ended_s))
+
+
+def read_timing(status: StatusReport, metrics: str, clock_ahead_s: float) -> MemberTiming:
+    """Read a member's timing from its status and from the text of its `/metrics`."""
+    values = {name: float(value) for name, value in re.findall(r"(?m)^raftq_(\w+) (\d+\.?\d*)$", metrics)}
+    has_never_stalled = status.stalled_s_ago is None and not values.get("event_loop_stalls_total")
+    is_fast = values.get("minimum_election_timeout_seconds") == PROFILES["fast"].minimum_election / 1000
+    return MemberTiming(clock_ahead_s, math.inf if has_never_stalled else status.stalled_s_ago, is_fast)
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
@@ -136,7 +154,7 @@ def check_members(
 ) -> Iterator[Finding]:
     """Yield the findings about the cluster and its members.
 
-    `reports` has the clock offset and stall count of each member that this machine could reach directly.
+    `reports` has the clock offset and latest stall of each member that this machine could reach directly.
     """
     members = cluster.members
     yield _check_leader(cluster, reports)
@@ -173,16 +191,7 @@ def check_members(
             "elections"
         )
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
-    if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
-        found = (
-            f"event loop stalls since each agent started: {', '.join(stalled)}. Each stall lasted longer than 25% of "
-            "the minimum election timeout"
-        )
-        advice = (
-            "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; if "
-            "the agents use the fast profile, you can also switch to the steady profile, which has longer timeouts"
-        )
-        yield Finding.warning("stalls", found, advice)
+    yield from _check_stalls(reports)
     if cluster.label is not None:
         yield _check_labels(cluster, cluster.label)
     versions = sorted({describe_release(member.version, member.commit) for member in members if member.version})
@@ -220,7 +229,11 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     if 2 * len(missing) < cluster.voters:
         slow = any(member.slow_sync_ms for member in cluster.members)
         advice = "a majority of the voters is running, so wait for them to elect a leader; "
-        advice += "slow disks (see below) may delay the Raft election" if slow else "if they do not, read their logs"
+        advice += (
+            "slow disks (see the check disks) may delay the Raft election"
+            if slow
+            else "if they do not, read their logs"
+        )
         return Finding.error("leader", found, advice)
     advice = f"start {', '.join(missing)}, or repair the network between the members"
     if cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
@@ -267,6 +280,19 @@ def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:
         "and timestamps do"
     )
     return Finding.warning("clocks", f"these clocks differ from this machine's clock: {', '.join(wrong)}", advice)
+
+
+def _check_stalls(reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
+    if stalled := {name: each for name, each in reports.items() if each.has_stalled_recently}:
+        times = (f"{name} ({format_seconds(each.stalled_s_ago or 0)} ago)" for name, each in stalled.items())
+        found = f"the event loop has stalled in {', '.join(times)}; a long stall makes a leader lose its leadership"
+        advice = "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent"
+        if any(each.has_fast_timeouts for each in stalled.values()):
+            advice += "; you can also switch to the steady profile, which has longer timeouts"
+        yield Finding.warning("stalls", found, advice)
+    if older := [name for name, each in reports.items() if each.has_stalled_recently is None]:
+        found = f"the event loop has stalled in {', '.join(older)}, but only the log of these older agents shows when"
+        yield Finding.skipped("stalls", found)
 
 
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:

@@ -28,7 +28,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity, draw
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
-from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_view
+from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_timing, fetch_view
 from raftq_k8s.cli.doctor.discovery import refer_to_discovery
 from raftq_k8s.cli.doctor.environment import (
     check_certificates,
@@ -113,7 +113,7 @@ async def examine(
     async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local) as client:
         view = await fetch_view(client)
         if planned is not None:
-            checks += _environment_checks(planned, view)
+            checks += _environment_checks(planned, view, client)
         if isinstance(view, ClusterView):
             checks += _cluster_checks(view, client, planned, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
@@ -137,15 +137,21 @@ async def _check_monitoring() -> list[Finding]:
         return [Finding.skipped(MONITORING, f"the selectors of Prometheus are not checked: {error}")]
 
 
-def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding) -> Iterator[_Check]:
+def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> Iterator[_Check]:
     members = [each.name for each in view.members] if isinstance(view, ClusterView) and view.cluster else []
     yield "volume", asyncio.to_thread(check_volume, Path(planned.config.data))
-    yield "cpu", asyncio.to_thread(check_cpu)
+    yield "cpu", _check_cpu(planned, view, client)
     yield "DNS", check_dns(planned, members)
     yield "peers", check_peers(planned, members)
     yield "certificates", check_certificates(planned)
     has_bridge = isinstance(view, ClusterView) and view.label is not None and view.label.bridge
     yield "kubernetes", check_kubernetes(planned, members, has_bridge=has_bridge)
+
+
+async def _check_cpu(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> list[Finding]:
+    own = [each for each in view.members if each.name == planned.name] if isinstance(view, ClusterView) else []
+    timing = await fetch_timing(client, own[0]) if own else None
+    return await asyncio.to_thread(check_cpu, None if timing is None else timing.has_stalled_recently)
 
 
 def _cluster_checks(

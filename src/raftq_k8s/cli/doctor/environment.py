@@ -119,15 +119,18 @@ def _measure_write_ms(folder: Path) -> float:
     return median(durations)
 
 
-def check_cpu() -> list[Finding]:
+def check_cpu(has_stalled: bool | None) -> list[Finding]:
     try:
-        return check_throttling(_CPU_STATISTICS.read_text())
+        return check_throttling(_CPU_STATISTICS.read_text(), has_stalled)
     except OSError:
         return []
 
 
-def check_throttling(statistics: str) -> list[Finding]:
+def check_throttling(statistics: str, has_stalled: bool | None = None) -> list[Finding]:
     """Check how often the container's CPU was throttled. `statistics` is the content of the cgroup file `cpu.stat`.
+
+    Those counts never decrease, and include the start of the agent and of this command. There is therefore no warning
+    if `has_stalled` is false, which means that the agent is known to have had no recent event loop stall.
 
     Returns an empty list if the container has no CPU limit.
     """
@@ -135,8 +138,8 @@ def check_throttling(statistics: str) -> list[Finding]:
     periods, throttled = counts.get("nr_periods", 0), counts.get("nr_throttled", 0)
     if not periods:
         return []
-    found = f"the container was throttled in {throttled / periods:.1%} of its CPU scheduling periods"
-    if throttled > _MAX_THROTTLED_SHARE * periods:
+    found = f"since its start, the container was throttled in {throttled / periods:.1%} of its CPU scheduling periods"
+    if throttled > _MAX_THROTTLED_SHARE * periods and has_stalled is not False:
         advice = "remove the CPU limit, because a leader that is throttled for an election timeout loses leadership"
         return [Finding.warning("cpu", found, advice)]
     return [Finding.ok("cpu", found)]

@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from raftq_k8s.api.cluster_view import LabelReport
+from raftq_k8s.api.cluster_view import LabelReport, StatusReport
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import cluster as checks
-from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s
+from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
 from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
 from raftq_k8s.raft.types import MemberId
 from tests.support.cli.cluster_views import cluster
@@ -17,12 +17,35 @@ AWAY = {"role": "away", "answered_s_ago": None}
 
 def reports(*members, **fields):
     """Of raftq-0 with these fields, and of the others."""
-    healthy = {MemberId(f"raftq-{number}"): MemberTiming(0.0, 0) for number in members or range(3)}
+    healthy = {MemberId(f"raftq-{number}"): MemberTiming(0.0) for number in members or range(3)}
     return healthy | {MemberId("raftq-0"): healthy["raftq-0"]._replace(**fields)}
 
 
 def states(findings):
     return {finding.check: finding.state for finding in findings}
+
+
+def stall_findings(stalls=7, stalled_s_ago=None, timeout_s=1.0):
+    """Check raftq-0. An older agent counts `stalls`, but does not report `stalled_s_ago`."""
+    metrics = f"raftq_event_loop_stalls_total {stalls}.0\nraftq_minimum_election_timeout_seconds {timeout_s}\n"
+    status = StatusReport(MemberId("raftq-0"), stalled_s_ago=stalled_s_ago)
+    timings = reports() | {status.member: read_timing(status, metrics, 0.0)}
+    return [each for each in check_members(cluster(), timings) if each.check == "stalls"]
+
+
+@pytest.mark.parametrize(
+    ("stalls", "stalled_s_ago", "expected"),
+    [(7, 10, [Severity.WARNING]), (7, 400, []), (7, None, [Severity.SKIPPED]), (0, None, [])],
+    ids=["recent", "long ago", "older agent", "never"],
+)
+def test_only_a_recent_stall_is_a_warning(stalls, stalled_s_ago, expected):
+    assert [each.state for each in stall_findings(stalls, stalled_s_ago)] == expected
+
+
+@pytest.mark.parametrize(("timeout_s", "is_offered"), [(0.4, True), (1.0, False)])
+def test_steady_profile_is_offered_only_instead_of_the_fast_one(timeout_s, is_offered):
+    [finding] = stall_findings(stalled_s_ago=10, timeout_s=timeout_s)
+    assert ("steady" in finding.advice) == is_offered
 
 
 def test_healthy_cluster_needs_nothing():
@@ -43,7 +66,7 @@ def test_healthy_cluster_needs_nothing():
         (cluster(by_member={0: {"volume_full": True}}), reports(), "volumes", Severity.ERROR),
         (cluster(by_member={0: {"other_clusters": {"raftq-1": "other"}}}), reports(), "clusters", Severity.ERROR),
         (cluster(by_member={0: {"slow_sync_ms": 300.0}}), reports(), "disks", Severity.WARNING),
-        (cluster(), reports(stalls=3), "stalls", Severity.WARNING),
+        (cluster(), reports(stalled_s_ago=3.0), "stalls", Severity.WARNING),
         (cluster(label=LabelReport(), by_member={0: {"label": "pending"}}), reports(), "label", Severity.ERROR),
         (cluster(label=LabelReport(labelled_leaders=2)), reports(), "label", Severity.ERROR),
         (cluster(by_member={0: {"version": "0.2.0"}}), reports(), "versions", Severity.WARNING),

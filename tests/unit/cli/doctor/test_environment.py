@@ -140,6 +140,11 @@ def test_throttled_cpu_is_a_warning(statistics, states):
     assert [finding.state for finding in check_throttling(statistics)] == states
 
 
+@pytest.mark.parametrize(("has_stalled", "state"), [(True, Severity.WARNING), (False, Severity.OK)])
+def test_throttling_in_the_past_is_a_warning_only_while_the_agent_stalls(has_stalled, state):
+    assert [each.state for each in check_throttling("nr_periods 1000\nnr_throttled 200\n", has_stalled)] == [state]
+
+
 def test_volume_check_leaves_no_files(tmp_path):
     assert [finding.check for finding in check_volume(tmp_path)] == ["volume", "disk"]
     assert list(tmp_path.iterdir()) == []
