@@ -21,7 +21,6 @@ from typing import Annotated
 import typer
 
 from raftq_k8s.cli import history, status
-from raftq_k8s.cli.common import findings
 from raftq_k8s.cli.common.client_options import CaFile, Servers, TokenFile, chosen_cluster, find_access, make_client
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.output import Exit, Panel, as_text, fail, format_bytes
@@ -121,7 +120,7 @@ def report(
 
 async def collect(servers: list[str] | None, token_file: Path | None, ca_file: Path | None = None) -> dict[str, str]:
     """Collect the report, and return each file's text by file name. Raises `TokenUnreadable`."""
-    files = {"doctor.txt": as_text(findings.draw(await examine(servers, token_file, (), ca_file)))}
+    files = {"doctor.txt": as_text((await examine(servers, token_file, (), ca_file)).draw())}
     if (remote := chosen_cluster()) is not None and not remote.servers:  # the default server would be another cluster
         return {"README.txt": _describe(files, ["all members: no agent pods were found (see doctor.txt)"])} | files
     async with make_client(servers, token_file, _TIMEOUT_S, ca_file=ca_file) as client:

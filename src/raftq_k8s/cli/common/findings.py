@@ -43,18 +43,20 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 _SYMBOLS = {
-    Severity.OK: ("✓", "green"),
-    Severity.WARNING: ("!", "yellow"),
     Severity.ERROR: ("✗", "red"),
+    Severity.WARNING: ("!", "yellow"),
+    Severity.OK: ("✓", "green"),
     Severity.SKIPPED: ("-", "dim"),
 }
+"""The symbol and the style of each severity, in the order in which the findings are shown."""
 
 
-def draw(findings: Sequence[Finding]) -> Padding:
+def draw(headline: Text, findings: Sequence[Finding]) -> Padding:
+    """Draw `headline`, and then the worst findings first. Findings of equal severity keep their order."""
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for width in (1, None, None):
         table.add_column(width=width, no_wrap=width == 1, overflow="fold")
-    for finding in findings:
+    for finding in sorted(findings, key=lambda each: list(_SYMBOLS).index(each.state)):
         symbol, style = _SYMBOLS[finding.state]
         text = Text(finding.found)
         if finding.advice:
@@ -63,4 +65,4 @@ def draw(findings: Sequence[Finding]) -> Padding:
     errors, warnings = (sum(each.state is state for each in findings) for state in (Severity.ERROR, Severity.WARNING))
     counts = f"errors: {errors}, warnings: {warnings}" if errors or warnings else "no problems found"
     summary = Text(counts, style="bold red" if errors else "bold green")
-    return Padding(Group(table, Text(), summary), (1, 1), expand=False)
+    return Padding(Group(headline, Text(), table, Text(), summary), (1, 1), expand=False)

@@ -8,12 +8,15 @@ the package `doctor.release` first looks in Kubernetes for reasons why pods are 
 import asyncio
 from collections.abc import Awaitable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 
 import typer
 from msgspec.structs import replace
+from rich.console import RenderableType
+from rich.text import Text
 
 from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.api.traffic import TrafficState, TrafficVerdict
 from raftq_k8s.cli.common.agent_access import LocalTls
 from raftq_k8s.cli.common.client_options import (
     AsJson,
@@ -25,7 +28,7 @@ from raftq_k8s.cli.common.client_options import (
     make_client,
 )
 from raftq_k8s.cli.common.findings import Finding, Severity, draw
-from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.common.output import Exit, Panel, fail, format_seconds, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_timing, fetch_view
@@ -39,10 +42,12 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
+from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.issue import PodFinding
 from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
+from raftq_k8s.cli.doctor.verdict import judge_services, judge_without_cluster
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
@@ -53,6 +58,23 @@ _CHECK_TIMEOUT_S = 15.0
 _ENDPOINTS_TIMEOUT_S = 8.0
 
 _Check: TypeAlias = tuple[str, Awaitable[Sequence[Finding]]]
+_Routes: TypeAlias = list[endpoints.ServiceEndpoints] | Finding | None
+"""The Services that should route to the leader, or why they are unreadable. `None` without access to Kubernetes."""
+
+_STYLES = {TrafficState.OK: "green", TrafficState.UNLABELLED: "green", TrafficState.DOWN: "red"}
+
+
+class Examination(NamedTuple):
+    verdict: TrafficVerdict
+    findings: tuple[Finding, ...]
+    """The findings in the order of the checks, which is also that of the JSON output."""
+
+    def draw(self) -> RenderableType:
+        headline = Text(self.verdict.sentence(format_seconds), f"bold {_STYLES.get(self.verdict.state, 'yellow')}")
+        # Skipped settings only point to further checks, so they come last.
+        hints = [each for each in self.findings if (each.check, each.state) == ("settings", Severity.SKIPPED)]
+        return draw(headline, [*(each for each in self.findings if each not in hints), *hints])
+
 
 commands = typer.Typer()
 
@@ -88,20 +110,20 @@ def doctor(
     The exit code is 1 if any check reports an error.
     """
     try:
-        findings = asyncio.run(examine(server, token_file, settings or [], ca_file))
+        result = asyncio.run(examine(server, token_file, settings or [], ca_file))
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted", Exit.INTERRUPTED)) from None
-    print_result(json, {"findings": findings}, draw(findings))
-    raise typer.Exit(Exit.FAILURE if any(finding.state is Severity.ERROR for finding in findings) else 0)
+    print_result(json, {"findings": result.findings}, result.draw())
+    raise typer.Exit(Exit.FAILURE if any(finding.state is Severity.ERROR for finding in result.findings) else 0)
 
 
 async def examine(
     servers: list[str] | None, token_file: Path | None, flags: Sequence[str], ca_file: Path | None = None
-) -> tuple[Finding, ...]:
-    """Run all applicable checks and return their findings. `flags` are agent settings from the command line."""
+) -> Examination:
+    """Run all applicable checks. `flags` are agent settings from the command line."""
     release = await diagnose_release()
     if release is not None and release.findings and not release.has_agents:
-        return release.findings
+        return Examination(judge_without_cluster(release), release.findings)
     planned, finding = check_settings(flags)
     checks: list[_Check] = []
     local = None if planned is None else _local_tls(planned)
@@ -115,7 +137,8 @@ async def examine(
         if planned is not None:
             checks += _environment_checks(planned, view, client)
         if isinstance(view, ClusterView):
-            checks += _cluster_checks(view, client, planned, known, place)
+            routes = asyncio.create_task(_read_routes(planned))
+            checks += _cluster_checks(view, client, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
         checks.append((MONITORING, _check_monitoring()))
@@ -124,8 +147,17 @@ async def examine(
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
     if isinstance(view, Finding) and not any(each.state is Severity.ERROR for each in of_release):
         findings.append(view)
-    findings = refer_to_discovery(findings)
-    return tuple(replace(each, found=place.fill_in(each.found), advice=place.fill_in(each.advice)) for each in findings)
+    if any(each.check == lost_agent.CHECK for each in of_release):  # its remedy also restores the Services
+        findings = [each for each in findings if each != endpoints.NO_SERVICE]
+    if isinstance(view, ClusterView):
+        verdict = judge_services(view, services if isinstance(services := routes.result(), list) else ())
+    else:
+        verdict = judge_without_cluster(release)
+    return Examination(verdict, tuple(_fill_in(each, place) for each in refer_to_discovery(findings)))
+
+
+def _fill_in(finding: Finding, place: KubeContext) -> Finding:
+    return replace(finding, found=place.fill_in(finding.found), advice=place.fill_in(finding.advice))
 
 
 async def _check_monitoring() -> list[Finding]:
@@ -155,10 +187,10 @@ async def _check_cpu(planned: ResolvedConfig, view: ClusterView | Finding, clien
 
 
 def _cluster_checks(
-    view: ClusterView, client: Client, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: KubeContext
+    view: ClusterView, client: Client, routes: Awaitable[_Routes], known: Sequence[PodFinding], place: KubeContext
 ) -> Iterator[_Check]:
     yield "cluster", check_cluster(view, client, place)
-    yield "routing", _check_routing(view, planned, known, place)
+    yield "routing", _check_routing(view, routes, known, place)
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         read_pod = None if (remote := chosen_cluster()) is None else remote.read_pod
         yield "certificates", check_api_certificate(client)
@@ -168,34 +200,30 @@ def _cluster_checks(
 
 
 async def _check_routing(
-    view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: KubeContext
+    view: ClusterView, routes: Awaitable[_Routes], known: Sequence[PodFinding], place: KubeContext
 ) -> list[Finding]:
     """Check that traffic reaches the leader.
 
     If the EndpointSlices cannot be read, only the problems that the agents report are included.
     """
+    if isinstance(services := await routes, Finding):
+        return [*check_routing(view, None, known, place), services]
+    return list(check_routing(view, services, known, place))
+
+
+async def _read_routes(planned: ResolvedConfig | None) -> _Routes:
     try:
         async with asyncio.timeout(_ENDPOINTS_TIMEOUT_S):
-            services = await _read_endpoints(planned)
+            if (remote := chosen_cluster()) is not None:
+                return await remote.read_endpoints()
+            if planned is not None and planned.kubernetes:
+                return await endpoints.read_in_pod(planned.name, planned.config.label_key, planned.config.direct_route)
+            return None
     except TimeoutError:
         reason = f"the Kubernetes API did not respond within {_ENDPOINTS_TIMEOUT_S:g} s"
     except endpoints.EndpointsUnreadable as error:
         reason = str(error)
-    else:
-        return list(check_routing(view, services, known, place))
-    return [*check_routing(view, None, known, place), Finding.skipped(endpoints.CHECK, f"not checked: {reason}")]
-
-
-async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.ServiceEndpoints] | None:
-    """Read the EndpointSlices of the Services that should route to the leader.
-
-    Returns `None` without access to Kubernetes. Raises `EndpointsUnreadable`.
-    """
-    if (remote := chosen_cluster()) is not None:
-        return await remote.read_endpoints()
-    if planned is not None and planned.kubernetes:
-        return await endpoints.read_in_pod(planned.name, planned.config.label_key, planned.config.direct_route)
-    return None
+    return Finding.skipped(endpoints.CHECK, f"not checked: {reason}")
 
 
 def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:

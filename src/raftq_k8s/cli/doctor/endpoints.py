@@ -20,12 +20,18 @@ from raftq_k8s.controllers.label.services import selecting_services
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice
+from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS, SERVICES
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.raft.types import MemberId
 
 CHECK = "endpoints"
+NO_SERVICE = Finding.warning(
+    CHECK,
+    "no Service that selects the leader label was found",
+    "create a Service as described in docs/route-to-leader.md; if the chart's Service was deleted, upgrade the Helm "
+    "release to restore it",
+)
 _NAME = "app.kubernetes.io/name"
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
 _RELEASE_LABELS = (_NAME, "app.kubernetes.io/instance")
@@ -91,18 +97,22 @@ async def read_in_pod(pod: str, label_key: str, direct_route: str) -> list[Servi
 
 
 async def read_selecting_services(
-    api: KubeApi, label_key: str, pod_labels: Sequence[Mapping[str, str]], direct_route: str | None = None
+    api: KubeApi,
+    label_key: str,
+    pod_labels: Sequence[Mapping[str, str]],
+    direct_route: str | None = None,
+    services: tuple[Service, ...] = (),
 ) -> list[ServiceEndpoints]:
     """Read the Services that are meant to route to the leader, together with their EndpointSlices.
 
     This includes Services that have no endpoint because of one wrong value in their selector. `pod_labels` contains the
-    labels of each agent pod. `direct_route` is the agents' setting, by default the chart's name. Raises `KubeError`.
+    labels of each agent pod. `direct_route` is the agents' setting, by default the chart's name. `services` are all
+    Services of the namespace, if the caller has already listed them. Raises `KubeError`.
     """
     if direct_route is None:
         direct_route = object_names.direct_leader_service(pod_labels[0].get(_POD_NAME, "").rpartition("-")[0])
-    services, slices, pods = await asyncio.gather(
-        api.list(SERVICES), api.list(ENDPOINT_SLICES), list_installed(api, PODS)
-    )
+    services = services or await api.list(SERVICES)
+    slices, pods = await asyncio.gather(api.list(ENDPOINT_SLICES), list_installed(api, PODS))
     in_use = [each.metadata.labels for each in pods]
     # A release that is scaled to 0 has no pods, but still has its headless Service.
     headless = [each.spec.selector or {} for each in services if each.metadata.name.endswith("-headless")]
@@ -177,11 +187,7 @@ def check_endpoints(
     them.
     """
     if all(each.is_direct for each in services):
-        advice = (
-            "create a Service as described in docs/route-to-leader.md; if the chart's Service was deleted, upgrade "
-            "the Helm release to restore it"
-        )
-        yield Finding.warning(CHECK, "no Service that selects the leader label was found", advice)
+        yield NO_SERVICE
     working = []
     for service in services:
         name, targets = service.name, service.targets

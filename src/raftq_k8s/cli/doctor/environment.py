@@ -56,11 +56,11 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
     try:
         loaded = load_config(list(flags), os.environ)
         if not (loaded.peers or loaded.service):
-            cause = "the settings include neither peers nor service" if flags else "no agent settings were found"
             found = (
-                f"{cause}, so only the cluster is checked; to check an agent's environment on Kubernetes, run: "
-                f"{ANY_CLUSTER.in_agent('doctor')}"
+                f"to check an agent's settings, volume and DNS on Kubernetes, run:\n  {ANY_CLUSTER.in_agent('doctor')}"
             )
+            if flags:
+                found = f"the settings include neither peers nor service, so only the cluster is checked; {found}"
             return None, Finding.skipped("settings", found)
         planned = resolve(loaded)
     except ConfigError as error:

@@ -88,7 +88,7 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
     match problem.code:
         case routing_health.POD_NOT_READY:
             if is_diagnosed:
-                return "\n".join([f"fix the problem with {leader} that is reported above", *handover])
+                return "\n".join([f"fix the problem with {leader} that another finding reports", *handover])
             return "\n".join(
                 [with_commands("find out why the pod is not ready:", _inspect(leader, known, place)), *handover]
             )

@@ -33,7 +33,7 @@ from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, read_agent
 from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint
 from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
-from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.objects import Pod, Service
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
 from raftq_k8s.kube.resources import PODS
@@ -123,6 +123,7 @@ class RemoteCluster(AbstractResolver):
         select(selected().in_namespace(self._namespace))
         self._ports: dict[tuple[str, int], int] = {}
         self._has_found_token = False
+        self._services: tuple[Service, ...] = ()
         try:
             self._found = self._run(self._pods() if needs_pods else self._pods_if_any())
             self._found.sort(key=lambda pod: pod.is_ready, reverse=True)
@@ -174,6 +175,7 @@ class RemoteCluster(AbstractResolver):
             seen = self._run(ReleaseReader(self._api, self._release).read())
         except KubeError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
+        self._services = seen.services
         return diagnose(seen, selected(), self._release)
 
     async def read_monitoring(self) -> "Monitoring":
@@ -193,7 +195,8 @@ class RemoteCluster(AbstractResolver):
             return None
         labels = [pod.metadata.labels for pod in self._found]
         try:
-            return await self._wait_for(read_selecting_services(self._api, label_key_of(self._found[0]), labels))
+            key = label_key_of(self._found[0])
+            return await self._wait_for(read_selecting_services(self._api, key, labels, services=self._services))
         except KubeForbidden as error:
             raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
         except KubeError as error:

@@ -2,20 +2,23 @@
 
 import json
 import re
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from raftq_k8s.api.routing_health import RoutingProblem
+from raftq_k8s.api.traffic import TrafficState
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor import command, endpoints
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+from raftq_k8s.cli.doctor.release.lost_agent import LostAgent, describe_lost_agent
 from raftq_k8s.client import Client
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.kube.client import KubeClientConfig
-from tests.support.cli.cluster_views import cluster, endpoint_slice
+from tests.support.cli.cluster_views import cluster, endpoint_slice, routed
 from tests.support.cli.listed_routes import ListedRoutes, service
 
 
@@ -44,7 +47,7 @@ async def test_cause_that_kubernetes_knows_comes_instead_of_a_missing_answer(mon
 
     monkeypatch.setattr(command, "diagnose_release", diagnose_release)
     found = await command.examine([f"http://{closed_address}"], None, ())
-    assert [each.check for each in found] == ["image", "settings"][: 1 + has_agents]
+    assert [each.check for each in found.findings] == ["image", "settings"][: 1 + has_agents]
 
 
 @pytest.mark.parametrize(("may_list", "state"), [(True, Severity.ERROR), (False, Severity.SKIPPED)])
@@ -53,8 +56,40 @@ async def test_pod_checks_the_endpoints_of_the_services_if_it_may(monkeypatch, p
     lists = {"services": [service("web")], "endpointslices": [endpoint_slice("web", "raftq-2")]} if may_list else {}
     monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: None)
     monkeypatch.setattr(endpoints, "KubeClient", lambda config: ListedRoutes(**lists))
-    found = await command._check_routing(view, planned._replace(kubernetes=True), (), KubeContext())
+    found = await command._check_routing(
+        view, command._read_routes(planned._replace(kubernetes=True)), (), KubeContext()
+    )
     assert [(each.check, each.state) for each in found] == [("routing", Severity.ERROR), ("endpoints", state)]
+
+
+@pytest.fixture
+def examine(monkeypatch, closed_address):
+    """Examine a cluster whose agents see no problem, with these Services and these findings about its Helm release."""
+
+    async def run(services, *of_release):
+        view = cluster(
+            by_member={each: {"http_address": None} for each in range(3)}, leader_endpoints=("raftq-0",), version=None
+        )
+        monkeypatch.setattr(command, "diagnose_release", AsyncMock(return_value=Diagnosis(of_release, has_agents=True)))
+        monkeypatch.setattr(command, "fetch_view", AsyncMock(return_value=view))
+        monkeypatch.setattr(command, "_read_routes", AsyncMock(return_value=services))
+        return await command.examine([f"http://{closed_address}"], None, ())
+
+    return run
+
+
+async def test_text_has_the_verdict_and_then_the_worst_finding_but_json_keeps_the_order_of_the_checks(examine):
+    result = await examine([routed("web")], Finding.warning("cpu", "limited"))
+    text = as_text(result.draw())
+    assert result.verdict.state is TrafficState.DOWN
+    assert text.strip().startswith(result.verdict.headline)
+    assert re.findall(r"(?m)^ [✗!✓-]  (\w+)", text) == ["endpoints", "cpu", "leader", "voters", "http", "settings"]
+    assert [each.check for each in result.findings] == ["cpu", "settings", "leader", "voters", "http", "endpoints"]
+
+
+async def test_services_that_vanished_with_the_agent_need_not_be_created(examine):
+    assert endpoints.NO_SERVICE in (await examine([])).findings
+    assert endpoints.NO_SERVICE not in (await examine([], describe_lost_agent(LostAgent("store", ())))).findings
 
 
 def test_removed_member_is_not_checked(raftq, tmp_path, closed_address):

@@ -59,5 +59,5 @@ async def test_recovery_is_not_suggested_for_an_outage_that_the_selector_explain
     monkeypatch.setattr(command, "diagnose_release", AsyncMock(return_value=Diagnosis(causes, has_agents=True)))
     monkeypatch.setattr(command, "fetch_view", AsyncMock(return_value=cluster(version=None)))
     monkeypatch.setattr(command, "check_cluster", AsyncMock(return_value=[lost]))
-    [leader] = [each for each in await command.examine(None, None, ()) if each.check == "leader"]
+    [leader] = [each for each in (await command.examine(None, None, ())).findings if each.check == "leader"]
     assert (leader.found, "recover" in leader.advice) == (lost.found, not selects_label)

@@ -37,6 +37,8 @@ class Diagnosis(NamedTuple):
     """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
     """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
+    is_down: bool = False
+    """Whether it is certain that raftq is installed, and that none of its pods is ready."""
 
 
 def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
@@ -67,7 +69,10 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
         )
     if not findings and not seen.releases:
         findings.append(_describe_absence(seen, place, release))
-    return Diagnosis(tuple(findings), seen.has_agents, of_pods)
+    is_installed = bool(seen.releases or seen.lost_agents)
+    has_ready_pod = any(pod.is_ready for each in seen.releases for pod in each.pods)
+    is_down = is_installed and not has_ready_pod and "list pods" not in seen.denied
+    return Diagnosis(tuple(findings), seen.has_agents, of_pods, is_down)
 
 
 def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:

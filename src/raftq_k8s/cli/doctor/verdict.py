@@ -1,0 +1,47 @@
+"""The first line of `raftq doctor`: whether traffic reaches a working leader.
+
+The agents judge the traffic by their pods alone. `raftq doctor` has also read the Services' EndpointSlices, so a
+Service that does not route to the leader overrules the agents' verdict.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic
+from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
+from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+
+
+def judge_without_cluster(release: Diagnosis | None) -> TrafficVerdict:
+    """Return the verdict if no agent has reported the state of a cluster. `release` is `None` without a kubeconfig."""
+    if release is not None and release.is_down:
+        return TrafficVerdict(TrafficState.DOWN, "Traffic reaches no leader", "no pod with an agent is ready")
+    return TrafficVerdict(TrafficState.UNKNOWN, "Traffic is unknown", "no agent has reported the state of a cluster")
+
+
+def judge_services(view: ClusterView, services: Sequence[ServiceEndpoints]) -> TrafficVerdict:
+    """Return whether traffic reaches a working leader through all `services`. The list is empty if it is unknown."""
+    verdict = judge_traffic(view)
+    if verdict.state is TrafficState.UNKNOWN and (routed := {pod for each in services for pod in each.targets}):
+        verdict = judge_traffic(replace(view, leader_endpoints=tuple(sorted(routed))))
+    if verdict.state is TrafficState.DOWN:
+        return verdict
+    if view.leader is None:  # only a leader writes the direct route, so its state adds nothing
+        services = [each for each in services if not each.is_direct]
+    if empty := [each for each in services if not each.targets]:
+        cause = f"{'it has' if len(empty) == 1 else 'they have'} no endpoint"
+        return TrafficVerdict(TrafficState.DOWN, f"Traffic reaches no leader through {_name(empty)}", cause)
+    if portless := [each for each in services if each.unresolved_ports]:
+        cause = "the pod does not declare the targetPort"
+        return TrafficVerdict(TrafficState.DOWN, f"Traffic reaches no leader through {_name(portless)}", cause)
+    if verdict.state is TrafficState.OK and (astray := [each for each in services if each.targets != {view.leader}]):
+        others = ", ".join(sorted({pod for each in astray for pod in each.targets if pod != view.leader}))
+        headline = f"Traffic of {_name(astray)} is routed to {others}"
+        return TrafficVerdict(TrafficState.IMPAIRED, headline, f"the leader is {view.leader}")
+    return verdict
+
+
+def _name(services: Sequence[ServiceEndpoints]) -> str:
+    return f"the Service{'s' if len(services) > 1 else ''} {', '.join(each.name for each in services)}"
