@@ -82,6 +82,7 @@ nav:
       - backup.md
       - operate-optional.md
       - without-kubernetes.md
+      - troubleshooting-optional.md
       - examples/README.md
       - Alert runbooks:
           - runbooks/RaftqApplicationHookFailing.md

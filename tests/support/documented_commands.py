@@ -82,7 +82,7 @@ NEED_A_CLUSTER = (
     ("docs/singletons.md", "kubectl"),
     ("docs/tls.md", "helm upgrade"),
     ("docs/tls.md", "kubectl"),
-    ("docs/troubleshooting.md", "kubectl --namespace shop rollout"),
+    ("docs/troubleshooting-optional.md", "kubectl --namespace shop rollout"),
     ("docs/upgrade.md", ""),
     ("docs/wrapper.md", "helm upgrade"),
     ("docs/wrapper.md", "kubectl"),
