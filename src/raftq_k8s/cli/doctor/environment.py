@@ -57,7 +57,7 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
         loaded = load_config(list(flags), os.environ)
         if not (loaded.peers or loaded.service):
             found = (
-                f"to check an agent's settings, volume and DNS on Kubernetes, run:\n  {ANY_CLUSTER.in_agent('doctor')}"
+                f"on Kubernetes, check an agent's settings, volume and DNS with:\n  {ANY_CLUSTER.in_agent('doctor')}"
             )
             if flags:
                 found = f"the settings include neither peers nor service, so only the cluster is checked; {found}"
