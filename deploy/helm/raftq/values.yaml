@@ -372,12 +372,12 @@ rbac:
   # accepts writes, but does not update the pod labels that the Services select.
   create: true
   # Namespaces of singletons, in which the chart creates the Role NAME-programs. It lets the agents read every pod
-  # there, which speeds up the failover after repeated crashes, and which `--on-outage keep` needs (docs/rbac.md). The
-  # namespaces must already exist.
+  # there, which speeds up the failover after repeated crashes, and which `--on-outage keep` needs
+  # (docs/security-optional.md). The namespaces must already exist.
   singletonNamespaces: []
-  # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read (docs/rbac.md). It allows
-  # listing pods and Services in the agents' namespace, and GET requests to the agents' port 7480 through the Kubernetes
-  # API. It gives no access to Secrets or to other pods.
+  # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read
+  # (docs/security-optional.md). It allows listing pods and Services in the agents' namespace, and GET requests to the
+  # agents' port 7480 through the Kubernetes API. It gives no access to Secrets or to other pods.
   cli:
     # Create the Role, even if `rbac.cli.subjects` is empty. Whoever installs the chart must have the Role's
     # permissions.
