@@ -4,6 +4,7 @@ import ctypes
 import json
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from tests.cluster.layout import RUN
@@ -17,8 +18,9 @@ _SET_BY_KUBELET = (
     *("vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops"),
     *("kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes"),
 )
-_FIXED_FOLDERS = ("/var/lib/kubelet", "/run/containerd", "/var/lib/cni", "/var/log/containers")
-"""No setting of the kubelet or of containerd moves these folders."""
+# No setting of the kubelet or of containerd moves these folders, so Docker and other clusters use them too.
+_KUBELET, _CONTAINERD = Path("/var/lib/kubelet"), Path("/run/containerd")
+_CNI, _LOG_LINKS = Path("/var/lib/cni"), Path("/var/log/containers")
 _NETNS = Path("/run/netns")
 _MNT_DETACH = 2
 
@@ -27,7 +29,8 @@ def prepare() -> None:
     """Record the machine's state for `restore`, and then change the kernel settings."""
     names = [each for each in (*_AT_LEAST, _FILTERS_BRIDGES, *_SET_BY_KUBELET) if (_SYSCTLS / each).exists()]
     sysctls = {name: int((_SYSCTLS / name).read_text()) for name in names}
-    write(_BEFORE, {"sysctls": sysctls, "absent": [each for each in _FIXED_FOLDERS if not Path(each).exists()]})
+    absent = [str(each) for each in (_KUBELET, _CONTAINERD, _CNI, _LOG_LINKS) if not each.exists()]
+    write(_BEFORE, {"sysctls": sysctls, "absent": absent})
     for name, least in _AT_LEAST.items():
         (_SYSCTLS / name).write_text(str(max(least, sysctls[name])))
     if _FILTERS_BRIDGES in sysctls:  # the machine's firewall must not drop the packets between nodes
@@ -41,15 +44,27 @@ def restore() -> None:
     for name, value in before["sysctls"].items():
         if (_SYSCTLS / name).exists():
             (_SYSCTLS / name).write_text(str(value))
-    for folder in before["absent"]:
-        shutil.rmtree(folder, ignore_errors=True)
-    for path in Path("/var/lib/cni/results").glob("raftq-node*"):
-        path.unlink()
-    for path in Path("/var/log/containers").glob("*.log"):
-        if path.is_symlink() and path.readlink().is_relative_to(RUN):
-            path.unlink()
+    _remove_files([Path(each) for each in before["absent"]])
     if _NETNS.is_dir() and not any(_NETNS.iterdir()):  # `ip netns add` has made it a mount point
         _unmount(_NETNS)
+
+
+def _remove_files(new_folders: list[Path]) -> None:
+    """Remove the cluster's files from the shared folders, and then those of `new_folders` that nothing else uses."""
+    for path in _CNI.glob("results/*"):
+        with suppress(FileNotFoundError):  # another runtime has removed its file meanwhile
+            if bytes(RUN) + b"/" in path.read_bytes():  # the path of the pod's network namespace
+                path.unlink()
+    for path in _LOG_LINKS.glob("*.log"):
+        if path.is_symlink() and path.readlink().is_relative_to(RUN):
+            path.unlink()
+    plugins = _KUBELET / "device-plugins"
+    if _KUBELET in new_folders and list(_KUBELET.glob("*")) == [plugins]:  # any other kubelet keeps more here
+        shutil.rmtree(plugins)
+    for top in new_folders:
+        for folder in (top / "s", top / "results", top):
+            with suppress(OSError):  # it is missing, or not empty
+                folder.rmdir()
 
 
 def mounts() -> list[tuple[str, Path]]:

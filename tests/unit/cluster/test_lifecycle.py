@@ -1,0 +1,21 @@
+"""`make cluster-down` runs as root. It removes what is the cluster's, and nothing else."""
+
+from tests.cluster import host, lifecycle
+from tests.cluster.shell import write
+
+
+def test_shared_folders_are_removed_if_only_the_cluster_has_used_them(machine):
+    host.prepare()
+    write(machine / "var/lib/kubelet/device-plugins/kubelet.sock", "")
+    write(machine / "var/lib/cni/results/cni-loopback-1-lo", {"sandbox": f"{machine}/home/run/nodes/netns/1"})
+    (machine / "run/containerd/s").mkdir(parents=True)
+    lifecycle.remove()
+    assert [*machine.glob("var/lib/*"), *machine.glob("run/*")] == []
+
+
+def test_files_of_a_runtime_that_started_after_the_cluster_are_kept(machine):
+    host.prepare()
+    names = "run/containerd/containerd.sock", "var/lib/kubelet/config.yaml", "var/lib/cni/results/cni-loopback-1-lo"
+    files = [write(machine / name, "") for name in (*names, "var/lib/kubelet/device-plugins/kubelet.sock")]
+    lifecycle.remove()
+    assert [each for each in files if not each.exists()] == []
