@@ -50,7 +50,7 @@ def _up(yes: bool) -> None:
 
 
 def _down() -> None:
-    _refuse(requirements.check_root())
+    _refuse(requirements.check_root() or requirements.check_folder())
     if HOME.exists():
         with lock("lifecycle"):
             lifecycle.remove()

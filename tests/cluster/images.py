@@ -15,13 +15,13 @@ PYTHON_IMAGE, PYTHON_ARCHIVE = "localhost/python:3.13", IMAGES / "python.tar"
 REGISTRY_HOSTS = CONF / "registries"
 _REGISTRY_PORT = 5000
 _REGISTRY = f"{HOST_IP}:{_REGISTRY_PORT}"
-_STORAGE = HOME / "buildah"
+STORAGE = HOME / "buildah"
 
 
 def buildah_command() -> list[str]:
     """Return the start of a buildah command that uses the cluster's base images and cached layers."""
     program = shutil.which("buildah", path=PATH) or "buildah"
-    return [program, f"--root={_STORAGE}/storage", f"--runroot={_STORAGE}/run", "--storage-driver=overlay"]
+    return [program, f"--root={STORAGE}/storage", f"--runroot={STORAGE}/run", "--storage-driver=overlay"]
 
 
 def buildah(*words: object) -> str:
@@ -66,7 +66,7 @@ def build(context: Path, tag: str, dockerfile: Path | None, arguments: Iterable[
     options = [*build_options(), *(f"--build-arg={each}" for each in arguments)]
     with lock("build"):
         if "apt-get" in dockerfile.read_text():  # the base image has no package sources
-            sources = write(_STORAGE / "sources.list", f"deb {debian_mirror()} trixie main\n")
+            sources = write(STORAGE / "sources.list", f"deb {debian_mirror()} trixie main\n")
             options += ["--volume", f"{sources}:/etc/apt/sources.list:ro"]
         command = *buildah_command(), "build", "--layers", *options, "--file", dockerfile.resolve(), "--tag", name
         sh(*command, context.resolve(), stdout=subprocess.PIPE if quiet else 2)

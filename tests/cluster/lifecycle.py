@@ -12,6 +12,7 @@ from tests.cluster import (
     control_plane,
     dns,
     host,
+    images,
     network,
     nodes,
     programs,
@@ -19,7 +20,7 @@ from tests.cluster import (
     volumes,
 )
 from tests.cluster.components import Component
-from tests.cluster.layout import COMMAND, HOME, NAMESPACES, NODES, READY, RUN
+from tests.cluster.layout import COMMAND, NAMESPACES, NODES, READY, RUN
 from tests.cluster.shell import Failure, lock, say, together, wait
 
 _SUPERVISOR = Component("supervisor")
@@ -92,4 +93,4 @@ def remove() -> None:
             raise Failure(f"cannot remove {', '.join(map(str, remains))}; end what uses them, and try again")
         host.restore()
         shutil.rmtree(RUN)
-    host.unmount_below(HOME)  # buildah leaves its storage mounted
+    host.unmount_below(images.STORAGE)  # buildah leaves its storage mounted

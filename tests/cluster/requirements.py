@@ -19,12 +19,19 @@ def check_root() -> list[str]:
     return ["it needs root: run the command in a root shell (sudo --shell)"] if os.geteuid() else []
 
 
+def check_folder() -> list[str]:
+    """Refuse a folder that has other contents, because the cluster deletes subfolders such as `run` and `programs`."""
+    if HOME.exists() and not (HOME / "lifecycle.lock").exists() and (not HOME.is_dir() or any(HOME.iterdir())):
+        return [f"{HOME} has contents that are not the cluster's: set TEST_CLUSTER_HOME to a new or empty folder"]
+    return []
+
+
 def obstacles() -> list[str]:
     """Return each reason why the cluster cannot start on this machine, with its remedy."""
     system = platform.freedesktop_os_release() if platform.system() == "Linux" else {"PRETTY_NAME": platform.system()}
     if (system.get("ID"), system.get("VERSION_ID"), platform.machine()) != ("debian", "12", "x86_64"):
         return [f"it needs Debian 12 on x86_64, not {system['PRETTY_NAME']} on {platform.machine()}: {_ELSEWHERE}"]
-    if found := check_root():
+    if found := check_root() or check_folder():
         return found
     if not os.access(cgroups.ROOT, os.W_OK):
         found.append(f"{cgroups.ROOT} is read-only, as in an unprivileged container: {_ELSEWHERE}")

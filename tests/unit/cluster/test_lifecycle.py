@@ -1,5 +1,11 @@
 """`make cluster-down` runs as root. It removes what is the cluster's, and nothing else."""
 
+import os
+import sys
+
+import pytest
+
+from tests.cluster import __main__ as command_line
 from tests.cluster import host, lifecycle
 from tests.cluster.shell import write
 
@@ -19,3 +25,14 @@ def test_files_of_a_runtime_that_started_after_the_cluster_are_kept(machine):
     files = [write(machine / name, "") for name in (*names, "var/lib/kubelet/device-plugins/kubelet.sock")]
     lifecycle.remove()
     assert [each for each in files if not each.exists()] == []
+
+
+def test_folder_with_other_contents_is_refused(machine, monkeypatch):
+    (machine / "home/lifecycle.lock").unlink()
+    kept = write(machine / "home/run/results.txt", "")
+    monkeypatch.setattr(command_line, "HOME", machine / "home")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(sys, "argv", ["cluster", "down"])
+    with pytest.raises(SystemExit, match="TEST_CLUSTER_HOME"):
+        command_line.main()
+    assert kept.exists()

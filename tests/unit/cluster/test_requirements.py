@@ -3,6 +3,7 @@
 import os
 import platform
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -22,6 +23,7 @@ def started(tmp_path, monkeypatch):
     monkeypatch.setattr(programs, "conda", lambda: "micromamba")
     monkeypatch.setattr(programs, "has_conda_packages", lambda: False)
     monkeypatch.setattr(requirements, "BRIDGE", "absent0")
+    monkeypatch.setattr(requirements, "HOME", tmp_path / "home")
     monkeypatch.setattr(requirements, "RUN", tmp_path / "run")
     monkeypatch.setattr(requirements, "PATH", str(tmp_path))
     monkeypatch.setattr(shell, "HOME", tmp_path / "home")
@@ -50,7 +52,7 @@ def test_plan_names_what_is_installed_and_changed(started, capsys):
         (platform, "system", lambda: "Darwin", "Darwin"),
         (platform, "machine", lambda: "aarch64", "aarch64"),
         (programs, "conda", lambda: None, "micromamba"),
-        (requirements, "HOME", "/my files", "TEST_CLUSTER_HOME"),
+        (requirements, "HOME", Path("/my files"), "TEST_CLUSTER_HOME"),
         (requirements, "BRIDGE", "lo", "bridge lo"),
     ],
 )
