@@ -12,6 +12,7 @@ from tests.cluster.shell import write
 
 _BEFORE = RUN / "host.json"
 _SYSCTLS = Path("/proc/sys")
+_BOOT, _RECORDED_BOOT = _SYSCTLS / "kernel/random/boot_id", RUN / "boot"
 _AT_LEAST = {"fs/inotify/max_user_instances": 1024, "fs/inotify/max_user_watches": 262144}
 _FILTERS_BRIDGES = "net/bridge/bridge-nf-call-iptables"
 _SET_BY_KUBELET = (
@@ -25,8 +26,17 @@ _NETNS = Path("/run/netns")
 _MNT_DETACH = 2
 
 
+def may_have_cluster() -> bool:
+    """Return whether `RUN` is from this boot. Otherwise, its process IDs and kernel settings mean nothing."""
+    try:
+        return _RECORDED_BOOT.read_bytes() == _BOOT.read_bytes()
+    except FileNotFoundError:
+        return RUN.exists()
+
+
 def prepare() -> None:
     """Record the machine's state for `restore`, and then change the kernel settings."""
+    write(_RECORDED_BOOT, _BOOT.read_text())
     names = [each for each in (*_AT_LEAST, _FILTERS_BRIDGES, *_SET_BY_KUBELET) if (_SYSCTLS / each).exists()]
     sysctls = {name: int((_SYSCTLS / name).read_text()) for name in names}
     absent = [str(each) for each in (_KUBELET, _CONTAINERD, _CNI, _LOG_LINKS) if not each.exists()]
@@ -38,12 +48,14 @@ def prepare() -> None:
 
 
 def restore() -> None:
-    if not _BEFORE.exists():
+    try:
+        before = json.loads(_BEFORE.read_text())
+    except (FileNotFoundError, ValueError):  # a power cut can leave an empty file
         return
-    before = json.loads(_BEFORE.read_text())
-    for name, value in before["sysctls"].items():
-        if (_SYSCTLS / name).exists():
-            (_SYSCTLS / name).write_text(str(value))
+    for name, value in before["sysctls"].items() if may_have_cluster() else ():
+        path = _SYSCTLS / name
+        if path.exists() and int(path.read_text()) != value:  # a setting that `prepare` could not write is unchanged
+            path.write_text(str(value))
     _remove_files([Path(each) for each in before["absent"]])
     if _NETNS.is_dir() and not any(_NETNS.iterdir()):  # `ip netns add` has made it a mount point
         _unmount(_NETNS)

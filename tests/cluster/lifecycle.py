@@ -27,7 +27,7 @@ _SUPERVISOR = Component("supervisor")
 
 
 def is_running() -> bool:
-    return READY.exists() and _SUPERVISOR.pid is not None
+    return READY.exists() and host.may_have_cluster() and _SUPERVISOR.pid is not None
 
 
 def prepare() -> None:
@@ -80,7 +80,7 @@ def supervise() -> None:
 
 def remove() -> None:
     """Undo everything that `start` did, even if it did not finish. Raises `Failure` if anything remains."""
-    if RUN.exists():  # otherwise, the network and the cgroups belong to a cluster with another folder
+    if host.may_have_cluster():  # otherwise, the network and the cgroups belong to a cluster with another folder
         _SUPERVISOR.stop()
         for component in Component.all():
             component.stop()
@@ -91,6 +91,7 @@ def remove() -> None:
         cgroups.remove()
         if remains := [*host.mounts_below(RUN), *network.existing(), *cgroups.existing()]:
             raise Failure(f"cannot remove {', '.join(map(str, remains))}; end what uses them, and try again")
+    if RUN.exists():
         host.restore()
         shutil.rmtree(RUN)
     host.unmount_below(images.STORAGE)  # buildah leaves its storage mounted

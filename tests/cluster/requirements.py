@@ -7,8 +7,8 @@ import textwrap
 from functools import partial
 from pathlib import Path
 
-from tests.cluster import cgroups, images, programs
-from tests.cluster.layout import BRIDGE, HOME, NODES, RUN
+from tests.cluster import cgroups, host, images, programs
+from tests.cluster.layout import BRIDGE, HOME, NODES
 from tests.cluster.shell import PATH
 
 _ELSEWHERE = 'use a virtual machine, or kind (see "Cluster tests" in CONTRIBUTING.md)'
@@ -40,7 +40,7 @@ def obstacles() -> list[str]:
     longest = max(len(bytes(node.socket)) for node in NODES.values())
     if longest > _SOCKET_PATH_MAX or not str(HOME).isascii() or any(each in str(HOME) for each in " \t\"'\\:,"):
         found.append(f"containerd cannot use the folder {HOME}: set TEST_CLUSTER_HOME to a short path without spaces")
-    if Path("/sys/class/net", BRIDGE).exists() and not RUN.exists():
+    if Path("/sys/class/net", BRIDGE).exists() and not host.may_have_cluster():
         found.append(
             f"a cluster with another folder already uses the bridge {BRIDGE}: stop it first, with the "
             "TEST_CLUSTER_HOME with which it was started"

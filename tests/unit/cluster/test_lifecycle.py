@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.cluster import __main__ as command_line
-from tests.cluster import host, lifecycle
+from tests.cluster import host, lifecycle, network
 from tests.cluster.shell import write
 
 
@@ -36,3 +36,21 @@ def test_folder_with_other_contents_is_refused(machine, monkeypatch):
     with pytest.raises(SystemExit, match="TEST_CLUSTER_HOME"):
         command_line.main()
     assert kept.exists()
+
+
+def test_kernel_settings_are_restored(machine):
+    host.prepare()
+    lifecycle.remove()
+    assert (machine / "proc/sys/fs/inotify/max_user_watches").read_text() == "128"
+
+
+def test_cluster_of_an_earlier_boot_is_only_deleted(machine, monkeypatch):
+    host.prepare()
+    write(machine / "home/run/ready", "")
+    write(machine / "home/run/pids/supervisor.json", "")  # as after a power cut
+    write(machine / "proc/sys/kernel/random/boot_id", "second boot")
+    setting = write(machine / "proc/sys/fs/inotify/max_user_watches", "999")
+    monkeypatch.setattr(network, "remove", lambda: pytest.fail("the network may belong to another cluster"))
+    assert not lifecycle.is_running()
+    lifecycle.remove()
+    assert (setting.read_text(), (machine / "home/run").exists()) == ("999", False)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import __main__ as command_line
-from tests.cluster import cgroups, lifecycle, programs, requirements, shell
+from tests.cluster import cgroups, host, lifecycle, programs, requirements, shell
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def started(tmp_path, monkeypatch):
     monkeypatch.setattr(programs, "has_conda_packages", lambda: False)
     monkeypatch.setattr(requirements, "BRIDGE", "absent0")
     monkeypatch.setattr(requirements, "HOME", tmp_path / "home")
-    monkeypatch.setattr(requirements, "RUN", tmp_path / "run")
+    monkeypatch.setattr(host, "may_have_cluster", lambda: False)
     monkeypatch.setattr(requirements, "PATH", str(tmp_path))
     monkeypatch.setattr(shell, "HOME", tmp_path / "home")
     monkeypatch.setattr(lifecycle, "is_running", lambda: False)
