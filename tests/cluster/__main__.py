@@ -147,18 +147,24 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _require_cluster() -> None:
+    if not lifecycle.is_running():
+        raise Failure("the test cluster is not running; start it with `make cluster-up`")
+
+
 def main() -> None:
     arguments = vars(_parser().parse_args())
     command, run = arguments.pop("command"), arguments.pop("run")
     try:
-        if command not in ("up", "prepare", "down", "supervise") and not lifecycle.is_running():
-            raise Failure("the test cluster is not running; start it with `make cluster-up`")
+        if command not in ("up", "prepare", "down", "supervise"):
+            _require_cluster()
         if command == "fault":
             with lock("faults"):
+                _require_cluster()  # `down` may have had the lock first
                 run(**arguments)
         elif (output := run(**arguments)) is not None:
             print(output)
-    except Failure as failure:
+    except (Failure, OSError) as failure:
         sys.exit(f"error: {failure}")
     except (KeyboardInterrupt, EOFError):
         sys.exit(130)

@@ -3,6 +3,7 @@
 import os
 import shutil
 import time
+from contextlib import suppress
 
 from tests.cluster import (
     api,
@@ -70,18 +71,28 @@ def supervise() -> None:
     """Restart components that have exited, as systemd would, and recycle volumes. This runs until `remove`."""
     while True:
         time.sleep(2)
-        with lock("faults"):  # a fault may be stopping or starting the same component
-            for component in Component.all():
-                if component.has_crashed:
-                    print(time.strftime("%X"), "restarting", component.name, flush=True)
-                    component.start()
-        volumes.recycle()
+        try:
+            _restart_crashed()
+            volumes.recycle()
+        except OSError as error:  # without its supervisor, the cluster would count as not running
+            with suppress(OSError):  # the disk may be full
+                print(time.strftime("%X"), error, flush=True)
+
+
+def _restart_crashed() -> None:
+    with lock("faults"):  # a fault may be stopping or starting the same component
+        for component in Component.all():
+            if component.has_crashed:
+                print(time.strftime("%X"), "restarting", component.name, flush=True)
+                component.start()
 
 
 def remove() -> None:
     """Undo everything that `start` did, even if it did not finish. Raises `Failure` if anything remains."""
     if host.may_have_cluster():  # otherwise, the network and the cgroups belong to a cluster with another folder
-        _SUPERVISOR.stop()
+        with lock("faults"):  # wait until neither a fault nor the supervisor is starting a component
+            READY.unlink(missing_ok=True)
+            _SUPERVISOR.stop()
         for component in Component.all():
             component.stop()
         for node in NODES.values():
