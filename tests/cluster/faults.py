@@ -96,13 +96,17 @@ def node(name: str, action: str) -> None:
     """Isolate, heal, crash or restart a node. A crash isolates it first, so that no packet announces the crash."""
     found = NODES[name]
     if action == "restart":
+        _record(f"{name} crashed", True, node, name, "restart")  # so that `heal` finishes an interrupted restart
         nodes.power_off(found)
     is_cut_off = action in ("isolate", "crash")
     firewall.set_isolated(found, is_cut_off)
     _record(f"{name} isolated", is_cut_off, node, name, "heal")
-    if action in ("crash", "restart"):
-        _record(f"{name} crashed", is_cut_off, node, name, "restart")
-        (nodes.power_off if is_cut_off else nodes.reboot)(found)
+    if action == "crash":
+        _record(f"{name} crashed", True, node, name, "restart")
+        nodes.power_off(found)
+    elif action == "restart":
+        nodes.reboot(found)
+        _record(f"{name} crashed", False, node)
 
 
 def pod(name: str, action: str, container: str | None = None) -> None:
@@ -140,7 +144,8 @@ _UNDOING = component, slow_api_server, leader_election, proxy_sync, policies, no
 
 
 def heal() -> None:
-    """Undo all faults, the latest first."""
+    """Undo all faults, the latest first. Those of etcd precede all others, because the API server needs etcd."""
     by_name: dict[str, Any] = {each.__name__: each for each in _UNDOING}
-    for name, *arguments in reversed(active().values()):
+    latest_first = reversed(active().values())
+    for name, *arguments in sorted(latest_first, key=lambda call: call[1] != "etcd"):
         by_name[name](*arguments)

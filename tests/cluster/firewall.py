@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 from tests.cluster import containers
 from tests.cluster.layout import API_PORT, HOST_IP, NODES, Node
-from tests.cluster.shell import sh
+from tests.cluster.shell import Failure, sh
 
 _ISOLATION = ("PREROUTING -i eth0 -j DROP", "POSTROUTING -o eth0 -j DROP")
 _PARTITIONS, _PORTS = "RAFTQ-PARTITIONS", "RAFTQ-PORTS"
@@ -42,6 +42,8 @@ def _matches(side: str) -> tuple[str, str]:
 
 
 def partition_rules(first: str, second: str, one_way: bool = False) -> list[str]:
+    if {first, second} <= {"api", "dns"}:
+        raise Failure("one side of a partition must be a pod or a node")
     (from_first, to_first), (from_second, to_second) = _matches(first), _matches(second)
     return [f"{from_first} {to_second}", *([] if one_way else [f"{from_second} {to_first}"])]
 
