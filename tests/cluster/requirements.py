@@ -64,22 +64,25 @@ def plan(starts: bool) -> str:
     """Describe what `up` will install and change, or only what `prepare` will if `starts` is false."""
     kept = []
     if packages := missing_packages():
-        kept.append(f"Install these Debian packages: {', '.join(packages)}.")
+        kept.append(f"Install these Debian packages, with their dependencies: {', '.join(packages)}.")
+    if "containerd" in packages:
+        kept.append("Debian starts containerd.service, now and at every boot. The cluster does not need that service.")
     if not programs.has_conda_packages():
         kept.append(f"Download from conda-forge: {', '.join(programs.CONDA_PACKAGES)}.")
     if not programs.has_policies():
-        kept.append("Build the NetworkPolicy controller from Go modules, unless it is prebuilt.")
+        kept.append("Download Go and Go modules, and build the NetworkPolicy controller, unless it is prebuilt.")
     if not images.PYTHON_ARCHIVE.exists():
         kept.append("Build a Python base image from Debian's packages.")
     undone = [
         f"Create the bridge {BRIDGE}, four network namespaces, and routes to 198.18.0.0/15. All firewall rules stay "
         "inside the namespaces.",
         "Run Kubernetes as root, with its pods in the cgroup /raftq. Its etcd accepts any local user.",
+        "Create files in /run/containerd, /var/lib/cni, /var/lib/kubelet and /var/log/containers.",
         "Raise the inotify limits, and exempt bridges from iptables. The kubelets also set vm.overcommit_memory, "
         "vm.panic_on_oom, kernel.panic, kernel.panic_on_oops and the key quotas.",
     ]
     sections = {
-        f"These steps are needed once. Downloads and images go to {HOME}.": kept,
+        f"These steps are needed once. Downloads and images go to {HOME} and to conda's package cache.": kept,
         "These changes last until `make cluster-down`:": undone if starts else [],
     }
     lines, wrap = [], partial(textwrap.fill, width=79, break_on_hyphens=False)
