@@ -45,8 +45,8 @@ def debian_mirror() -> str:
         if attempt:  # apt knows its sources only after an update
             sh("apt-get", "--quiet", "update", check=False)
         for line in sh("apt-get", "indextargets", "--format", columns, "Created-By: Packages").splitlines():
-            # Cloud images name a list of mirrors, which debootstrap cannot read.
-            if line.startswith("bookworm main "):
+            # Cloud images name a list of mirrors, which debootstrap cannot read. An installation DVD has no Debian 13.
+            if line.startswith("bookworm main ") and "cdrom:" not in line:
                 return "http://deb.debian.org/debian" if "mirror+" in line else line.split()[2]
     raise Failure("apt has no source for Debian 12: add `bookworm main` to /etc/apt/sources.list")
 

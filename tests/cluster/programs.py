@@ -31,7 +31,7 @@ def install_debian_packages(packages: Sequence[str]) -> None:
     if packages:
         say(f"installing {', '.join(packages)}")
         sh("apt-get", "--quiet", "update", check=False)  # a source that we do not need may be broken
-        options = "--quiet", "--yes", "--no-install-recommends"
+        options = "--quiet", "--yes", "--no-install-recommends", "--option=DPkg::Lock::Timeout=300"
         sh("apt-get", "install", *options, *packages, env={"DEBIAN_FRONTEND": "noninteractive"})
 
 
