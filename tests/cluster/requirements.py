@@ -43,7 +43,7 @@ def obstacles() -> list[str]:
     if Path("/sys/class/net", BRIDGE).exists() and not host.may_have_cluster():
         found.append(
             f"a cluster with another folder already uses the bridge {BRIDGE}: stop it first, with the "
-            "TEST_CLUSTER_HOME with which it was started"
+            "TEST_CLUSTER_HOME with which it was started, or reboot if that folder is gone"
         )
     return found
 
