@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help demo deploy check test test-all test-extended tools soak lint unit coverage format docs lock e2e \
     e2e-full soak-cluster soak-routing soak-agents soak-programs soak-lead soak-services soak-leases bench image \
-    cluster-up cluster-down manifests release clean
+    cluster-up cluster-down manifests release clean bench-failover
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -112,6 +112,9 @@ soak-leases: .venv/dev.stamp ## test Kubernetes Lease failover under 1,000 fault
 
 bench: .venv/dev.stamp ## measure throughput (compared with etcd), failover, handover, memory and restarts (25 minutes)
 	.venv/bin/python -m benchmarks $(ARGS)
+
+bench-failover: .venv/dev.stamp ## measure failover as a client sees it, beside a Lease, on the cluster of KUBECONFIG (8 minutes)
+	@PATH="$$PATH:$(CURDIR)/.venv/bin" .venv/bin/python -m benchmarks.cluster_failover $(ARGS)
 
 image: ## build the container image IMAGE with docker, podman or buildah, whichever works here
 	@commit=$$(git rev-parse HEAD 2>/dev/null); \

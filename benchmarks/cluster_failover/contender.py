@@ -1,0 +1,106 @@
+"""One StatefulSet with its Service, as the Kubernetes API and the client pod see it."""
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from benchmarks.cluster_failover import outcomes
+from benchmarks.cluster_failover.client import BenchmarkFailed, Client
+from benchmarks.cluster_failover.outcomes import Answer, Departure
+from tests.support import timeouts
+from tests.support.cluster.cluster_access import Access, Object
+from tests.support.waiting import Unanswered
+
+REPLICAS = 3
+ELECTOR = "agent"
+"""The name of the container that takes part in the election."""
+_STEADY_S = 2.0
+"""Longer than the second for which kube-proxy holds back a change."""
+
+Found = TypeVar("Found")
+
+
+class PodState(NamedTuple):
+    name: str
+    uid: str
+    node: str
+    address: str
+    is_ready: bool
+    is_labelled: bool
+    last_exit_code: int | None
+    """Of the elector, if it has been restarted."""
+    problem: str
+    """Why the pod is not running, in Kubernetes' words."""
+
+    @classmethod
+    def of(cls, pod: Object) -> "PodState":
+        metadata, status = pod["metadata"], pod["status"]
+        containers, conditions = status.get("containerStatuses", []), status.get("conditions", [])
+        elector: Object = next((each for each in containers if each["name"] == ELECTOR), {})
+        is_ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+        problems = [each["state"].get("waiting", {}) for each in containers] + conditions
+        return cls(
+            metadata["name"],
+            metadata["uid"],
+            pod["spec"].get("nodeName", ""),
+            status.get("podIP", ""),
+            is_ready and "deletionTimestamp" not in metadata,
+            metadata.get("labels", {}).get("role") == "leader",
+            elector.get("lastState", {}).get("terminated", {}).get("exitCode"),
+            next((each["message"] for each in problems if each.get("message")), ""),
+        )
+
+
+class Records(msgspec.Struct):
+    answers: list[Answer]
+    departures: list[Departure]
+
+
+class Contender(NamedTuple):
+    name: str
+    """Also the name of the StatefulSet."""
+    namespace: str
+    access: Access
+    client: Client
+    token: str
+
+    def pods(self) -> dict[str, PodState]:
+        label = "app.kubernetes.io/instance"
+        listed = self.access.get(f"/api/v1/namespaces/{self.namespace}/pods?labelSelector={label}={self.name}")
+        return {pod.name: pod for pod in map(PodState.of, listed["items"])}
+
+    def records(self, since: float) -> Records:
+        return msgspec.convert(self.client.call("read", self.name, since), Records)
+
+    def steady_leader(self, since: float = 0.0) -> Answer | None:
+        """Return the latest answer, if one leader has been giving all answers for a while, and since that time."""
+        recent = max(since, self.client.call("now") - 3 * _STEADY_S)
+        return outcomes.steady_leader(self.records(recent).answers, _STEADY_S)
+
+    def wait_settled(self, since: float = 0.0, other_than: Answer | None = None) -> tuple[PodState, Answer]:
+        """Wait until all pods are Ready and all traffic reaches the leader. Return its pod and its latest answer."""
+
+        def settled() -> tuple[PodState, Answer] | None:
+            answer, pods = self.steady_leader(since), self.pods().values()
+            if answer is None or (other_than and answer.term == other_than.term):
+                return None
+            labelled = [pod for pod in pods if pod.is_labelled]
+            is_whole = sum(pod.is_ready for pod in pods) == REPLICAS
+            return (labelled[0], answer) if is_whole and [pod.name for pod in labelled] == [answer.pod] else None
+
+        return self.wait(settled, f"{REPLICAS} Ready pods and a leader that gets all traffic")
+
+    def wait(self, condition: Callable[[], Found | None], what: str) -> Found:
+        """Return the first true value of the condition. Raises `BenchmarkFailed`, also once the client is closed."""
+        deadline = self.client.call("now") + 2 * timeouts.RECOVERY_S
+        while self.client.call("now") < deadline:
+            try:
+                if found := condition():
+                    return found
+            except Unanswered:
+                pass
+            time.sleep(0.5)
+        problems = "".join(f"\n  {pod.name}: {pod.problem}" for pod in self.pods().values() if pod.problem)
+        raise BenchmarkFailed(f"{self.name}: timed out waiting for {what}{problems}")

@@ -1,0 +1,1 @@
+"""Programs that run in the raftq image, from a ConfigMap. They import only the standard library and aiohttp."""

@@ -1,0 +1,153 @@
+"""Creates a namespace with the contenders and the client pod. All containers run the raftq image."""
+
+import base64
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import yaml
+
+from benchmarks.cluster_failover import client
+from benchmarks.cluster_failover.client import PYTHON, BenchmarkFailed
+from benchmarks.cluster_failover.contender import ELECTOR, REPLICAS, Contender, PodState
+from benchmarks.progress import say
+from tests.support import timeouts
+from tests.support.cluster.cluster_access import CHART, Access, CommandFailed, Image, Object, helm, kubectl
+from tests.support.cluster.raftq_release import NAME, namespace
+from tests.support.cluster.web_example import CONTAINER, EXAMPLE
+
+LEASE_TIMINGS = {"lease": (15, 10, 2), "short-lease": (4, 3, 1)}
+"""The lease duration, the renew deadline and the retry period, in seconds."""
+CONTENDERS = (NAME, *LEASE_TIMINGS)
+IN_PODS = Path(__file__).parent / "in_pods"
+
+_ACCOUNT = "benchmark"
+_INSTANCE = "app.kubernetes.io/instance"
+_PROGRAMS = {"name": "programs", "configMap": {"name": "programs"}}
+
+
+@contextmanager
+def installed(access: Access, image: Image, names: Sequence[str]) -> Iterator[list[Contender]]:
+    """Yield the contenders while the client pod sends requests to them. Afterwards, delete the namespace."""
+    with namespace("failover") as space:
+        try:
+            say(f"installing {', '.join(names)} with the image {image.name} in the namespace {space}")
+            services = _create(space, image, names)
+            _wait_for_client_pod(access, space)
+            with client.connected(space) as recorder:
+                recorder.call("watch_deletions")
+                for name in names:
+                    service = access.get(f"/api/v1/namespaces/{space}/services/{services[name]}")
+                    recorder.call("visit", name, service["spec"]["clusterIP"])
+                token = _token(access, space) if NAME in names else ""
+                yield [Contender(name, space, access, recorder, token if name == NAME else "") for name in names]
+        finally:
+            say(f"deleting the namespace {space}")
+
+
+def _create(space: str, image: Image, names: Sequence[str]) -> dict[str, str]:
+    """Create all objects, and return the name of each contender's Service."""
+    create = partial(kubectl, "--namespace", space, "create")
+    create("configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
+    create("configmap", "programs", f"--from-file={IN_PODS}")
+    example = ("--values", str(EXAMPLE / "values.yaml"), "--set-string", f"extraContainers[0].image={image.name}")
+    release = (NAME, str(CHART), "--namespace", space, *image.settings, *example)
+    chart = yaml.safe_load(helm("template", *release, "--show-only", "templates/statefulset.yaml"))
+    pod, service = chart["spec"]["template"]["spec"], yaml.safe_load((EXAMPLE / "service.yaml").read_text())
+    objects = [*_permissions(), _client_pod(pod)]
+    for name in names:
+        objects += [service] if name == NAME else _lease_objects(name, pod, service)
+    create("--filename", "-", feed=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+    if NAME in names:
+        helm("install", *release)
+    return {name: service["metadata"]["name"] if name == NAME else name for name in names}
+
+
+def _wait_for_client_pod(access: Access, space: str) -> None:
+    try:
+        ready = ("--for=condition=Ready", f"--timeout={timeouts.INSTALL_S:g}s")
+        kubectl("--namespace", space, "wait", f"pod/{client.POD}", *ready)
+    except CommandFailed:
+        problem = PodState.of(access.get(f"/api/v1/namespaces/{space}/pods/{client.POD}")).problem
+        raise BenchmarkFailed(
+            f"the client pod did not start ({problem}). Check that the nodes can pull the image of --image"
+        ) from None
+
+
+def _token(access: Access, space: str) -> str:
+    return base64.b64decode(access.get(f"/api/v1/namespaces/{space}/secrets/{NAME}-auth")["data"]["token"]).decode()
+
+
+def _object(version: str, kind: str, name: str, **fields: object) -> Object:
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": name}, **fields}
+
+
+def _permissions() -> list[Object]:
+    group = "rbac.authorization.k8s.io"
+    rules = [
+        {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["get", "update"]},
+        {"apiGroups": [""], "resources": ["pods"], "verbs": ["list", "watch", "patch"]},
+    ]
+    role, account = {"apiGroup": group, "kind": "Role", "name": _ACCOUNT}, {"kind": "ServiceAccount", "name": _ACCOUNT}
+    return [
+        _object("v1", "ServiceAccount", _ACCOUNT),
+        _object(f"{group}/v1", "Role", _ACCOUNT, rules=rules),
+        _object(f"{group}/v1", "RoleBinding", _ACCOUNT, roleRef=role, subjects=[account]),
+    ]
+
+
+def _container(chart_pod: Object, name: str) -> Object:
+    found: Object = next(each for each in chart_pod["containers"] if each["name"] == name)
+    return found
+
+
+def _like_the_agent(chart_pod: Object, name: str, *command: str) -> Object:
+    """Return a container with the agent's image, resources and restrictions, in which `in_pods` can be imported."""
+    agent = _container(chart_pod, ELECTOR)
+    return {
+        **{key: agent[key] for key in ("image", "resources", "securityContext")},
+        "name": name,
+        "command": [PYTHON, *command],
+        "workingDir": "/programs",
+        "volumeMounts": [{"name": _PROGRAMS["name"], "mountPath": "/programs/in_pods"}],
+    }
+
+
+def _client_pod(chart_pod: Object) -> Object:
+    spec = {
+        "serviceAccountName": _ACCOUNT,
+        "terminationGracePeriodSeconds": 0,
+        "securityContext": chart_pod["securityContext"],
+        "containers": [_like_the_agent(chart_pod, "client", "-c", "import signal; signal.pause()")],
+        "volumes": [_PROGRAMS],
+    }
+    return _object("v1", "Pod", client.POD, spec=spec)
+
+
+def _lease_objects(name: str, chart_pod: Object, example_service: Object) -> list[Object]:
+    """Return a contender whose application, probe, drain time and placement are copied from the chart's pod."""
+    labels, web = {_INSTANCE: name}, _container(chart_pod, CONTAINER)
+    selector, drain_s = {"matchLabels": labels}, web["lifecycle"]["preStop"]["sleep"]["seconds"]
+    arguments = map(str, (name, *LEASE_TIMINGS[name], drain_s))
+    spread = [{**each, "labelSelector": selector} for each in chart_pod["topologySpreadConstraints"]]
+    pod = {
+        "serviceAccountName": _ACCOUNT,
+        "securityContext": chart_pod["securityContext"],
+        "topologySpreadConstraints": spread,
+        "containers": [_like_the_agent(chart_pod, ELECTOR, "-m", "in_pods.lease_elector", *arguments), web],
+        "volumes": [_PROGRAMS, *(each for each in chart_pod["volumes"] if each["name"] == "web")],
+    }
+    stateful_set = {
+        "replicas": REPLICAS,
+        "serviceName": name,
+        "podManagementPolicy": "Parallel",
+        "selector": selector,
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+    }
+    return [
+        _object("coordination.k8s.io/v1", "Lease", name, spec={}),
+        _object("v1", "Service", name, spec={**example_service["spec"], "selector": {**labels, "role": "leader"}}),
+        _object("apps/v1", "StatefulSet", name, spec=stateful_set),
+    ]

@@ -1,0 +1,121 @@
+"""Tests the figures, the table and the arguments of `make bench-failover`. These tests need no cluster."""
+
+import pytest
+
+from benchmarks.cluster_failover import __main__ as command
+from benchmarks.cluster_failover import outcomes
+from benchmarks.cluster_failover.events import EVENTS
+from benchmarks.cluster_failover.outcomes import Answer, Cost, Departure, Outcome, Usage
+from benchmarks.cluster_failover.report import EventResult, Report, summary, table
+from tests.support.cluster import images
+
+
+def answers(text: str) -> list[Answer]:
+    """Return one answer a second. `a1` is pod a as the leader of term 1, `a` is a follower, and `-` is a failure."""
+    return [
+        Answer(second, None if word == "-" else word[0], int(word[1:]) if word[1:] else None)
+        for second, word in enumerate(text.split())
+    ]
+
+
+@pytest.mark.parametrize(
+    ("seen", "expected"),
+    [
+        pytest.param("a1 a1 b2 b2", Outcome(0.5, 0, 0), id="immediately"),
+        pytest.param("a1 a1 b2 a b2 b2", Outcome(2.5, 0, 0), id="both pods get connections"),
+        pytest.param("a1 a1 a1 a1 b2", Outcome(2.5, 0, 0), id="former leader still believes that it leads"),
+        pytest.param("a1 a1 - b2 - - b2", Outcome(4.5, 3, 3), id="failures"),
+        pytest.param("a1 a1 a a a2 a2", Outcome(2.5, 0, 0), id="same pod leads again"),
+    ],
+)
+def test_traffic_has_moved_after_the_last_request_that_missed_the_new_leader(seen: str, expected: Outcome) -> None:
+    assert outcomes.after_departures(answers(seen), [Departure(1.5, "a")]) == expected
+
+
+def test_slowest_change_of_a_rollout_counts_and_a_departing_follower_does_not() -> None:
+    seen = answers("b1 b1 b1 - a2 a2 a2 a - a c3")
+    departures = [Departure(0.5, "c"), Departure(2.5, "b"), Departure(6.5, "a")]
+    assert outcomes.after_departures(seen, departures) == Outcome(3.5, 2, 2)
+
+
+def test_handover_just_before_the_client_sees_the_deletion_does_not_prolong_the_previous_change() -> None:
+    departures = [Departure(0.5, "a"), Departure(5.25, "b")]
+    assert outcomes.after_departures(answers("a1 b2 b2 b2 b2 b c3"), departures).moved_s == 0.75
+
+
+def test_round_in_which_no_leader_departed_has_no_figure() -> None:
+    with pytest.raises(ValueError, match="no event"):
+        outcomes.after_departures(answers("a1 a1 a1"), [Departure(1, "b")])
+
+
+def test_lost_node_counts_from_the_last_answer_of_its_pod() -> None:
+    seen = answers("a1 a1 a1 - - b2 - b2")
+    assert outcomes.after_silence(seen, seen[0]) == Outcome(5, 3, 3)
+
+
+def test_pause_of_the_api_counts_the_time_in_which_no_leader_answers() -> None:
+    assert outcomes.without_departure(answers("a1 a a - a1 a1")) == Outcome(3, 1, 1)
+
+
+@pytest.mark.parametrize(
+    ("seen", "is_steady"),
+    [("- a1 a1 a1", True), ("a1 a1", False), ("a1 - a1 a1", False), ("a1 a1 a2", False), ("a a a", False), ("", False)],
+)
+def test_leader_is_steady_only_after_it_gave_all_answers_for_the_whole_time(seen: str, is_steady: bool) -> None:
+    assert bool(outcomes.steady_leader(answers(seen), 2)) == is_steady
+
+
+def test_cost_adds_up_the_requests_of_all_electors_and_takes_the_median_of_their_memory() -> None:
+    metrics = f"""# TYPE raftq_api_requests_total counter
+raftq_api_requests_total{{code="200",method="GET"}} 7
+raftq_api_requests_total{{code="200",method="PUT"}} 5
+process_resident_memory_bytes {50 << 20}
+"""
+    after = [outcomes.usage(metrics), Usage(4, 0, 40), Usage(4, 0, 90)]
+    assert outcomes.cost([Usage(2, 1, 0)] * 3, after, 30) == Cost(28, 4, 50)
+
+
+def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
+    report = Report("", "", {name: command._heading(name) for name in command.CONTENDERS})
+    found = summary([Outcome(10, 10, 100), Outcome(120, 120, 3000), Outcome(20, 20, 500)])
+    for name, event in EVENTS.items():
+        report.events[name] = EventResult(event.title, event.first_figure, dict.fromkeys(report.contenders, found))
+    report.events["node"] = EventResult("Node lost", "", left_out="no faults")
+    report.add_idle(dict.fromkeys(report.contenders, Cost(100, 60, 63)))
+    lines = table(report).splitlines()
+    assert max(map(len, lines)) <= 80
+    assert [cell.strip() for cell in lines[3].split("|")[2:5]] == ["20.0, 120.0 s"] * 3
+    assert lines[-1] == "Node lost: left out (no faults)"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--events", "kill,reboot"], "unknown name: 'reboot' (choose from idle, transfer,"),
+        (["--contenders", ""], "unknown name: '' (choose from raftq,"),
+        (["--rounds", "0"], "at least 1"),
+        (["--output", "."], "--output must"),
+    ],
+)
+def test_bad_arguments_are_refused(arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        command.main(arguments)
+    assert message in capsys.readouterr().err
+
+
+def test_missing_kubeconfig_is_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.delenv("KUBECONFIG", raising=False)
+    assert command.main([]) == 1
+    assert "KUBECONFIG is not set" in capsys.readouterr().err
+
+
+def test_cluster_that_cannot_load_images_needs_the_option_image(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def cannot_build() -> None:
+        raise images.CannotBuild
+
+    monkeypatch.setattr(command, "_check_cluster", lambda: None)
+    monkeypatch.setattr(images, "current", cannot_build)
+    assert command.main([]) == 1
+    assert "pass --image NAME" in capsys.readouterr().err

@@ -1,0 +1,45 @@
+"""Tests that the Lease contender of `make bench-failover` takes a Lease exactly when client-go would."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from benchmarks.cluster_failover.in_pods import lease_elector
+from benchmarks.cluster_failover.in_pods.lease_elector import Elector
+
+
+class World:
+    """A clock, and two electors that share one Lease of 15 seconds."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now = 0.0
+        self.lease: Any = {"spec": {}}
+        monkeypatch.setattr(lease_elector, "time", SimpleNamespace(monotonic=lambda: self.now))
+        monkeypatch.setattr(Elector, "_request", self.request)
+        self.holder, self.candidate = (Elector(None, "shop", "lease", 15, 10, 2) for _ in range(2))  # type: ignore[arg-type]
+
+    async def request(self, method: str, path: str, body: object = None) -> Any:
+        self.lease = body or self.lease
+        return self.lease
+
+
+async def test_candidate_waits_for_the_duration_after_the_last_renewal_that_it_saw(monkeypatch) -> None:
+    world = World(monkeypatch)
+    assert await world.holder.try_acquire_or_renew()
+    assert not await world.candidate.try_acquire_or_renew()
+    assert await world.holder.try_acquire_or_renew()
+    for world.now in (10.0, 24.9):
+        assert not await world.candidate.try_acquire_or_renew()
+    world.now = 25.1
+    assert await world.candidate.try_acquire_or_renew()
+    assert world.lease["spec"]["leaseTransitions"] == 2
+
+
+async def test_only_the_holder_can_release_the_lease_and_a_candidate_then_takes_it_without_waiting(monkeypatch) -> None:
+    world = World(monkeypatch)
+    assert await world.holder.try_acquire_or_renew()
+    await world.candidate.release()
+    assert not await world.candidate.try_acquire_or_renew()
+    await world.holder.release()
+    assert await world.candidate.try_acquire_or_renew()
