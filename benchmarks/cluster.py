@@ -33,6 +33,8 @@ from benchmarks import (
     tenants,
     web,
 )
+from benchmarks.cluster_failover import installation
+from benchmarks.cluster_failover.events import EVENTS
 from benchmarks.connection_outcomes import Outcome, RouteOutcome
 from benchmarks.disruptions import Disruption
 from benchmarks.footprint import measure_footprint
@@ -40,7 +42,7 @@ from benchmarks.progress import say
 from tests.support import timeouts
 from tests.support.cluster import cluster_access, cluster_faults, web_example
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
-from tests.support.cluster.cluster_access import CHART, Access, Image, Object, Place, helm
+from tests.support.cluster.cluster_access import CHART, Access, Image, Object, helm
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.elected_workload import ElectedWorkload, elected
 from tests.support.cluster.hardened_singletons import hardened
@@ -234,67 +236,12 @@ def _measure_kills(stage: Stage) -> Iterator[Figure]:
         yield figure(f"leader elected → its pod listed in the EndpointSlice of {service}", "s", "slowest 0.6", lags)
 
 
-@contextmanager
-def _lease_election(stage: Stage) -> Iterator[str]:
-    """Start three candidates for a Kubernetes Lease, and yield their namespace."""
-    folder = Path(__file__).parent / "lease"
-    manifests = (folder / "manifests.yaml").read_text().replace("IMAGE", stage.faults.build(folder, "raftq-lease:1"))
-    with namespace("lease") as name:
-        cluster_access.kubectl("--namespace", name, "apply", "--filename", "-", feed=manifests)
-        yield name
-
-
-def _measure_lease_node(stage: Stage) -> Iterator[Figure]:
-    """Measure the failover of a Kubernetes Lease election without raftq after the holder's node is isolated."""
-    seconds, faults = [], stage.faults
-    with _lease_election(stage) as name:
-
-        def holder(other_than: str = "") -> str:
-            lease = stage.access.get(f"/apis/coordination.k8s.io/v1/namespaces/{name}/leases/election")
-            pod: str = lease["spec"]["holderIdentity"].partition("_")[0]
-            return "" if pod == other_than else pod
-
-        for _ in range(stage.few_rounds):
-            cluster_access.kubectl("--namespace", name, "rollout", "status", "statefulset/election", "--timeout=150s")
-            lost = eventually(holder, "a holder of the Lease")
-            time.sleep(_CALM_S)
-            node = stage.access.get(f"/api/v1/namespaces/{name}/pods/{lost}")["spec"]["nodeName"]
-            with faults.lost_node(node) as start:
-                eventually(partial(holder, lost), "the next holder of the Lease")
-                seconds.append(time.monotonic() - start)
-            say(f"lost {node} with the holder of the Lease: acquired again after {seconds[-1]:.2f} s")
-    yield figure(
-        "without raftq: Lease holder's node isolated → next holder acquires the Lease (lease 15 s)", "s", "", seconds
-    )
-
-
-def _measure_lease(stage: Stage) -> Iterator[Figure]:
-    """Measure the failover of a Kubernetes Lease election without raftq, with new pods and a new Lease each round."""
-    seconds = []
-    with _lease_election(stage) as name:
-        kubectl = partial(cluster_access.kubectl, "--namespace", name)
-        address = kubectl("get", "service", "election-leader", "--output", "jsonpath={.spec.clusterIP}")
-        service = Place("services", name, "election-leader", address)
-
-        def leader(other_than: str = "") -> str:
-            word = stage.access.ask(service, "GET", "/leader", timeout_s=0.5).json()
-            return word["id"] if word["is_me"] and word["id"] != other_than else ""
-
-        for _ in range(stage.few_rounds):
-            kubectl("rollout", "status", "statefulset", "election", "--timeout=90s")
-            killed = eventually(leader, "a holder of the Lease", 60)
-            kill, start = stage.faults.killer(name, [killed]), time.monotonic()
-            kill()
-            eventually(partial(leader, killed), "the next holder of the Lease", 60, every_s=0.005)
-            seconds.append(time.monotonic() - start)
-            kubectl("delete", "pods", "--all")
-            kubectl("delete", "lease", "--all")
-    yield figure(
-        "without raftq: Lease holder killed → next holder responds (lease 15 s, renew deadline 10 s, retry period 2 s)",
-        "s",
-        "",
-        seconds,
-    )
+def _measure_plain_lease(event: str, stage: Stage) -> Iterator[Figure]:
+    """Measure one event of `make bench-failover`, for a Kubernetes Lease with the usual timings."""
+    with installation.installed(stage.access, stage.image, ["lease"]) as contenders:
+        rounds = EVENTS[event].measure(contenders, stage.faults, stage.few_rounds)["lease"]
+    what = f"without raftq, with a Lease of 15 s: {EVENTS[event].title.lower()} → all traffic at the new leader"
+    yield figure(what, "s", "", [each.moved_s for each in rounds])
 
 
 def _measure_released_leases(stage: Stage) -> Iterator[Figure]:
@@ -951,7 +898,7 @@ ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "web-broken": _measure_web_broken,
     "routes": _measure_routes,
     **{f"proxy-{name}": partial(_measure_proxy, event) for name, event in proxy_failover.EVENTS.items()},
-    "lease": _measure_lease,
+    "lease": partial(_measure_plain_lease, "kill"),
     "lease-release": _measure_released_leases,
     "lease-clients": _measure_lease_clients,
     "lease-many": _measure_many_leases,
@@ -973,7 +920,7 @@ ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "node": _measure_lost_node,
     "program-node": _measure_default_lease_nodes,
     "program-node-short": _measure_short_lease_nodes,
-    "lease-node": _measure_lease_node,
+    "lease-node": partial(_measure_plain_lease, "node"),
     "api": _measure_api_outage,
     "idle": _measure_idle,
     "throttled": _measure_throttled,
