@@ -117,6 +117,7 @@ nav:
       - style.md
       - tests/cluster/README.md
       - simulator/README.md
+      - benchmarks/README.md
       - decisions.md
       - releasing.md
       - SECURITY.md

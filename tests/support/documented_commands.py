@@ -132,7 +132,7 @@ REUSED_VALUES = {
 }
 """For a `helm upgrade` that builds on an earlier step of its guide, the options that the earlier step has set."""
 
-MEASUREMENTS = (("docs/benchmarks.md", "python -m benchmarks"),)
+MEASUREMENTS = (("docs/benchmarks.md", ""),)
 """They take half an hour of a quiet machine."""
 
 NEED_VAULT = (("docs/tls.md", "vault write"),)
