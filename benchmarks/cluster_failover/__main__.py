@@ -110,9 +110,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--rounds",
         type=int,
-        default=4,
+        default=3,
         metavar="N",
-        help="rounds of each event; rollout and node run half as many, and api a quarter (default: 4)",
+        help="rounds of each event; rollout and node run half as many, and api a quarter (default: 3)",
     )
     parser.add_argument(
         "--image",

@@ -1,7 +1,10 @@
 """One StatefulSet with its Service, as the Kubernetes API and the client pod see it."""
 
+import base64
 import time
+from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -9,8 +12,10 @@ import msgspec
 from benchmarks.cluster_failover import outcomes
 from benchmarks.cluster_failover.client import BenchmarkFailed, Client
 from benchmarks.cluster_failover.outcomes import Answer, Departure
+from benchmarks.progress import say
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Object
+from tests.support.cluster.raftq_release import NAME
 from tests.support.waiting import Unanswered
 
 REPLICAS = 3
@@ -18,6 +23,7 @@ ELECTOR = "agent"
 """The name of the container that takes part in the election."""
 _STEADY_S = 2.0
 """Longer than the second for which kube-proxy holds back a change."""
+_LONG_WAIT_S = 45.0
 
 Found = TypeVar("Found")
 
@@ -64,7 +70,13 @@ class Contender(NamedTuple):
     namespace: str
     access: Access
     client: Client
-    token: str
+
+    def token(self) -> str:
+        """Return the API token, which raftq's agents create after their first election. A Lease has none."""
+        if self.name != NAME:
+            return ""
+        secret = self.access.get(f"/api/v1/namespaces/{self.namespace}/secrets/{NAME}-auth")
+        return base64.b64decode(secret["data"]["token"]).decode()
 
     def pods(self) -> dict[str, PodState]:
         label = "app.kubernetes.io/instance"
@@ -94,13 +106,19 @@ class Contender(NamedTuple):
 
     def wait(self, condition: Callable[[], Found | None], what: str) -> Found:
         """Return the first true value of the condition. Raises `BenchmarkFailed`, also once the client is closed."""
-        deadline = self.client.call("now") + 2 * timeouts.RECOVERY_S
-        while self.client.call("now") < deadline:
-            try:
+        start, has_warned = self.client.call("now"), False
+        while (waited_s := self.client.call("now") - start) < 2 * timeouts.RECOVERY_S:
+            with suppress(Unanswered):
                 if found := condition():
                     return found
-            except Unanswered:
-                pass
+                if waited_s > _LONG_WAIT_S and not has_warned:
+                    say(f"  {self.name}: still waiting for {what}{self._state()}")
+                    has_warned = True
             time.sleep(0.5)
-        problems = "".join(f"\n  {pod.name}: {pod.problem}" for pod in self.pods().values() if pod.problem)
-        raise BenchmarkFailed(f"{self.name}: timed out waiting for {what}{problems}")
+        raise BenchmarkFailed(f"{self.name}: timed out waiting for {what}{self._state()}")
+
+    def _state(self) -> str:
+        answers = self.records(self.client.call("now") - 10).answers
+        seen = Counter(f"{each.pod} as leader of term {each.term}" if each.term else each.pod for each in answers)
+        recent = ", ".join(f"{count} from {pod}" if pod else f"{count} failed" for pod, count in seen.items())
+        return "".join(f"\n    {line}" for line in (*self.pods().values(), f"recent answers: {recent or 'none'}"))

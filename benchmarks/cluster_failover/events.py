@@ -1,4 +1,4 @@
-"""The events of the benchmark. Each one measures some rounds, for all contenders side by side."""
+"""The events of the benchmark. Each one measures some rounds, for all contenders."""
 
 import random
 import signal
@@ -16,6 +16,7 @@ from benchmarks.cluster_failover.outcomes import Answer, Cost, Outcome
 from benchmarks.progress import say
 from tests.support.cluster.cluster_access import CommandFailed, kubectl
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import NAME
 
 API_PAUSE_S = 6
 """Between the renew deadlines of the two Leases. From 8 s on, Kubernetes' own controllers can lose their Leases."""
@@ -90,7 +91,10 @@ def _each_on_its_own(
             _announce(contender.name, number, rounds, found[-1])
         return found
 
-    return side_by_side(measure, contenders)
+    # raftq's release has several Services that change in each round, and kube-proxy would delay or hasten the changes
+    # of the others. A Lease's only Service changes rarely, so the Leases can share their long waits.
+    groups = [each for each in contenders if each.name == NAME], [each for each in contenders if each.name != NAME]
+    return {name: found for group in groups if group for name, found in side_by_side(measure, group).items()}
 
 
 def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -> Outcome:
@@ -110,7 +114,7 @@ def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -
 
 
 def _transfer(contender: Contender, leader: PodState, successor: str | None = None) -> None:
-    contender.client.call("transfer", leader.name, leader.address, contender.token, successor)
+    contender.client.call("transfer", leader.name, leader.address, contender.token(), successor)
 
 
 def _delete(contender: Contender, leader: PodState) -> None:

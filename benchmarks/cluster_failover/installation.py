@@ -1,6 +1,5 @@
 """Creates a namespace with the contenders and the client pod. All containers run the raftq image."""
 
-import base64
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -41,8 +40,7 @@ def installed(access: Access, image: Image, names: Sequence[str]) -> Iterator[li
                 for name in names:
                     service = access.get(f"/api/v1/namespaces/{space}/services/{services[name]}")
                     recorder.call("visit", name, service["spec"]["clusterIP"])
-                token = _token(access, space) if NAME in names else ""
-                yield [Contender(name, space, access, recorder, token if name == NAME else "") for name in names]
+                yield [Contender(name, space, access, recorder) for name in names]
         finally:
             say(f"deleting the namespace {space}")
 
@@ -74,10 +72,6 @@ def _wait_for_client_pod(access: Access, space: str) -> None:
         raise BenchmarkFailed(
             f"the client pod did not start ({problem}). Check that the nodes can pull the image of --image"
         ) from None
-
-
-def _token(access: Access, space: str) -> str:
-    return base64.b64decode(access.get(f"/api/v1/namespaces/{space}/secrets/{NAME}-auth")["data"]["token"]).decode()
 
 
 def _object(version: str, kind: str, name: str, **fields: object) -> Object:
