@@ -35,8 +35,9 @@ class PodState(NamedTuple):
     address: str
     is_ready: bool
     is_labelled: bool
+    restarts: int
     last_exit_code: int | None
-    """Of the elector, if it has been restarted."""
+    """Of the elector. The kubelet may have forgotten it, even after a restart."""
     problem: str
     """Why the pod is not running, in Kubernetes' words."""
 
@@ -54,6 +55,7 @@ class PodState(NamedTuple):
             status.get("podIP", ""),
             is_ready and "deletionTimestamp" not in metadata,
             metadata.get("labels", {}).get("role") == "leader",
+            elector.get("restartCount", 0),
             elector.get("lastState", {}).get("terminated", {}).get("exitCode"),
             next((each["message"] for each in problems if each.get("message")), ""),
         )

@@ -99,7 +99,7 @@ def _each_on_its_own(
 
 def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -> Outcome:
     leader, former = contender.wait_settled()
-    while cause is _kill and leader.last_exit_code is not None:  # Kubernetes would delay a second restart
+    while cause is _kill and leader.restarts:  # Kubernetes would delay a second restart
         _delete(contender, leader)
         leader, former = contender.wait_settled(other_than=former)
     _pause(contender, random.uniform(0, _SCATTER_S))
@@ -129,7 +129,9 @@ def _kill(contender: Contender, leader: PodState) -> None:
     except CommandFailed as error:  # expected, because the program dies with its container
         said = str(error).splitlines()[-1]
     what = f"the kernel to kill the elector of {leader.name} (kubectl exec: {said or 'the limit had no effect'})"
-    contender.wait(lambda: contender.pods()[leader.name].last_exit_code == 128 + signal.SIGKILL, what)
+    contender.wait(lambda: contender.pods()[leader.name].restarts, what)
+    if (code := contender.pods()[leader.name].last_exit_code) != 128 + signal.SIGKILL:
+        say(f"  {contender.name}: Kubernetes does not confirm the SIGKILL of {leader.name} (exit code: {code})")
 
 
 def _roll_out(contender: Contender, leader: PodState) -> None:
