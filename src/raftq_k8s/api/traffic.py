@@ -59,7 +59,7 @@ def judge_traffic(view: ClusterView) -> TrafficVerdict:
     if view.leader is None:
         away = {member.name for member in view.members if member.role == "away"}
         verb = "is routed to" if away.issuperset(endpoints) else "reaches"  # the pod of a lost node stays Ready
-        if may_be_cut_off(view) and view.label_holder is None:
+        if may_be_cut_off(view) and view.label_holder not in endpoints:
             return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic {verb} {others}", _explain_no_leader(view))
         headline = f"Traffic {verb} the former leader {others}"
         return TrafficVerdict(TrafficState.IMPAIRED, headline, _explain_no_leader(view))
@@ -87,14 +87,16 @@ def _find_endpoints(view: ClusterView) -> Sequence[str] | None:
     # Agents before 0.5.0 do not list the endpoints here.
     if _has_problem(view, NO_ENDPOINT):
         return ()
-    if view.label_holder is not None:
-        return (view.label_holder,)
-    return [member.name for member in view.members if member.label == "leader" and member.pod_ready] or None
+    # A holder that cannot read its own pod would not notice that a successor has taken its label.
+    labelled = (each for each in view.members if each.label == "leader" or each.name == view.label_holder)
+    return [each.name for each in labelled if each.pod_ready] or None
 
 
 def _judge_without_endpoints(view: ClusterView) -> TrafficVerdict:
     if view.label is not None:
         leader = "no leader is known" if view.leader is None else f"the leader is {view.leader}"
+        if view.label_holder is not None:
+            leader = f"the former leader {view.label_holder} may still have the label"
         return TrafficVerdict(TrafficState.UNKNOWN, _UNKNOWN, f"{leader}, and the pods' readiness is unknown")
     if view.leader is None:
         if may_be_cut_off(view):

@@ -11,6 +11,7 @@ from raftq_k8s.node.status import MemberStatus, RaftRole
 
 NAMES = A, B, C = "web-0", "web-1", "web-2"
 LABELLED = LabelReport(leaders=(A,))
+HELD = LabelReport(leaders=(B,), held=True)
 
 
 def view(endpoints=(A,), *, leader=A, unready=(), away=(), healthy=None, label=LABELLED, outages=None, stale=()):
@@ -38,7 +39,9 @@ SITUATIONS = {
     "two labels": (view((A, C)), TrafficState.IMPAIRED),
     "label lags": (view((C,)), TrafficState.IMPAIRED),
     "lost node": (view(leader=None, away=[A]), TrafficState.IMPAIRED),
-    "held label": (view((B,), leader=None, away=[A, C], label=LabelReport(held=True)), TrafficState.IMPAIRED),
+    "held label": (view((B,), leader=None, away=[A, C], label=HELD), TrafficState.IMPAIRED),
+    "holder is cut off": (view(None, leader=None, away=[A, C], label=HELD), TrafficState.UNKNOWN),
+    "holder is fenced": (view((C,), leader=None, away=[A, C], label=HELD), TrafficState.UNKNOWN),
     "agent is cut off": (view(leader=None, away=[A, C]), TrafficState.UNKNOWN),
     "no Kubernetes API": (view(None), TrafficState.UNKNOWN),
     "outside": (view(None, label=None), TrafficState.UNLABELLED),

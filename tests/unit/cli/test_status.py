@@ -214,7 +214,8 @@ def test_agent_that_is_cut_off_says_that_the_others_may_have_a_quorum():
 
 
 def test_holder_of_the_label_is_named(snapshot):
-    text = as_text(draw(cluster(leader=None, leaderless_s=4.0, tolerates=-1, label_holder="raftq-2"))).splitlines()[1]
+    held = cluster(leader=None, leaderless_s=4.0, tolerates=-1, label_holder="raftq-2", leader_endpoints=("raftq-2",))
+    text = as_text(draw(held)).splitlines()[1]
     assert "raftq-2" in text
     snapshot(text)
 
