@@ -27,7 +27,7 @@ def judge_services(view: ClusterView, services: Sequence[ServiceEndpoints]) -> T
     if verdict.state is TrafficState.UNKNOWN and (routed := {pod for each in services for pod in each.targets}):
         verdict = judge_traffic(replace(view, leader_endpoints=tuple(sorted(routed))))
     if verdict.state is TrafficState.DOWN:
-        return verdict
+        return _narrow_outage(verdict, view, services)
     if view.leader is None:  # only a leader writes the direct route, so its state adds nothing
         services = [each for each in services if not each.is_direct]
     if empty := [each for each in services if not each.targets]:
@@ -41,6 +41,19 @@ def judge_services(view: ClusterView, services: Sequence[ServiceEndpoints]) -> T
         headline = f"Traffic of {_name(astray)} is routed to {others}"
         return TrafficVerdict(TrafficState.IMPAIRED, headline, f"the leader is {view.leader}")
     return verdict
+
+
+def _narrow_outage(verdict: TrafficVerdict, view: ClusterView, services: Sequence[ServiceEndpoints]) -> TrafficVerdict:
+    """Limit an outage of the leader label to the Services that it affects.
+
+    The direct route needs no label, and a Service with `publishNotReadyAddresses` needs no Ready pod.
+    """
+    affected = [each for each in services if view.leader not in each.targets]
+    if len(affected) == len(services):
+        return verdict
+    if affected:
+        return replace(verdict, headline=f"{verdict.headline} through {_name(affected)}")
+    return TrafficVerdict(TrafficState.IMPAIRED, f"Traffic is routed to the leader {view.leader}", verdict.cause)
 
 
 def _name(services: Sequence[ServiceEndpoints]) -> str:

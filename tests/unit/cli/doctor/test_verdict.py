@@ -8,9 +8,9 @@ from raftq_k8s.cli.doctor.endpoints import Mismatch
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.cli.doctor.verdict import judge_services, judge_without_cluster
-from raftq_k8s.controllers.outages import Outage
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.models.outage import Outage
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.stuck_objects import SHOP, ready_pod
 
@@ -52,6 +52,18 @@ def test_broken_service_overrules_the_agents(web, state):
 )
 def test_verdict_of_the_agents_stands_if_the_services_add_nothing(view, services):
     assert judge_services(view, services) == judge_traffic(view)
+
+
+def test_outage_names_the_empty_services_if_the_direct_route_still_works():
+    unlabelled = cluster(leader_endpoints=(), outage=Outage(9.0, False))
+    verdict = judge_services(unlabelled, [routed("web"), routed("direct", "raftq-0")._replace(is_direct=True)])
+    assert (verdict.state, verdict.outage) == (TrafficState.DOWN, unlabelled.outage)
+    assert verdict.headline.endswith("through the Service web")
+
+
+def test_service_that_publishes_an_unready_leader_has_no_outage():
+    verdict = judge_services(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [routed("web", "raftq-0")])
+    assert (verdict.state, verdict.outage) == (TrafficState.IMPAIRED, None)
 
 
 def test_services_answer_what_agents_without_the_kubernetes_api_cannot():
