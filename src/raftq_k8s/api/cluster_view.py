@@ -230,6 +230,10 @@ class ClusterView(msgspec.Struct, frozen=True):
     outage: Outage | None = None
     """For how long `leader_endpoints` has been empty, according to the agent that has observed that for longest."""
 
+    def has_problem(self, code: str) -> bool:
+        """Return whether `routing_problems` has a problem of this kind."""
+        return any(problem.code == code for problem in self.routing_problems)
+
 
 _FRESH_S: Final = 2.0
 """Maximum age, in seconds, of a report whose outage counts. An older report may be about an outage that has ended."""

@@ -44,8 +44,8 @@ class TrafficVerdict(msgspec.Struct, frozen=True):
         return text if self.cause is None else f"{text}: {self.cause}"
 
 
-_NO_LEADER = "Traffic reaches no leader"
-_UNKNOWN = "Traffic is unknown"
+REACHES_NO_LEADER = "Traffic reaches no leader"
+IS_UNKNOWN = "Traffic is unknown"
 
 
 def judge_traffic(view: ClusterView) -> TrafficVerdict:
@@ -54,7 +54,7 @@ def judge_traffic(view: ClusterView) -> TrafficVerdict:
     if endpoints is None:
         return _judge_without_endpoints(view)
     if not endpoints:
-        return TrafficVerdict(TrafficState.DOWN, _NO_LEADER, _explain_outage(view), view.outage)
+        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, _explain_outage(view), view.outage)
     others = ", ".join(name for name in endpoints if name != view.leader)
     if view.leader is None:
         away = {member.name for member in view.members if member.role == "away"}
@@ -67,7 +67,7 @@ def judge_traffic(view: ClusterView) -> TrafficVerdict:
         cause = f"the leader label has not moved to {view.leader}"
         return TrafficVerdict(TrafficState.IMPAIRED, f"Traffic is routed to {others}, not to the leader", cause)
     reaches = f"Traffic reaches the leader {view.leader}"
-    if _has_problem(view, APPLICATION_UNHEALTHY):
+    if view.has_problem(APPLICATION_UNHEALTHY):
         return TrafficVerdict(TrafficState.IMPAIRED, f"{reaches}, but its application is unhealthy")
     if others:
         return TrafficVerdict(TrafficState.IMPAIRED, f"{reaches}, but also {others}", "several pods have the label")
@@ -85,7 +85,7 @@ def _find_endpoints(view: ClusterView) -> Sequence[str] | None:
     if view.leader_endpoints is not None:
         return view.leader_endpoints
     # Agents before 0.5.0 do not list the endpoints here.
-    if _has_problem(view, NO_ENDPOINT):
+    if view.has_problem(NO_ENDPOINT):
         return ()
     # A holder that cannot read its own pod would not notice that a successor has taken its label.
     labelled = (each for each in view.members if each.label == "leader" or each.name == view.label_holder)
@@ -97,14 +97,14 @@ def _judge_without_endpoints(view: ClusterView) -> TrafficVerdict:
         leader = "no leader is known" if view.leader is None else f"the leader is {view.leader}"
         if view.label_holder is not None:
             leader = f"the former leader {view.label_holder} may still have the label"
-        return TrafficVerdict(TrafficState.UNKNOWN, _UNKNOWN, f"{leader}, and the pods' readiness is unknown")
+        return TrafficVerdict(TrafficState.UNKNOWN, IS_UNKNOWN, f"{leader}, and the pods' readiness is unknown")
     if view.leader is None:
         if may_be_cut_off(view):
             return TrafficVerdict(TrafficState.UNKNOWN, "No leader is known", _explain_no_leader(view))
         # The agent counts from its own start if it has not seen a leader since.
         outage = Outage(view.leaderless_s, at_least=True) if view.leaderless_s else None
-        return TrafficVerdict(TrafficState.DOWN, _NO_LEADER, _explain_no_leader(view), outage)
-    if _has_problem(view, APPLICATION_UNHEALTHY):
+        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, _explain_no_leader(view), outage)
+    if view.has_problem(APPLICATION_UNHEALTHY):
         return TrafficVerdict(TrafficState.IMPAIRED, f"The leader is {view.leader}, but its application is unhealthy")
     return TrafficVerdict(TrafficState.UNLABELLED, f"The leader is {view.leader}")
 
@@ -114,9 +114,9 @@ def _explain_outage(view: ClusterView) -> str:
         return "no pod is ready"
     if view.leader is None:
         return _explain_no_leader(view)
-    if _has_problem(view, POD_NOT_READY):
+    if view.has_problem(POD_NOT_READY):
         return f"the leader's pod {view.leader} is not ready"
-    if _has_problem(view, APPLICATION_UNHEALTHY):
+    if view.has_problem(APPLICATION_UNHEALTHY):
         return f"the application on {view.leader} is unhealthy"
     return "no ready pod has the leader label"
 
@@ -127,7 +127,3 @@ def _explain_no_leader(view: ClusterView) -> str:
     if may_be_cut_off(view):
         return f"{view.asked} reaches no quorum"
     return "there is no quorum" if view.tolerates < 0 else "no leader is elected"
-
-
-def _has_problem(view: ClusterView, code: str) -> bool:
-    return any(problem.code == code for problem in view.routing_problems)

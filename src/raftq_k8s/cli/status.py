@@ -15,7 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.api.cluster_view import ClusterView, MemberView
-from raftq_k8s.api.traffic import TrafficState, judge_traffic, may_be_cut_off
+from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.live_view import LiveView
@@ -83,13 +83,7 @@ def _essentials(view: ClusterView) -> tuple[object, ...]:
 
 
 _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}
-_VERDICT_STYLES = {
-    TrafficState.OK: "bold green",
-    TrafficState.UNLABELLED: "bold green",
-    TrafficState.IMPAIRED: "bold yellow",
-    TrafficState.UNKNOWN: "bold yellow",
-    TrafficState.DOWN: "bold red",
-}
+_VERDICT_COLOURS = {TrafficState.OK: "green", TrafficState.UNLABELLED: "green", TrafficState.DOWN: "red"}
 
 
 def draw(view: ClusterView) -> RenderableType:
@@ -97,9 +91,13 @@ def draw(view: ClusterView) -> RenderableType:
     return Padding(Group(*_draw_parts(view)), (1, 1), expand=False)
 
 
+def draw_verdict(verdict: TrafficVerdict) -> Text:
+    """Draw the first line of `raftq status` and `raftq doctor`."""
+    return Text(verdict.sentence(format_seconds), f"bold {_VERDICT_COLOURS.get(verdict.state, 'yellow')}")
+
+
 def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
-    verdict = judge_traffic(view)
-    yield Text(verdict.sentence(format_seconds), _VERDICT_STYLES[verdict.state])
+    yield draw_verdict(judge_traffic(view))
     if view.routing_problems:
         yield _routing_problems(view)
     yield Text()
@@ -134,11 +132,6 @@ def _routing_problems(view: ClusterView) -> RenderableType:
         grid.add_row("✗", Text(problem.message), style="red")
     grid.add_row("→", Text(f"For advice, run: {selected().raftq('doctor')}"))
     return grid
-
-
-def describe_held_label(view: ClusterView) -> str:
-    """Name the former leader that keeps its label while there is no leader. Return an empty string if none does."""
-    return f"the former leader {view.label_holder} keeps the leader label and the traffic" if view.label_holder else ""
 
 
 def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:

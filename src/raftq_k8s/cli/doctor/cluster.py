@@ -16,7 +16,7 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
-from raftq_k8s.cli.status import describe_held_label, describe_slow_disks
+from raftq_k8s.cli.status import describe_slow_disks
 from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
@@ -215,7 +215,7 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     """
     if cluster.leader is not None:
         return Finding.ok("leader", f"{cluster.leader}, term {cluster.term}")
-    held = describe_held_label(cluster)
+    held = cluster.label_holder and f"the former leader {cluster.label_holder} keeps the leader label and the traffic"
     if cluster.version is None and not cluster.leaderless_s:  # the view was built from the pods alone
         found = f"too few agents are ready for a quorum; {held}" if held else "no pod has the leader label"
         return Finding.error("leader", f"the cluster may have no leader: {found}", _READ_LOGS)

@@ -13,10 +13,9 @@ from typing import Annotated, NamedTuple, TypeAlias
 import typer
 from msgspec.structs import replace
 from rich.console import RenderableType
-from rich.text import Text
 
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict
+from raftq_k8s.api.traffic import TrafficVerdict
 from raftq_k8s.cli.common.agent_access import LocalTls
 from raftq_k8s.cli.common.client_options import (
     AsJson,
@@ -28,7 +27,7 @@ from raftq_k8s.cli.common.client_options import (
     make_client,
 )
 from raftq_k8s.cli.common.findings import Finding, Severity, draw
-from raftq_k8s.cli.common.output import Exit, Panel, fail, format_seconds, print_result
+from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_timing, fetch_view
@@ -49,6 +48,7 @@ from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.verdict import judge_services, judge_without_cluster
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
+from raftq_k8s.cli.status import draw_verdict
 from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
@@ -61,8 +61,6 @@ _Check: TypeAlias = tuple[str, Awaitable[Sequence[Finding]]]
 _Routes: TypeAlias = list[endpoints.ServiceEndpoints] | Finding | None
 """The Services that should route to the leader, or why they are unreadable. `None` without access to Kubernetes."""
 
-_STYLES = {TrafficState.OK: "green", TrafficState.UNLABELLED: "green", TrafficState.DOWN: "red"}
-
 
 class Examination(NamedTuple):
     verdict: TrafficVerdict
@@ -70,10 +68,9 @@ class Examination(NamedTuple):
     """The findings in the order of the checks, which is also that of the JSON output."""
 
     def draw(self) -> RenderableType:
-        headline = Text(self.verdict.sentence(format_seconds), f"bold {_STYLES.get(self.verdict.state, 'yellow')}")
         # Skipped settings only point to further checks, so they come last.
         hints = [each for each in self.findings if (each.check, each.state) == ("settings", Severity.SKIPPED)]
-        return draw(headline, [*(each for each in self.findings if each not in hints), *hints])
+        return draw(draw_verdict(self.verdict), [*(each for each in self.findings if each not in hints), *hints])
 
 
 commands = typer.Typer()

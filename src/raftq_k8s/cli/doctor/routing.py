@@ -24,7 +24,7 @@ def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
     If so, `known` is not printed.
     """
     unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
-    if cluster.leader is not None and not _has_problem(cluster, routing_health.POD_NOT_READY):
+    if cluster.leader is not None and not cluster.has_problem(routing_health.POD_NOT_READY):
         unready.discard(cluster.leader)
     return bool(known.unready_container) and unready.issuperset(known.pods)
 
@@ -48,11 +48,11 @@ def check_routing(
     if any(each.code != routing_health.NO_ENDPOINT or not has_no_label for each in problems):
         found = " ".join(each.message for each in problems)
         empty = [each.name for each in services or () if not each.targets and each.mismatch is None]
-        if empty and _has_problem(cluster, routing_health.NO_ENDPOINT):
+        if empty and cluster.has_problem(routing_health.NO_ENDPOINT):
             found += f" This affects the following Services: {', '.join(empty)}."
         yield Finding.error("routing", found, _advise(cluster, known, place, is_diagnosed=cluster.leader in diagnosed))
     if services is not None:
-        is_explained = has_no_label or _has_problem(cluster, routing_health.NO_ENDPOINT) or cluster.leader in diagnosed
+        is_explained = has_no_label or cluster.has_problem(routing_health.NO_ENDPOINT) or cluster.leader in diagnosed
         yield from check_endpoints(services, serving, place, is_outage_explained=is_explained)
         yield from _check_gaps(cluster, services)
     yield from _check_standbys(cluster, known, diagnosed, place)
@@ -74,10 +74,6 @@ def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> I
             )
             advice = f"use the direct route {direct} as the backend; see {_GUIDE}#use-an-ingress-or-gateway"
             yield Finding.warning("ingress", found, advice)
-
-
-def _has_problem(cluster: ClusterView, code: str) -> bool:
-    return any(each.code == code for each in cluster.routing_problems)
 
 
 def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContext, *, is_diagnosed: bool) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic
+from raftq_k8s.api.traffic import IS_UNKNOWN, REACHES_NO_LEADER, TrafficState, TrafficVerdict, judge_traffic
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
 from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
 
@@ -17,8 +17,8 @@ from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
 def judge_without_cluster(release: Diagnosis | None) -> TrafficVerdict:
     """Return the verdict if no agent has reported the state of a cluster. `release` is `None` without a kubeconfig."""
     if release is not None and release.is_down:
-        return TrafficVerdict(TrafficState.DOWN, "Traffic reaches no leader", "no pod with an agent is ready")
-    return TrafficVerdict(TrafficState.UNKNOWN, "Traffic is unknown", "no agent has reported the state of a cluster")
+        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, "no pod with an agent is ready")
+    return TrafficVerdict(TrafficState.UNKNOWN, IS_UNKNOWN, "no agent has reported the state of a cluster")
 
 
 def judge_services(view: ClusterView, services: Sequence[ServiceEndpoints]) -> TrafficVerdict:
@@ -32,10 +32,10 @@ def judge_services(view: ClusterView, services: Sequence[ServiceEndpoints]) -> T
         services = [each for each in services if not each.is_direct]
     if empty := [each for each in services if not each.targets]:
         cause = f"{'it has' if len(empty) == 1 else 'they have'} no endpoint"
-        return TrafficVerdict(TrafficState.DOWN, f"Traffic reaches no leader through {_name(empty)}", cause)
+        return TrafficVerdict(TrafficState.DOWN, f"{REACHES_NO_LEADER} through {_name(empty)}", cause)
     if portless := [each for each in services if each.unresolved_ports]:
         cause = "the pod does not declare the targetPort"
-        return TrafficVerdict(TrafficState.DOWN, f"Traffic reaches no leader through {_name(portless)}", cause)
+        return TrafficVerdict(TrafficState.DOWN, f"{REACHES_NO_LEADER} through {_name(portless)}", cause)
     if verdict.state is TrafficState.OK and (astray := [each for each in services if each.targets != {view.leader}]):
         others = ", ".join(sorted({pod for each in astray for pod in each.targets if pod != view.leader}))
         headline = f"Traffic of {_name(astray)} is routed to {others}"
