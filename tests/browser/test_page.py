@@ -46,10 +46,10 @@ async def open_data(page):
     await page.locator("details.panel > summary").click()
 
 
-async def pretend_cluster(page, agent, **changes):
+async def pretend_cluster(page, agent, observed=None, **changes):
     """Open an agent's web UI, and replace the given fields in the cluster state that it receives."""
     view = json.loads((await agent.request("GET", "/v1/cluster")).body) | changes
-    view |= msgspec.to_builtins(describe_view(msgspec.convert(view, ClusterView), OutageHistory(10.0, ())))
+    view |= msgspec.to_builtins(describe_view(msgspec.convert(view, ClusterView), observed or OutageHistory(10.0, ())))
     stream = {"content_type": "text/event-stream", "body": f"event: cluster\ndata: {json.dumps(view)}\n\n"}
     await page.route("**/ui/events*", lambda route: route.fulfill(**stream))
     await page.goto(page_of(agent))
@@ -141,6 +141,13 @@ async def test_outage_from_before_the_page_was_opened_is_drawn_on_each_leader(cl
     await expect(page.locator(".bands .no-traffic")).to_have_count(2)
     await expect(page.locator(".legend .no-traffic")).to_be_visible()
     await expect(page.locator(".bands .traffic-unknown")).to_have_count(1)  # the agent started 10 seconds ago
+
+
+async def test_period_without_the_kubernetes_api_is_drawn_as_unknown(cluster, page):
+    failovers = [change(900, None, cluster.agents[0].name, 1, reason="first")]
+    observed = OutageHistory(200.0, periods=(), unknown=[(40.0, 20.0)])
+    await pretend_cluster(page, cluster.agents[0], observed, at=1000, failovers=failovers)
+    await expect(page.locator(".bands .traffic-unknown")).to_have_count(1)
 
 
 async def test_routing_problem_of_a_later_release_is_text(cluster, page):

@@ -9,7 +9,7 @@ require the token, the UI prompts for it, and this agent passes it on to the oth
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -195,12 +195,17 @@ def describe_view(view: ClusterView, outages: OutageHistory | None) -> dict[str,
 
     `outages` is `None` if this agent labels no pods.
     """
-    periods = () if outages is None else outages.periods
+
+    def in_unix_time(periods: Sequence[tuple[float, float]]) -> list[dict[str, float]]:
+        return [{"from": view.at - began_s, "until": view.at - ended_s} for began_s, ended_s in periods]
+
+    outages = outages or OutageHistory(observed_s=view.at, periods=())
     return msgspec.structs.asdict(view) | {
         "traffic": judge_traffic(view),
         "reasons": {str(change.term): describe_change(change) for change in view.failovers},
-        "outages": [{"from": view.at - began_s, "until": view.at - ended_s} for began_s, ended_s in periods],
-        "outages_known_from": 0.0 if outages is None else view.at - outages.observed_s,
+        "outages": in_unix_time(outages.periods),
+        "outages_known_from": view.at - outages.observed_s,
+        "outages_unknown": in_unix_time(outages.unknown),
     }
 
 

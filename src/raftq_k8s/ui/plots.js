@@ -223,8 +223,9 @@ function overlaps({ change, from, until }, outages) {
 /** Return the parts of the leaderships in the last `range` seconds of which it is unknown whether they had traffic. */
 export function unobserved(view, recording, range) {
   const until = Math.min(recording.outagesKnownFrom, recording.outages[0]?.from ?? Infinity);
-  const parts = leaderships(view).flatMap((lead) => overlaps(lead, [{ from: view.at - range, until }]));
-  return parts.filter((part) => part.until - part.from >= MIN_OUTAGE_S);
+  const unknown = [{ from: -Infinity, until }, ...(view.outages_unknown ?? [])];
+  const parts = leaderships(view).flatMap((lead) => overlaps(lead, unknown));
+  return parts.filter((part) => part.until - Math.max(part.from, view.at - range) >= MIN_OUTAGE_S);
 }
 
 function describe(view, changes, unreached, range) {
