@@ -53,7 +53,11 @@ async def history(
         bool, typer.Option("--watch", "-w", help="Keep printing new leader changes until interrupted.")
     ] = False,
 ) -> int:
-    """List recent leader changes, with the reason for each and the time without a leader.
+    """List recent leader changes, with the reason for each.
+
+    The column "election" is the time without a Raft leader, which does not include
+    the time that the traffic took to move. A narrow terminal omits the term, and
+    then the previous leader.
 
     Each member keeps the last 50 leader changes that it observed. With --watch
     and --json, the command prints one object per line. --watch ends with an error

@@ -44,16 +44,20 @@ async def status(
     as_json: bool,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
 ) -> int:
-    """Show the leader, the members, and how many more failures the cluster can tolerate.
+    """Show whether traffic reaches the leader, and the state of each member.
+
+    The first line tells whether a Ready pod has the leader label and is the
+    leader. If no pod gets the traffic, it tells for how long, and why. The command
+    does not read your Services: use raftq doctor to check those too.
 
     In the table, ● marks the leader, and ✗ marks an unreachable member, whose
     role is shown as "away". The column "lag" counts the log entries that a member
-    has not acknowledged, and "rtt" is its round-trip time. If the agent that
-    responds is cut off from the others, the output shows only that agent's view.
+    has not acknowledged, and "rtt" is its round-trip time. A narrow terminal shows
+    fewer columns. If the agent that responds is cut off from the others, the
+    output shows only that agent's view.
 
-    The command also reports routing problems, such as a leader whose pod is not
-    ready, but they do not affect the exit code. The exit code is 1 if the output
-    shows no leader or no quorum.
+    The exit code is 1 if the output shows no leader or no quorum. Routing problems,
+    such as a leader whose pod is not ready, do not affect the exit code.
 
     When the output is piped, --watch prints the status again after important
     changes, such as a new leader or an unreachable member. With --json, it prints

@@ -96,7 +96,11 @@ def doctor(
     ca_file: CaFile = None,
     json: AsJson = False,
 ) -> None:
-    """Diagnose problems and suggest fixes, without changing anything.
+    """Check whether traffic reaches the leader, and find the cause if not.
+
+    The first line gives the answer. In an agent's pod or with a kubeconfig, it
+    also covers your Services. The findings follow, worst first, each problem with
+    its remedy. The command changes nothing.
 
     The command checks the leader, the voters, clocks, the leader label, event
     loop stalls, routing to the leader, singletons, leader Services and Kubernetes
