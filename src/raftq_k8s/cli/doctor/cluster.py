@@ -22,6 +22,7 @@ from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.config.resolve import PROFILES
+from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
@@ -208,13 +209,22 @@ def check_members(
         )
 
 
+def _describe_leader(cluster: ClusterView) -> str:
+    facts = [f"{cluster.leader}, term {cluster.term}"]
+    if any(each.name == cluster.leader and each.pod_ready for each in cluster.members):
+        facts.append("its pod is ready")
+    if (change := cluster.last_failover) and change.term == cluster.term:
+        facts.append(f"elected {format_seconds(max(0.0, cluster.at - change.at))} ago ({describe_change(change)})")
+    return "; ".join(facts)
+
+
 def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Finding:
     """Check that the cluster has a leader.
 
     Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable.
     """
     if cluster.leader is not None:
-        return Finding.ok("leader", f"{cluster.leader}, term {cluster.term}")
+        return Finding.ok("leader", _describe_leader(cluster))
     held = cluster.label_holder and f"the former leader {cluster.label_holder} keeps the leader label and the traffic"
     if cluster.version is None and not cluster.leaderless_s:  # the view was built from the pods alone
         found = f"too few agents are ready for a quorum; {held}" if held else "no pod has the leader label"

@@ -9,6 +9,8 @@ from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
 from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
+from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.models.node import Failover
 from raftq_k8s.raft.types import MemberId
 from tests.support.cli.cluster_views import cluster
 
@@ -46,6 +48,15 @@ def test_only_a_recent_stall_is_a_warning(stalls, stalled_s_ago, expected):
 def test_steady_profile_is_offered_only_instead_of_the_fast_one(timeout_s, is_offered):
     [finding] = stall_findings(stalled_s_ago=10, timeout_s=timeout_s)
     assert ("steady" in finding.advice) == is_offered
+
+
+@pytest.mark.parametrize(("pod_ready", "elected_in_term"), [(True, 4), (False, 4), (None, 3)])
+def test_leader_is_named_with_its_readiness_and_its_own_election(pod_ready, elected_in_term):
+    change = Failover(100.0, "raftq-2", "raftq-0", elected_in_term, "transferred", 26.0, "requested")
+    seen = cluster(by_member={0: {"pod_ready": pod_ready}}, at=113.0, last_failover=change)
+    [text] = [each.found for each in check_members(seen, reports()) if each.check == "leader"]
+    assert ("ready" in text) == bool(pod_ready)
+    assert ("13 s" in text and describe_change(change) in text) == (elected_in_term == seen.term)
 
 
 def test_healthy_cluster_needs_nothing():
