@@ -68,6 +68,7 @@ def test_upgrade_keeps_the_values_of_the_secret(release: Release, image: Image) 
     assert secret() == before
 
 
+PROXY = "raftq-proxy"
 NOT_IN_EVERY_CLUSTER = re.compile(
     r"certificates|podmonitors|port-forward|orders-leader|orders-operator|deployment/jobs|"
     r"raftq (services|elections|leases)"
@@ -85,9 +86,11 @@ def commands() -> Iterator[str]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command", dict.fromkeys(commands()))
-def test_documented_command_works(release: Release, command: str) -> None:
+@pytest.mark.parametrize("command", sorted(set(commands()), key=lambda each: (PROXY in each, each)))
+def test_documented_command_works(release: Release, image: Image, command: str) -> None:
     """`raftq status` and `raftq doctor` also fail while a pod does not respond."""
+    if PROXY in command:  # these come last, so the others run with the default values
+        release.upgrade(image, "--set-json", 'proxy.ports=[{"name": "web", "port": 8081, "targetPort": 8080}]')
     release.wait_settled()
     words = ("bash", "-c", command.replace("--namespace raftq", f"--namespace {release.namespace}"))
     eventually(lambda: [run(*words)], "exit code 0")
