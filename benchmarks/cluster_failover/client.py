@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from tests.support import processes
+from tests.support import processes, timeouts
 
 POD = "client"
 PYTHON = "/opt/raftq/bin/python"
@@ -29,9 +29,16 @@ class Client:
         """Call a method of `in_pods.recorder.Recorder`, from any thread. Raises `BenchmarkFailed`."""
         line = b""
         with self._lock, suppress(BrokenPipeError, ValueError):  # the input is closed
-            self._input.write(f"{json.dumps([method, *arguments])}\n".encode())
-            self._input.flush()
-            line = self._output.readline()
+            # A connection that stalls is never closed, and all other deadlines are on the clock of the client pod.
+            deadline = threading.Timer(timeouts.CONDITION_S, self._process.kill)
+            deadline.daemon = True
+            deadline.start()
+            try:
+                self._input.write(f"{json.dumps([method, *arguments])}\n".encode())
+                self._input.flush()
+                line = self._output.readline()
+            finally:
+                deadline.cancel()
         if not line.endswith(b"\n"):
             raise BenchmarkFailed("kubectl exec lost the client pod. Check that you may exec into pods, and run again")
         reply = json.loads(line)

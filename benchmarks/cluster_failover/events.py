@@ -22,6 +22,8 @@ API_PAUSE_S = 6
 """Between the renew deadlines of the two Leases. From 8 s on, Kubernetes' own controllers can lose their Leases."""
 _IDLE_S = 64.0
 """Twice the interval at which an agent reads its pods."""
+_MAX_CHANGES = 20
+"""Limits the changes of leader that prepare one round. Each one succeeds with a chance of at least a half."""
 _SCATTER_S = 2.0
 """Each round starts at a random moment of this period, so that it is in step with no renewal and no other contender."""
 
@@ -98,10 +100,8 @@ def _each_on_its_own(
 
 
 def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -> Outcome:
-    leader, former = contender.wait_settled()
-    while cause is _kill and leader.restarts:  # Kubernetes would delay a second restart
-        _delete(contender, leader)
-        leader, former = contender.wait_settled(other_than=former)
+    # Kubernetes would delay a second restart.
+    leader, former = _change_leader(contender, _delete, until=lambda pod: cause is not _kill or not pod.restarts)
     _pause(contender, random.uniform(0, _SCATTER_S))
     start = contender.client.call("now")
     cause(contender, leader)
@@ -111,6 +111,22 @@ def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -
         return outcomes.after_departures(contender.records(former.opened_at).answers, departures)
     except ValueError as error:
         raise BenchmarkFailed(f"{contender.name}: {error}. If the nodes are overloaded, run again later") from None
+
+
+def _change_leader(
+    contender: Contender, cause: Callable[[Contender, PodState], None], until: Callable[[PodState], bool]
+) -> tuple[PodState, Answer]:
+    """Repeat an event until a suitable pod leads. Return that pod and its latest answer."""
+    leader, answer = contender.wait_settled()
+    for _ in range(_MAX_CHANGES):
+        if until(leader):
+            return leader, answer
+        cause(contender, leader)
+        leader, answer = contender.wait_settled(other_than=answer)
+    raise BenchmarkFailed(
+        f"{contender.name}: no pod that suits the event became the leader in {_MAX_CHANGES} attempts. "
+        "If the nodes are overloaded, run again later"
+    )
 
 
 def _transfer(contender: Contender, leader: PodState, successor: str | None = None) -> None:
@@ -209,10 +225,7 @@ def _shared_node(contenders: Sequence[Contender]) -> str:
 def _move_leader(node: str, contender: Contender) -> None:
     """Transfer the leadership until a pod of this node has it. A Lease's holder cannot choose its successor."""
     successor = next(pod.name for pod in contender.pods().values() if pod.node == node)
-    leader, answer = contender.wait_settled()
-    while leader.node != node:
-        _transfer(contender, leader, successor)
-        leader, answer = contender.wait_settled(other_than=answer)
+    _change_leader(contender, partial(_transfer, successor=successor), until=lambda pod: pod.node == node)
 
 
 EVENTS = {

@@ -1,12 +1,19 @@
 """Tests the figures, the table and the arguments of `make bench-failover`. These tests need no cluster."""
 
+import subprocess
+from contextlib import closing
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
 
 from benchmarks.cluster_failover import __main__ as command
-from benchmarks.cluster_failover import outcomes
+from benchmarks.cluster_failover import events, outcomes
+from benchmarks.cluster_failover.client import BenchmarkFailed, Client
 from benchmarks.cluster_failover.events import EVENTS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Departure, Outcome, Usage
 from benchmarks.cluster_failover.report import EventResult, Report, summary, table
+from tests.support import processes, timeouts
 from tests.support.cluster import images
 
 
@@ -119,3 +126,19 @@ def test_cluster_that_cannot_load_images_needs_the_option_image(
     monkeypatch.setattr(images, "current", cannot_build)
     assert command.main([]) == 1
     assert "pass --image NAME" in capsys.readouterr().err
+
+
+def test_call_fails_if_the_connection_to_the_client_pod_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(timeouts, "CONDITION_S", 0.01)
+    with (
+        processes.Popen(["sleep", "3600"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, timeout=3600) as silent,
+        closing(Client(silent)) as client,
+        pytest.raises(BenchmarkFailed, match="lost the client pod"),
+    ):
+        client.call("now")
+
+
+def test_preparation_of_a_round_gives_up_if_no_suitable_pod_ever_leads() -> None:
+    contender: Any = SimpleNamespace(name="lease", wait_settled=lambda other_than=None: ("lease-0", None))
+    with pytest.raises(BenchmarkFailed, match="no pod that suits"):
+        events._change_leader(contender, lambda *_: None, until=lambda pod: False)
