@@ -13,9 +13,10 @@ from benchmarks.cluster_failover.client import PYTHON, BenchmarkFailed
 from benchmarks.cluster_failover.contender import ELECTOR, REPLICAS, Contender, PodState
 from benchmarks.progress import say
 from tests.support import timeouts
-from tests.support.cluster.cluster_access import CHART, Access, CommandFailed, Image, Object, helm, kubectl
+from tests.support.cluster.cluster_access import CHART, Access, Image, Object, helm, kubectl
 from tests.support.cluster.raftq_release import NAME, namespace
 from tests.support.cluster.web_example import CONTAINER, EXAMPLE
+from tests.support.waiting import eventually
 
 LEASE_TIMINGS = {"lease": (15, 10, 2), "short-lease": (4, 3, 1)}
 """The lease duration, the renew deadline and the retry period, in seconds."""
@@ -23,6 +24,7 @@ CONTENDERS = (NAME, *LEASE_TIMINGS)
 IN_PODS = Path(__file__).parent / "in_pods"
 
 _ACCOUNT = "benchmark"
+_IMAGE_FAILURES = ("ImagePullBackOff", "InvalidImageName")
 _INSTANCE = "app.kubernetes.io/instance"
 _PROGRAMS = {"name": "programs", "configMap": {"name": "programs"}}
 
@@ -64,13 +66,25 @@ def _create(space: str, image: Image, names: Sequence[str]) -> dict[str, str]:
 
 
 def _wait_for_client_pod(access: Access, space: str) -> None:
+    """Wait until the client pod is Ready. Raises `BenchmarkFailed`, and does so early if the image is the cause."""
+    path = f"/api/v1/namespaces/{space}/pods/{client.POD}"
+
+    def is_ready() -> bool:
+        pod = access.get(path)
+        waiting = [each["state"].get("waiting", {}) for each in pod["status"].get("containerStatuses", [])]
+        if any(each.get("reason") in _IMAGE_FAILURES for each in waiting):
+            raise BenchmarkFailed(
+                f"the client pod cannot pull its image ({PodState.of(pod).problem}). "
+                "Pass an image in --image that the nodes can pull without a pull secret"
+            )
+        return PodState.of(pod).is_ready
+
     try:
-        ready = ("--for=condition=Ready", f"--timeout={timeouts.INSTALL_S:g}s")
-        kubectl("--namespace", space, "wait", f"pod/{client.POD}", *ready)
-    except CommandFailed:
-        problem = PodState.of(access.get(f"/api/v1/namespaces/{space}/pods/{client.POD}")).problem
+        eventually(is_ready, "the client pod", timeouts.INSTALL_S, every_s=0.5)
+    except AssertionError:
         raise BenchmarkFailed(
-            f"the client pod did not start ({problem}). Check that the nodes can pull the image of --image"
+            f"the client pod did not start ({PodState.of(access.get(path)).problem}). "
+            "Check that the nodes have room for it, and that --image is a raftq image"
         ) from None
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from benchmarks.cluster_failover import __main__ as command
-from benchmarks.cluster_failover import events, outcomes
+from benchmarks.cluster_failover import events, installation, outcomes
 from benchmarks.cluster_failover.client import BenchmarkFailed, Client
 from benchmarks.cluster_failover.events import EVENTS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Departure, Outcome, Usage
@@ -142,3 +142,12 @@ def test_preparation_of_a_round_gives_up_if_no_suitable_pod_ever_leads() -> None
     contender: Any = SimpleNamespace(name="lease", wait_settled=lambda other_than=None: ("lease-0", None))
     with pytest.raises(BenchmarkFailed, match="no pod that suits"):
         events._change_leader(contender, lambda *_: None, until=lambda pod: False)
+
+
+def test_image_that_cannot_be_pulled_ends_the_wait_with_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(timeouts, "INSTALL_S", 0)
+    container = {"name": "client", "state": {"waiting": {"reason": "ImagePullBackOff", "message": "not found"}}}
+    pod = {"metadata": {"name": "client", "uid": "1"}, "spec": {}, "status": {"containerStatuses": [container]}}
+    access: Any = SimpleNamespace(get=lambda path: pod)
+    with pytest.raises(BenchmarkFailed, match=r"cannot pull its image \(not found\)"):
+        installation._wait_for_client_pod(access, "shop")
