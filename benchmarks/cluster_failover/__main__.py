@@ -53,7 +53,10 @@ def _heading(name: str) -> str:
 
 def _check_cluster() -> None:
     if not os.environ.get("KUBECONFIG"):
-        raise BenchmarkFailed("KUBECONFIG is not set. Set it to the kubeconfig file of the cluster to measure on")
+        raise BenchmarkFailed(
+            "KUBECONFIG is not set. Set it to the kubeconfig file of the cluster to measure on. "
+            "For kubectl's current context: export KUBECONFIG=~/.kube/config"
+        )
     for program in ("kubectl", "helm"):
         if shutil.which(program) is None:
             raise BenchmarkFailed(f"{program} is not on the PATH (`make tools` installs it)")
@@ -125,9 +128,15 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    if options.output and (options.output.is_dir() or not os.access(options.output.parent, os.W_OK)):
+    if options.output and not _can_write(options.output):
         parser.error(f"cannot write {options.output}: --output must name a file in an existing, writable folder")
     return options
+
+
+def _can_write(file: Path) -> bool:
+    if os.path.exists(file):
+        return not file.is_dir() and os.access(file, os.W_OK)
+    return os.path.isdir(file.parent) and os.access(file.parent, os.W_OK)
 
 
 def _some_of(choices: Sequence[str]) -> Callable[[str], list[str]]:

@@ -102,6 +102,7 @@ def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
         (["--contenders", ""], "unknown name: '' (choose from raftq,"),
         (["--rounds", "0"], "at least 1"),
         (["--output", "."], "--output must"),
+        (["--output", f"{__file__}/result.json"], "--output must"),
     ],
 )
 def test_bad_arguments_are_refused(arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:
