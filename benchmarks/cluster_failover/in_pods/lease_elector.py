@@ -19,6 +19,7 @@ import uuid
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -62,9 +63,18 @@ class Elector:
             await asyncio.wait([self._campaign])
         self._set_term(None)
         with suppress(*_API_ERRORS):
-            await self._read()
-            if self._lease["spec"].get("holderIdentity") == self._identity:
+            async with asyncio.timeout(self._deadline_s):
+                await self._give_up_lease()
+
+    async def _give_up_lease(self) -> None:
+        await self._read()
+        if self._lease["spec"].get("holderIdentity") == self._identity:
+            try:
                 await self._write(holderIdentity="", leaseDurationSeconds=1)
+            except aiohttp.ClientResponseError as error:
+                if error.status != HTTPStatus.CONFLICT:  # a cancelled renewal can still arrive after the read
+                    raise
+                await self._give_up_lease()
 
     async def try_acquire_or_renew(self) -> bool:
         with suppress(*_API_ERRORS):

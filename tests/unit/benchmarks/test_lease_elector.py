@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
+import aiohttp
 import pytest
 
 from benchmarks.cluster_failover.in_pods import lease_elector
@@ -15,11 +16,15 @@ class World:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
         self.lease: Any = {"spec": {}}
+        self.conflicts = 0
         monkeypatch.setattr(lease_elector, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(Elector, "_request", self.request)
         self.holder, self.candidate = (Elector(None, "shop", "lease", 15, 10, 2) for _ in range(2))  # type: ignore[arg-type]
 
     async def request(self, method: str, path: str, body: object = None) -> Any:
+        if method == "PUT" and self.conflicts:
+            self.conflicts -= 1
+            raise aiohttp.ClientResponseError(None, (), status=409)  # type: ignore[arg-type]
         self.lease = body or self.lease
         return self.lease
 
@@ -41,5 +46,13 @@ async def test_only_the_holder_can_release_the_lease_and_a_candidate_then_takes_
     assert await world.holder.try_acquire_or_renew()
     await world.candidate.release()
     assert not await world.candidate.try_acquire_or_renew()
+    await world.holder.release()
+    assert await world.candidate.try_acquire_or_renew()
+
+
+async def test_release_is_repeated_after_a_conflict(monkeypatch) -> None:
+    world = World(monkeypatch)
+    assert await world.holder.try_acquire_or_renew()
+    world.conflicts = 1
     await world.holder.release()
     assert await world.candidate.try_acquire_or_renew()
