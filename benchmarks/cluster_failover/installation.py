@@ -135,9 +135,12 @@ def _client_pod(chart_pod: Object) -> Object:
 
 
 def _lease_objects(name: str, chart_pod: Object, example_service: Object) -> list[Object]:
-    """Return a contender whose application, probe, drain time and placement are copied from the chart's pod."""
+    """Return a contender whose application, probe and placement are copied from the chart's pod."""
     labels, web = {_INSTANCE: name}, _container(chart_pod, CONTAINER)
-    selector, drain_s = {"matchLabels": labels}, web["lifecycle"]["preStop"]["sleep"]["seconds"]
+    selector, retry_s = {"matchLabels": labels}, LEASE_TIMINGS[name][-1]
+    # The chart's drain time assumes an immediate successor, but a candidate first has to poll the released Lease.
+    drain_s = web["lifecycle"]["preStop"]["sleep"]["seconds"] + 2 * retry_s
+    web = {**web, "lifecycle": {"preStop": {"sleep": {"seconds": drain_s}}}}
     arguments = map(str, (name, *LEASE_TIMINGS[name], drain_s))
     spread = [{**each, "labelSelector": selector} for each in chart_pod["topologySpreadConstraints"]]
     pod = {
