@@ -23,7 +23,7 @@ API_PAUSE_S = 6
 _IDLE_S = 64.0
 """Twice the interval at which an agent reads its pods."""
 _MAX_CHANGES = 20
-"""Limits the changes of leader that prepare one round. Each one succeeds with a chance of at least a half."""
+"""Limits the changes of leader that prepare one round. A Lease goes to the wanted pod every second time on average."""
 _SCATTER_S = 2.0
 """Each round starts at a random moment of this period, so that it is in step with no renewal and no other contender."""
 
