@@ -134,9 +134,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 
 def _can_write(file: Path) -> bool:
-    if os.path.exists(file):
+    if os.access(file, os.F_OK):
         return not file.is_dir() and os.access(file, os.W_OK)
-    return os.path.isdir(file.parent) and os.access(file.parent, os.W_OK)
+    return os.access(file.parent, os.W_OK) and file.parent.is_dir()
 
 
 def _some_of(choices: Sequence[str]) -> Callable[[str], list[str]]:

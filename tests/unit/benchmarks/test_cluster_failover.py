@@ -107,7 +107,7 @@ def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
 )
 def test_bad_arguments_are_refused(arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
-        command.main(arguments)
+        command._parse(arguments)
     assert message in capsys.readouterr().err
 
 
