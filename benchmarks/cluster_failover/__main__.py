@@ -2,7 +2,6 @@
 
 import argparse
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -19,7 +18,7 @@ from benchmarks.cluster_failover.installation import CONTENDERS, LEASE_TIMINGS
 from benchmarks.cluster_failover.report import EventResult, Report, summary, table
 from benchmarks.progress import say
 from tests.support.cluster import cluster_access, cluster_faults, images
-from tests.support.cluster.cluster_access import CommandFailed, Image, kubectl
+from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.waiting import Unanswered
 
@@ -32,7 +31,8 @@ def main(arguments: Sequence[str]) -> int:
     headings = {name: _heading(name) for name in options.contenders}
     report = Report("", "", headings)
     try:
-        _check_cluster()
+        if reason := cluster_access.unreachable():
+            raise BenchmarkFailed(reason)
         _run(options, report)
     except KeyboardInterrupt:
         return 130
@@ -49,21 +49,6 @@ def main(arguments: Sequence[str]) -> int:
 
 def _heading(name: str) -> str:
     return f"Lease {'/'.join(map(str, LEASE_TIMINGS[name]))}" if name in LEASE_TIMINGS else name
-
-
-def _check_cluster() -> None:
-    if not os.environ.get("KUBECONFIG"):
-        raise BenchmarkFailed(
-            "KUBECONFIG is not set. Set it to the kubeconfig file of the cluster to measure on. "
-            "For kubectl's current context: export KUBECONFIG=~/.kube/config"
-        )
-    for program in ("kubectl", "helm"):
-        if shutil.which(program) is None:
-            raise BenchmarkFailed(f"{program} is not on the PATH (`make tools` installs it)")
-    try:
-        kubectl("get", "--raw=/version", "--request-timeout=10s")
-    except CommandFailed as error:
-        raise BenchmarkFailed(f"the cluster of KUBECONFIG does not respond ({str(error).splitlines()[-1]})") from None
 
 
 def _image(given: str | None) -> Image:

@@ -202,20 +202,25 @@ class Image(NamedTuple):
         return [word for key, value in given.items() if value for word in ("--set-string", f"image.{key}={value}")]
 
 
-def unusable() -> str | None:
-    """Return the reason why the cluster of KUBECONFIG cannot be tested, or `None` if it can."""
+def unreachable() -> str | None:
+    """Return the reason why kubectl and Helm cannot use the cluster of KUBECONFIG, or `None` if they can."""
     if not os.environ.get("KUBECONFIG"):
-        return "KUBECONFIG is not set, so there is no cluster to test on"
+        return "KUBECONFIG is not set (for kubectl's current context, run: export KUBECONFIG=~/.kube/config)"
     for program in ("kubectl", "helm"):
         if shutil.which(program) is None:
             return f"{program} is not on the PATH (`make tools` installs it)"
     try:
-        address = kubectl(
-            *("get", "service", "kubernetes", "--namespace=default", "--request-timeout=10s"),
-            "--output=jsonpath={.spec.clusterIP}",
-        )
+        kubectl("get", "--raw=/version", "--request-timeout=10s")
     except CommandFailed as error:
         return f"the cluster of KUBECONFIG does not respond ({str(error).splitlines()[-1]})"
+    return None
+
+
+def unusable() -> str | None:
+    """Return the reason why the cluster of KUBECONFIG cannot be tested, or `None` if it can."""
+    if reason := unreachable():
+        return reason
+    address = kubectl("get", "service", "kubernetes", "--namespace=default", "--output=jsonpath={.spec.clusterIP}")
     try:
         socket.create_connection((address, 443), timeout=10).close()
     except OSError:

@@ -123,7 +123,7 @@ def test_cluster_that_cannot_load_images_needs_the_option_image(
     def cannot_build() -> None:
         raise images.CannotBuild
 
-    monkeypatch.setattr(command, "_check_cluster", lambda: None)
+    monkeypatch.setattr(command.cluster_access, "unreachable", lambda: None)
     monkeypatch.setattr(images, "current", cannot_build)
     assert command.main([]) == 1
     assert "pass --image NAME" in capsys.readouterr().err
