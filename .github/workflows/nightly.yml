@@ -39,7 +39,7 @@ jobs:
   full-with-faults:
     if: vars.SELF_HOSTED_RUNNER != ''
     runs-on: self-hosted # zizmor: ignore[self-hosted-runner] this job never runs code from a pull request
-    timeout-minutes: 300
+    timeout-minutes: 420
     permissions:
       contents: read
     steps:

@@ -112,7 +112,7 @@ def _unpack_prebuilt(program: Path) -> bool:
 
 
 def _build(program: Path) -> None:
-    say("building the NetworkPolicy controller, which takes about 3 minutes on two cores")
+    say("building the NetworkPolicy controller, which takes 2 to 3 minutes on two cores")
     go = program.with_name("go")
     _create_environment(go, _GO)
     variables = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOROOT": "", "GOCACHE": f"{go}/cache"}
