@@ -27,14 +27,15 @@ def counted(suites: ElementTree.Element) -> tuple[Counter[str], float]:
     seconds = 0.0
     for suite in suites.iter("testsuite"):
         failed, errors, skipped = (int(suite.get(kind, 0)) for kind in ("failures", "errors", "skipped"))
-        counts += Counter(failed=failed, error=errors, skipped=skipped)
+        xfailed = len(suite.findall("testcase/skipped[@type='pytest.xfail']"))  # the report counts them as skipped
+        counts += Counter(failed=failed, error=errors, skipped=skipped - xfailed, xfailed=xfailed)
         counts += Counter(passed=int(suite.get("tests", 0)) - failed - errors - skipped)
         seconds += float(suite.get("time", 0))
     return counts, seconds
 
 
 def in_words(counts: Counter[str]) -> str:
-    parts = [f"{counts[kind]} {kind}" for kind in ("failed", "passed", "skipped") if counts[kind]]
+    parts = [f"{counts[kind]} {kind}" for kind in ("failed", "passed", "skipped", "xfailed") if counts[kind]]
     if counts["error"]:
         parts.append(f"{counts['error']} error{'s' * (counts['error'] > 1)}")
     return ", ".join(parts) or "no tests ran"

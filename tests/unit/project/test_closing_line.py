@@ -30,6 +30,14 @@ def test_it_sums_up_what_passed_and_was_skipped(tmp_path: Path) -> None:
     assert (code, output[-1]) == (0, "312 passed, 1 skipped in 240.12s (0:04:00)")
 
 
+def test_an_expected_failure_is_not_reported_as_skipped(tmp_path: Path) -> None:
+    cases = "".join(f'<testcase><skipped type="pytest.{kind}"/></testcase>' for kind in ("xfail", "skip"))
+    path = tmp_path / "unit.xml"
+    path.write_text(f'<testsuites><testsuite tests="5" skipped="2" time="1">{cases}</testsuite></testsuites>')
+    code, output = close(f"unit={path}")
+    assert (code, output[-1]) == (0, "3 passed, 1 skipped, 1 xfailed in 1.00s")
+
+
 @pytest.mark.parametrize("kind", ["failures", "errors"])
 def test_one_failure_anywhere_is_a_failure(tmp_path: Path, kind: str) -> None:
     good = report(tmp_path, "unit", tests=5, failures=0, errors=0, skipped=0, time=1)
