@@ -312,7 +312,7 @@ class RoutingScene:
     def _cut_from_api(self, name: str, side: str) -> None:
         self.observer.without_api.add(name)
         self.repairs.callback(self.observer.without_api.discard, name)
-        self.repairs.enter_context(self._faults.without_api(side))
+        self.repairs.enter_context(self._faults.partitioned((side, "api")))
 
     def _restore_release(self, stuck: str) -> None:
         # While a killed agent is still starting, the chart refuses an upgrade in order to protect the quorum.

@@ -46,9 +46,8 @@ def test_traffic_leaves_a_node_that_has_lost_the_api(
     release: Release, example: WebExample, faults: Faults, figures: list[str], number: int
 ) -> None:
     old = release.pods[example.wait_routed()]
-    faults.has_disturbed_cluster = True
     start = time.monotonic()
-    with faults.without_api(old.node), Visitors(release.access, example.service) as visitors:
+    with faults.partitioned((old.node, "api")), Visitors(release.access, example.service) as visitors:
         eventually(lambda: not release.pods[old.name].ready, "Kubernetes to mark the node", timeouts.RECOVERY_S)
         marked_s = time.monotonic() - start
         time.sleep(AFTER_MARK_S)

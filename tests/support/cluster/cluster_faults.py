@@ -9,7 +9,7 @@ import signal
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.cluster import cgroups, containers, faults, firewall, images, layout, lifecycle, network, nodes
@@ -128,21 +128,12 @@ class Faults:
     def partitioned(self, *pairs: tuple[str, str], one_way: bool = False) -> Iterator[None]:
         """Drop packets between the two of each pair: NAMESPACE/POD, the name of a node, `api` or `dns`."""
         self.has_disturbed_cluster |= any("/" not in first and "/" not in second for first, second in pairs)
-        try:
+        with ExitStack() as undo:
             for pair in pairs:
-                self._fault("partition", *pair, *(["--one-way"] if one_way else []))
+                words = "partition", *pair, *(["--one-way"] if one_way else [])
+                undo.callback(self._fault, *words, "--undo")
+                self._fault(*words)
             yield
-        finally:
-            self.heal()
-
-    @contextmanager
-    def without_api(self, side: str) -> Iterator[None]:
-        """Partition a node or NAMESPACE/POD from the API server. Unlike `partitioned`, this heals no other fault."""
-        try:
-            self._fault("partition", side, "api")
-            yield
-        finally:
-            self._fault("partition", side, "api", "--undo")
 
     def policy(self, sources: Iterable[str], *ports: int) -> AbstractContextManager[Callable[[], int]]:
         """Drop what these pods, NAMESPACE/POD, send to TCP ports of all others, as a NetworkPolicy does. Yields a
