@@ -770,8 +770,9 @@ def test_alert(case: Case, tmp_path: Path) -> None:
 
 
 @HISTORY.mark
-def test_each_alert_of_version_0_4_0_still_exists_with_its_labels() -> None:
-    command = ["git", "show", "97e02f09:deploy/monitoring/alerts.yaml"]
+@pytest.mark.parametrize("main", ["97e02f09", "fac4dfe9"])
+def test_each_alert_of_an_earlier_release_still_exists_with_its_labels(main: str) -> None:
+    command = ["git", "show", f"{main}:deploy/monitoring/alerts.yaml"]
     released = yaml.safe_load(processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout)
     labels = {rule["alert"]: rule["labels"] | {"raftq_cluster": "raftq"} for rule in released["groups"][0]["rules"]}
     assert {alert: RULES[alert]["labels"] for alert in labels} == labels
