@@ -10,7 +10,7 @@ from aiohttp import ClientSession, web
 
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.api.ui import describe_view
-from raftq_k8s.controllers.outages import OutageHistory
+from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.release import VERSION

@@ -5,8 +5,9 @@ import json
 import pytest
 
 from raftq_k8s.agent import failover_log
-from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.controllers.own_route import Serving, decide_route_write, own_route
+from raftq_k8s.controllers.own_address import own_route
+from raftq_k8s.controllers.pod_model import LeaderAnnotations
+from raftq_k8s.controllers.routing.slice_rules import Serving, decide_route_write
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.node.status import Failover

@@ -23,8 +23,8 @@ pytestmark = pytest.mark.slow
 
 WITHOUT_FENCING = """
 import runpy, sys
-from raftq_k8s.controllers.label import protocol
-protocol._fences = lambda observed, own, raft: iter(())
+from raftq_k8s.controllers.routing import label_rules
+label_rules._fences = lambda observed, own, raft: iter(())
 del sys.argv[:3]
 runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 """

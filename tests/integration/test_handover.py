@@ -12,8 +12,8 @@ from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig
-from raftq_k8s.controllers.label.controller import LabelTimings
-from raftq_k8s.controllers.pods import PodController
+from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.node.driver import Driver

@@ -9,7 +9,7 @@ from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.controllers.auth_secret import AuthSecret
 from raftq_k8s.controllers.context import OperatorSettings
-from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 
 

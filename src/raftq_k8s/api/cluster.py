@@ -31,7 +31,7 @@ from raftq_k8s.api.http import (
 from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
-from raftq_k8s.controllers.hold import LabelHold
+from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader

@@ -32,7 +32,7 @@ from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
 from raftq_k8s.api.metric_definitions import CORE_METRICS, MetricInfo, Readings
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.controllers.label.controller import LabelController
+from raftq_k8s.controllers.routing.label import LabelController
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq

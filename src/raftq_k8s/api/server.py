@@ -47,7 +47,7 @@ from raftq_k8s.api.tls import TLS_PATH, TlsApi, tls_required
 from raftq_k8s.api.transactions import DocumentWriter, TransactionApi
 from raftq_k8s.api.ui import PageApi
 from raftq_k8s.api.uploads import UploadApi
-from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
+from raftq_k8s.controllers.routing.leader_routes import ROUTE_CHANGE_S
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId

@@ -26,7 +26,7 @@ from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
 from raftq_k8s.api.traffic import judge_traffic
-from raftq_k8s.controllers.outages import OutageHistory
+from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq

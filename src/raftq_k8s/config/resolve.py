@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s.config.released_leases import ReleasedLease, parse_leases
 from raftq_k8s.config.settings import AgentConfig, ConfigError, Profile
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.own_route import OwnRoute, own_route
+from raftq_k8s.controllers.own_address import OwnRoute, own_route
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.kube.objects import EndpointPort, PodReference
 from raftq_k8s.raft.bootstrap import BootstrapRule

@@ -37,7 +37,7 @@ import msgspec
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, PodSet
+from raftq_k8s.controllers.pod_model import CLUSTER_ANNOTATION, PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.resources import POD_METADATA, SECRETS

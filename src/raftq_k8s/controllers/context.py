@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
-from raftq_k8s.controllers.label.protocol import PodSet
-from raftq_k8s.controllers.own_route import OwnRoute
+from raftq_k8s.controllers.own_address import OwnRoute
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.kube.client import KubeClient

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.label.protocol import pod_ordinal
+from raftq_k8s.controllers.pod_model import pod_ordinal
 from raftq_k8s.eventbus.bus import RaftEvent
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError, KubeNotFound

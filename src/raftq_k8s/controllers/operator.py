@@ -6,19 +6,19 @@
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from raftq_k8s.controllers import auth_secret, direct_route, hold, members, pod_readiness, pods, stale_routes
+from raftq_k8s.controllers import auth_secret, members
 from raftq_k8s.controllers.bootstrap import controller as bootstrap
-from raftq_k8s.controllers.bridge import controller as bridge
-from raftq_k8s.controllers.bridge.controller import BridgeController
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.direct_route import DirectRouteController
-from raftq_k8s.controllers.hold import LabelHold
-from raftq_k8s.controllers.label import controller as label
-from raftq_k8s.controllers.label.controller import LabelController
-from raftq_k8s.controllers.label.protocol import LEADER
-from raftq_k8s.controllers.leader_routes import LeaderRoutes
 from raftq_k8s.controllers.members import MemberController
-from raftq_k8s.controllers.pod_readiness import PodReadiness
+from raftq_k8s.controllers.pod_model import LEADER
+from raftq_k8s.controllers.pods import readiness, watch
+from raftq_k8s.controllers.pods.readiness import PodReadiness
+from raftq_k8s.controllers.routing import bridge, direct_route, hold, label, stale_routes
+from raftq_k8s.controllers.routing.bridge import BridgeController
+from raftq_k8s.controllers.routing.direct_route import DirectRouteController
+from raftq_k8s.controllers.routing.hold import LabelHold
+from raftq_k8s.controllers.routing.label import LabelController
+from raftq_k8s.controllers.routing.leader_routes import LeaderRoutes
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.util.control_loop import all_completed
 
@@ -45,13 +45,13 @@ CORE_CONTROLLERS: Final = (
         permissions="get statefulsets; get pods",
     ),
     ControllerInfo(
-        pod_readiness.setup,
+        readiness.setup,
         watches="The agents' pods",
         writes="Nothing. It tracks which pods are Ready, for the choice of the leader.",
         permissions="list pods",
     ),
     ControllerInfo(
-        pods.setup,
+        watch.setup,
         watches="The agents' pods, with kopf",
         writes="Nothing of its own. It wakes the other controllers, and starts the shutdown of a deleted pod.",
         permissions="get, list, watch pods",

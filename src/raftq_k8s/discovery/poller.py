@@ -1,7 +1,7 @@
 """Periodically discovers the other members, and passes their addresses to the transport.
 
 The source (DNS or a fixed list) is polled every 15 seconds. It is polled every second while an expected peer is
-disconnected or a new pod has not been discovered yet, and immediately when `controllers/pods.py` reports a new pod.
+disconnected or a new pod has not been discovered yet, and immediately when the pod watch reports a new pod.
 Every poll reports all the peers that it finds, and dispatches an `ackNode` event for each, even if nothing has changed.
 
 These events only inform the node's listeners, because DNS must not decide who is a member. A discovered peer becomes a

@@ -37,7 +37,7 @@ class AskPeer(Protocol):
 
 
 class PodWatch(Protocol):
-    """What an agent knows of the pods. `controllers/pod_readiness.py` implements and describes it."""
+    """What an agent knows of the pods. `controllers/pods/readiness.py` implements and describes it."""
 
     @property
     def has_lost_api(self) -> bool: ...

@@ -8,7 +8,7 @@ const KEPT_S = 10800;
 const [[, SHORTEST_S], [, USUAL_S]] = RANGES;
 /** If two events are at least this many seconds apart, the bands show a gap between them. */
 const GAP_S = 10;
-/** Shorter outages are not drawn, as in `controllers/outages.py`. */
+/** Shorter outages are not drawn, as in `controllers/pods/outages.py`. */
 const MIN_OUTAGE_S = 1;
 
 // --------------------------------------------------------------------------------------------------------- recording

@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
-from raftq_k8s.controllers.outages import OutageHistory
+from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService

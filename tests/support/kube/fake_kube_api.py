@@ -22,7 +22,7 @@ from raftq_k8s.cli.demo.kube_api import (
     is_selected,
     send_event,
 )
-from raftq_k8s.controllers.label.protocol import TERM_ANNOTATION
+from raftq_k8s.controllers.pod_model import TERM_ANNOTATION
 from tests.support import timeouts
 from tests.support.waiting import until
 

@@ -2,7 +2,8 @@
 
 import msgspec
 
-from raftq_k8s.controllers.label.protocol import LEADER, LabelState, LeaderAnnotations, ObservedPod, OwnPod
+from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
+from raftq_k8s.controllers.routing.label_rules import LabelState, OwnPod
 from raftq_k8s.node.serving_role import Leading, NotLeading
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.operator import Operator
-from raftq_k8s.controllers.pods import PodController
+from raftq_k8s.controllers.pods.watch import PodController
 from tests.support.kube.fake_leadership import VOTERS
 from tests.support.kube.operators import context_for
 

@@ -19,9 +19,11 @@ from msgspec.structs import replace
 
 from raftq_k8s.agent import failover_log, startup_tasks
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
-from raftq_k8s.controllers.bridge import plan
-from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
-from raftq_k8s.controllers.own_route import Serving, decide_route_write, own_route
+from raftq_k8s.controllers.own_address import own_route
+from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations
+from raftq_k8s.controllers.routing import bridge_rules
+from raftq_k8s.controllers.routing.label_rules import LabelWrite, LabelWritePurpose, label_patch
+from raftq_k8s.controllers.routing.slice_rules import Serving, decide_route_write
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.application.program_record import _holder
 from raftq_k8s.features.leader_services import route
@@ -261,7 +263,7 @@ def kubernetes() -> Iterator[str]:
     def bridged(slices: dict[str, EndpointSlice]) -> object:
         unassigned = own_route("m-bridge", own.pod, "node", ("10.0.0.1",), ())
         endpoints = own_route("web", own.pod, "node", ("10.0.0.1",), ports).endpoints
-        (write,) = plan.decide_leader_writes("m", slices, unassigned, leader, endpoints, ())
+        (write,) = bridge_rules.decide_leader_writes("m", slices, unassigned, leader, endpoints, ())
         return write
 
     written = {

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.auth_secret import COPIES, AuthSecret, AuthTimings
-from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.storage.schema import DATABASE_FILE
 from raftq_k8s.storage.volume import VolumeUnusable

@@ -24,8 +24,8 @@ from raftq_k8s.config.loader import all_settings
 from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.config.settings import AgentConfig, Profile
 from raftq_k8s.controllers.auth_secret import COPIES
-from raftq_k8s.controllers.label.controller import LabelTimings
 from raftq_k8s.controllers.members import MemberTimings
+from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.release import VERSION
 from raftq_k8s.transport.authentication import ServiceZone, is_certificate_of

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s.controllers.bridge.plan import slice_names
+from raftq_k8s.controllers.routing.bridge_rules import slice_names
 from tests.support.deploy.rendered_chart import Deployment, Objects, Refused
 from tests.support.documented_commands import values_of_routing_guide
 

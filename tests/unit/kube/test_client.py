@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.controllers.label.controller import LabelTimings
+from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.kube.client import KEEP_ALIVE_S, KubeClient, KubeClientConfig, NotInCluster, create_api_socket
 from raftq_k8s.kube.errors import (
     KubeConflict,

@@ -79,7 +79,7 @@ subjects:
 {{- $_ := set $roles $route (list $route) }}
 {{- end }}
 {{- if include "raftq.hasBridge" . }}
-{{- /* RBAC cannot match a prefix, so the bridge uses a fixed pool of names, as in controllers/bridge/plan.py. */}}
+{{- /* RBAC cannot match a prefix, so the bridge uses a fixed pool of names, as in controllers/routing/bridge_rules.py. */}}
 {{- $pool := list }}
 {{- range until 16 }}{{ $pool = append $pool (printf "%s-bridge-%d" $name .) }}{{ end }}
 {{- $_ := set $roles (printf "%s-bridge" $name) $pool }}

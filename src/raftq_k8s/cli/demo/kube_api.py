@@ -18,7 +18,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftq_k8s.cli.demo.local_cluster import HOST
-from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
+from raftq_k8s.controllers.pod_model import CLUSTER_ANNOTATION, TERM_ANNOTATION
 
 APP = {"app": "raftq"}
 _STATEFUL_SET = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "raftq", "uid": "owner", "controller": True}

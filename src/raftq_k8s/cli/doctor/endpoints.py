@@ -14,9 +14,9 @@ from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.ingress import read_ingresses
 from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.bridge.plan import MAX_SERVICES
-from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
-from raftq_k8s.controllers.label.services import selecting_services
+from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
+from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
+from raftq_k8s.controllers.routing.services import selecting_services
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError

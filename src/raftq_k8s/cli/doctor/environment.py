@@ -24,8 +24,8 @@ from raftq_k8s.config.resolve import ResolvedConfig, resolve
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import parse_config_map
-from raftq_k8s.controllers.bridge.plan import slice_names
-from raftq_k8s.controllers.own_route import OwnRoute
+from raftq_k8s.controllers.own_address import OwnRoute
+from raftq_k8s.controllers.routing.bridge_rules import slice_names
 from raftq_k8s.discovery.source import DiscoveryFailed, DnsSource, local_cluster_domain
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound

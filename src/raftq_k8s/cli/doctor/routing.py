@@ -12,7 +12,7 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
 from raftq_k8s.cli.doctor.release.issue import PodFinding, with_commands
-from raftq_k8s.controllers.bridge.plan import MAX_SERVICES
+from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.handover.decision import StayReason
 
 _GUIDE = "docs/route-to-leader.md"

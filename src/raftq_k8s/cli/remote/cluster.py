@@ -31,7 +31,7 @@ from raftq_k8s.cli.remote import port_forward
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_release_tls
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, read_agent_token
 from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint
-from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
+from raftq_k8s.controllers.pod_model import CLUSTER_ANNOTATION, TERM_ANNOTATION
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import Pod, Service
 from raftq_k8s.kube.remote.client import RemoteClient

@@ -19,7 +19,7 @@ from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
+from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
 from raftq_k8s.transport.dialer import HostPort
 
 FIXED_SETTINGS: Final = frozenset(

@@ -8,7 +8,7 @@ from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import HTTP_PORT, METRICS_PORT, RAFT_PORT, Route
 from raftq_k8s.cli.sidecar.workload import Workload
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.bridge.plan import slice_names
+from raftq_k8s.controllers.routing.bridge_rules import slice_names
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 
 USER: Final = 65532

@@ -13,7 +13,7 @@ from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, 
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.label.protocol import LEADER
+from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.transport.dialer import HostPort
 
 RAFT_PORT: Final = 7400

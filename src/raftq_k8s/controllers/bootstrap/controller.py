@@ -40,7 +40,7 @@ from raftq_k8s.controllers.bootstrap.record import (
     record_patch,
 )
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
 from raftq_k8s.kube.events import create_event

@@ -26,7 +26,7 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.features.leader_services.reason import Reason

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
-from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.features.leader_services.candidates import SLICE_CONTROLLER, candidates
 from raftq_k8s.features.leader_services.decision import (
     PATIENCE_S,

@@ -22,7 +22,7 @@ from raftq_k8s.cli.doctor.environment import (
     check_throttling,
     check_volume,
 )
-from raftq_k8s.controllers.own_route import own_route
+from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.kube.errors import KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.objects import ConfigMap, ObjectMeta, PodReference
 from raftq_k8s.kube.resources import CONFIG_MAPS

@@ -9,7 +9,7 @@ from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.endpoints import read_selecting_services
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
-from raftq_k8s.controllers.bridge.plan import MAX_SERVICES
+from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.handover.decision import StayReason
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.listed_routes import POD_LABELS, ListedRoutes, service

@@ -14,7 +14,7 @@ import pytest
 from raftq_k8s.controllers import auth_secret
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
 from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
-from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.resources import CONFIG_MAPS
 from raftq_k8s.kube.runtime import ReconcileMetrics

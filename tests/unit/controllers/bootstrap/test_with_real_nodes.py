@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
-from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.raft.bootstrap import TERM_MARGIN, BootstrapRule

@@ -16,7 +16,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.features.leader_services import decision, probe_state
 from raftq_k8s.features.leader_services.decision import Decider, KeepRoute, ObservedService, Rank
 from raftq_k8s.features.leader_services.probe_state import Attempt, PortState

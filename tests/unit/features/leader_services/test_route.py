@@ -1,7 +1,7 @@
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.features.leader_services.reason import Reason
 from raftq_k8s.features.leader_services.route import Author, DesiredRoute, RouteChange, next_writes, routed_pod

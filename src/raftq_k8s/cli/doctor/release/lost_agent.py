@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
-from raftq_k8s.controllers.label.protocol import LEADER
+from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, Service
 from raftq_k8s.kube.resources import Resource
 

@@ -1,1 +1,0 @@
-"""The bridge, which keeps the Services that select the leader label from being empty while the label moves."""

@@ -1,1 +1,0 @@
-"""Keeps the leader label on the pod of the Raft leader."""

@@ -1,0 +1,1 @@
+"""Watches the agents' pods, and tracks their readiness."""

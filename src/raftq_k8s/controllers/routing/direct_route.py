@@ -1,0 +1,228 @@
+"""The direct route: the Service `NAME-leader-direct`, whose endpoints the leader writes itself.
+
+No pod has the labels that this Service selects, so Kubernetes adds no endpoints. A new leader replaces the address in
+an EndpointSlice with its own. That is a single change to a single object, and traffic moves within 0.1 seconds. Routing
+by label takes over a second: the old label is removed before the new one is added, and kube-proxy applies the second
+change one second after the first.
+
+There is one EndpointSlice for each IP family of the pods. `slice_rules.py` has the rules for writing them, and proves
+that a former leader never overwrites a newer one. The leader reads the slices every 12 seconds, and repairs them if
+somebody has changed or deleted them.
+
+*Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
+meantime, and an empty slice would delay the switch by another second. It removes the address if no leader has been
+known for 5 seconds and it no longer holds the label (see `hold.py`), if it shuts down without a successor, or if its
+pod has an application that must no longer receive traffic. Without a leader, members also remove the address of a pod
+that no longer exists.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.own_address import OwnRoute
+from raftq_k8s.controllers.pod_model import LeaderAnnotations
+from raftq_k8s.controllers.routing.hold import LabelHold
+from raftq_k8s.controllers.routing.slice_rules import (
+    Following,
+    RouteDecision,
+    RouteRole,
+    Serving,
+    Withholding,
+    decide_route_write,
+)
+from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound
+from raftq_k8s.kube.objects import EndpointSlice, PodReference, Uid
+from raftq_k8s.kube.resources import POD_METADATA, of_services
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import ReconcileMetrics
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.serving_role import Leading, PromotedApplication, serving_role, watch_serving_role
+from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.control_loop import ControlLoop
+
+log = logging.getLogger(__name__)
+
+
+class RouteTimings(RetryDelays, frozen=True):
+    """Intervals and timeouts of the direct route controller, in seconds."""
+
+    rejected_cap: float = 60.0
+    leaderless: float = 5.0
+    """Seconds that a member waits for a new leader before it removes a stale address from the EndpointSlices.
+
+    A member removes only its own address or that of a deleted pod.
+    """
+    recheck: float = 6.0
+    """Seconds to wait after a change of leader before reading the EndpointSlices again.
+
+    This finds stale addresses, and refreshes the cached slices so that the next leader can write without reading first.
+    """
+    check: float = 600.0
+    """Interval between a follower's checks of the EndpointSlices while nothing changes."""
+    repair: float = REPAIR_S
+    """The same interval for the leader."""
+    release: float = 1.0
+    """Timeout for removing this pod's address during shutdown."""
+
+
+def setup(context: Context) -> None:
+    if (route := context.settings.direct_route) is not None:
+        hold = context.manager.get(LabelHold)
+        controller = DirectRouteController(context.client, context.node, route, hold, application=context.application)
+        controller.metrics = context.manager.metrics["direct-route"]
+        context.manager.add("direct-route", controller)
+
+
+class DirectRouteController:
+    """Keeps the leader's address in the EndpointSlices of one Service.
+
+    Failed Kubernetes API requests are logged and retried. The controller has its own loop instead of that of
+    `kube/runtime.py`, because a deposed leader ignores `Retry-After` until its address is gone.
+    """
+
+    def __init__(
+        self,
+        client: KubeClient,
+        node: Raftq,
+        own: OwnRoute,
+        hold: LabelHold,
+        *,
+        application: PromotedApplication | None = None,
+        timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
+    ) -> None:
+        self._client = client
+        self._node = node
+        self._own = own
+        self._hold = hold
+        self._application = application
+        self._timings = timings
+        self._leadership: tuple[RouteRole, MemberId | None] | None = None
+        """This member's role and the leader's name as last observed, used to detect changes."""
+        self._releasing = False
+        self._lock = asyncio.Lock()
+        self._loop = ControlLoop(log)
+        names = [each.slice_name for each in own.endpoints]
+        self._slices = OwnSlices(client, node, own.pod, names, of_services(own.service), self._loop)
+        self._addresses: int | None = None
+        hold.subscribe(self._leadership_changed)
+        self.metrics = ReconcileMetrics()
+        self.pending = False
+        """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""
+
+    @property
+    def addresses(self) -> int | None:
+        """The number of addresses that the leader last saw in its emptiest slice. `None` on other members."""
+        return None if isinstance(self._role(), Following) else self._addresses
+
+    async def run(self) -> None:
+        """Keep the direct route up to date until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(watch_serving_role(self._node, self._application, self._leadership_changed))
+            tasks.create_task(self._reconcile_until_cancelled())
+
+    async def release(self) -> None:
+        """Stop publishing this pod's address, because the process is about to exit.
+
+        If no other member is known to lead, or if the agent manages an application, also try to remove the address
+        from the EndpointSlices. That attempt times out after `RouteTimings.release` seconds.
+        """
+        self._releasing = True
+        try:
+            async with asyncio.timeout(self._timings.release), self._lock:
+                await self._slices.update(self._decide)
+        except (TimeoutError, KubeError) as error:
+            log.warning(
+                "could not check or update the Service %s before shutting down, so it may still route to this pod: %s",
+                self._own.service,
+                str(error) or "the Kubernetes API did not respond in time",
+            )
+
+    def _leadership_changed(self) -> None:
+        leadership = (self._role(), self._node.leadership().leader)
+        if leadership != self._leadership:
+            self._leadership = leadership
+            self.pending = True
+            self._addresses = None
+            self._client.time_limits.start_again()
+            self._loop.enqueue()
+
+    def _role(self, absent: Iterable[Uid] = ()) -> RouteRole:
+        """Return what this member should do with the direct route, as a `Serving`, `Withholding` or `Following` state.
+
+        `absent` lists the pods that no longer exist.
+        """
+        leading = serving_role(self._node, None)
+        if isinstance(leading, Leading) and not self._releasing and not self._hold.is_deferring:
+            promoted = self._application is None or self._application.promoted_in() == leading.term
+            annotations = LeaderAnnotations.by(leading)
+            return Serving(annotations) if promoted else Withholding(annotations)
+        if self._application is not None or self._lacks_successor():
+            return Following(frozenset({self._own.pod.uid, *absent}))
+        return Following()
+
+    def _lacks_successor(self) -> bool:
+        if self._releasing:
+            return self._node.leadership().leader in (None, self._own.pod.name)
+        return self._node.status().leaderless_ms >= self._timings.leaderless * 1000 and not self._hold.is_holding
+
+    async def _reconcile_until_cancelled(self) -> None:
+        changed = True
+        while True:
+            self._loop.dequeue()
+            try:
+                async with self._lock:
+                    with self.metrics.measure():
+                        self.pending = not await self._slices.update(self._decide)
+            except KubeError as error:
+                self._loop.report(_describe(error), error)
+                delay_s = self._timings.after_failure(self._loop, error)
+                if not self._slices.may_route_here or not isinstance(self._role(), Following):
+                    delay_s = max(delay_s, error.retry_after_s)
+            else:
+                if self.pending:
+                    delay_s = self._timings.after_failure(self._loop)
+                else:
+                    self._loop.succeeded()
+                    self._loop.resolved("the direct route needs no further changes from this member")
+                    soon = changed or self._node.leadership().leader is None
+                    delay_s = self._timings.recheck if soon else self._timings.check
+                    if not isinstance(self._role(), Following):
+                        delay_s = min(delay_s, self._timings.repair)
+            changed = await self._loop.wait(delay_s)
+            if not changed:
+                self._slices.forget()
+
+    async def _decide(self, slices: Slices) -> list[RouteDecision]:
+        observed = [slices.get(own.slice_name) for own in self._own.endpoints]
+        self._addresses = min(len((each and each.endpoints) or ()) for each in observed)
+        role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
+        return [decide_route_write(each, own, role) for each, own in zip(observed, self._own.endpoints, strict=True)]
+
+    async def _absent_pods(self, slices: Iterable[EndpointSlice]) -> list[Uid]:
+        """Return the pods that have an address in these EndpointSlices but no longer exist."""
+        pods = {pod for each in slices for pod in each.pods} - {self._own.pod}
+        return [pod.uid for pod in pods if await self._is_absent(pod)]
+
+    async def _is_absent(self, pod: PodReference) -> bool:
+        try:
+            return (await self._client.get(POD_METADATA, pod.name)).uid != pod.uid
+        except KubeNotFound:
+            return True
+
+
+def _describe(error: KubeError) -> str:
+    match error:
+        case KubeForbidden():
+            return (
+                "cannot check or update the direct route, because the Kubernetes API refused a request (403). If an "
+                "RBAC permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart to this "
+                "pod's ServiceAccount. To route by label only, set directRoute.enabled=false"
+            )
+        case KubeInvalid():
+            return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
+        case _:
+            return "cannot check or update the direct route, because a Kubernetes API request failed (will retry)"

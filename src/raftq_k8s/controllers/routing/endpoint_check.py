@@ -1,0 +1,144 @@
+"""Creates a Kubernetes Event and verifies the Services' endpoints each time that a new leader has labelled its pod.
+
+The verification works around a race in the EndpointSlice controller of Kubernetes, which reads its own last write from
+a cache. If it sees the new label before the cache shows the removal of the previous leader, it backs off. The back-off
+starts at one second and can grow to minutes, but a further label change cuts it short. The leader therefore removes and
+reapplies its label if the endpoints are wrong, and again whenever they have changed but are still wrong. No pod has the
+label for a moment when it does so, which empties all these Services again. The leader therefore first waits long enough
+for a controller that is merely slow, and skips the verification if the bridge keeps its address in the Services.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.pod_model import pod_ordinal
+from raftq_k8s.controllers.routing.services import LabelServices
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
+from raftq_k8s.kube.events import create_event
+from raftq_k8s.kube.objects import ObjectReference, Uid
+from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.status import Failover
+from raftq_k8s.raft.types import MemberId, Term
+from raftq_k8s.util.control_loop import ControlLoop
+
+log = logging.getLogger(__name__)
+
+_MAX_CHECKS: Final = 40
+"""Maximum number of times that a new leader checks whether the Services route to its pod.
+
+The checks span about 2 minutes, because Kubernetes may need over a minute to resume updating endpoints after an API
+outage.
+"""
+
+
+class EndpointCheck:
+    def __init__(
+        self,
+        client: KubeClient,
+        node: Raftq,
+        member: MemberId,
+        statefulset: str,
+        services: LabelServices,
+        interval_s: float,
+        *,
+        is_needed: Callable[[Term], bool],
+        write_label_again: Callable[[], Awaitable[bool]],
+    ) -> None:
+        """Set up the task that runs after each election of this member.
+
+        `is_needed` returns whether the endpoints must still be verified for the election in a given term.
+        `write_label_again` removes and reapplies the leader label, and returns `True` if the removal succeeded.
+        """
+        self._client = client
+        self._node = node
+        self._member = member
+        self._statefulset = statefulset
+        self._services = services
+        self._interval_s = interval_s
+        self._is_needed = is_needed
+        self._write_label_again = write_label_again
+        self._loop = ControlLoop(log)
+        self._labelled: asyncio.Queue[tuple[Term, Uid]] = asyncio.Queue()
+
+    def labelled(self, term: Term, uid: Uid) -> None:
+        """Notify `run` that this agent's pod has received the leader label in `term`. `uid` is the pod's uid."""
+        self._labelled.put_nowait((term, uid))
+
+    async def run(self) -> None:
+        """After each election of this member, create a Kubernetes Event and verify the Services' endpoints.
+
+        Run until cancelled.
+        """
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                term, uid = await self._labelled.get()
+                await self._create_event(term, uid)
+                tasks.create_task(self._check_endpoints(term, uid))  # the next Event must not wait
+
+    async def _create_event(self, term: Term, uid: Uid) -> None:
+        """Create the Kubernetes Event `LeaderElected` on this pod. A failed attempt is logged but not retried."""
+        name = f"{self._member}.term-{term}.{uid[:8]}"
+        message = _describe_election(self._member, term, self._node.failovers())
+        try:
+            await create_event(self._client, name, ObjectReference("Pod", self._member, uid), "LeaderElected", message)
+        except KubeConflict:  # the Event exists, because this leader briefly lost its quorum in the same term
+            pass
+        except KubeError as error:
+            self._loop.report("cannot create a Kubernetes Event about the change of leader", error, source="events")
+        else:
+            self._loop.resolved(source="events")
+
+    async def _check_endpoints(self, term: Term, uid: Uid) -> None:
+        """Poll the endpoints of the Services that select the label until each has this pod and no other agent's pod.
+
+        Reapply the leader label if the endpoints are wrong, and again each time that they change but are still wrong.
+        Give up after `_MAX_CHECKS` checks, if the Kubernetes API rejects a request, or when the check is no longer
+        needed. A Service without EndpointSlices is ignored.
+        """
+        seen: dict[str | None, set[Uid]] = {}
+        requested_s = 0.0
+        for _ in range(_MAX_CHECKS):
+            await asyncio.sleep(max(requested_s, self._interval_s))
+            requested_s = 0.0
+            if not self._is_needed(term):
+                return
+            try:
+                wrong = {service: pods for service, pods in (await self._routed_pods()).items() if pods != {uid}}
+                if not wrong:
+                    return
+                if not wrong.items() <= seen.items():
+                    log.info(
+                        "reapplying the leader label, because the endpoints of these Services do not match the new "
+                        "leader yet: %s",
+                        ", ".join(map(str, wrong)),
+                    )
+                    if await self._write_label_again():
+                        seen = wrong
+            except KubeRejected:
+                return
+            except KubeError as error:
+                requested_s = error.retry_after_s
+
+    async def _routed_pods(self) -> dict[str | None, set[Uid]]:
+        """Return the agents' pods that Kubernetes has published for each Service that selects the label."""
+        try:
+            names = [each.metadata.name for each in await self._services.list()]
+        except KubeRejected:  # a Role that was written for version 0.4.0 or earlier does not allow this
+            names = [object_names.leader_service(self._statefulset)]
+        routed: dict[str | None, set[Uid]] = {}
+        for each in await self._services.list_slices(names):
+            ours = (pod.uid for pod in each.pods if pod_ordinal(pod.name, self._statefulset) is not None)
+            routed.setdefault(each.service, set()).update(ours)
+        return routed
+
+
+def _describe_election(member: MemberId, term: Term, failovers: Sequence[Failover]) -> str:
+    election = f"{member} was elected leader in term {term}"
+    if failovers and failovers[-1].term == term and failovers[-1].from_ is not None:
+        return f"{election}; the previous leader was {failovers[-1].from_} ({describe_change(failovers[-1])})"
+    return election

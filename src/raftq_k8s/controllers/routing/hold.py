@@ -1,0 +1,218 @@
+"""Keeps the traffic on the last leader until there is a successor.
+
+A leader that loses its quorum stops leading, but its application usually still works. Removing its label would protect
+nothing, because a successor fences that pod before it labels its own (see `label_rules.py`). The former leader
+therefore *holds* its label and its address in the direct route.
+
+Rules:
+
+ 1. *Holding only postpones a removal.* The holder writes no label, fence or address. The label protocol allows every
+    write to be late, so its proof still applies.
+ 2. *The hold ends* when its time limit has passed, when the pod is unready, terminating or fenced, or `SUCCESSION_S`
+    after the holder learns of another leader. Only another election of this member starts another hold.
+ 3. *An unready winner defers.* If the winner of the next election has an unready pod while the holder's is Ready, it
+    leaves the label and the routes alone for up to `DEFERRAL_S`, and hands over to the holder meanwhile. Its watch
+    may be behind after a stall, so it lists the pods before it believes that its pod is Ready. The target of a transfer
+    never defers, because some applications become Ready only by leading. A deferral begins only at the election, and
+    only for a connected holder, because no other can take over.
+
+`Hold` and `defers` read no clock and do no I/O. `tests/unit/controllers/routing/test_hold_model.py` searches for
+counterexamples.
+"""
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import Callable
+from typing import Final
+
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.pod_model import LEADER
+from raftq_k8s.controllers.pods.readiness import PodReadiness
+from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.handover.transfer_target import READY
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.raft.types import NO_TERM, MemberId, Term
+from raftq_k8s.util.control_loop import loop_time
+
+SUCCESSION_S: Final = 1.0
+DEFERRAL_S: Final = 0.7
+"""This leaves time for the bridge before the holder lets go. The winner's list of the pods may take half of it."""
+CONFIRMATION_S: Final = 1.0
+"""Seconds for which a read of the holder's pod confirms its label. This is also the timeout of that read."""
+
+log = logging.getLogger(__name__)
+
+
+class Hold:
+    """Decides how long a former leader holds its label (rule 2). All times are seconds on the caller's clock."""
+
+    def __init__(self, limit_s: float) -> None:
+        self._limit_s = limit_s
+        self._leads = False
+        self.until = -math.inf
+        """The member holds its label until this time, unless the next observation shortens it."""
+
+    def observe(self, now: float, *, leads: bool, knows_successor: bool, is_serving: bool) -> None:
+        """Record the current state. `is_serving` is false if the pod is known to be unready, terminating or fenced."""
+        if self._leads and not leads:
+            self.until = now + self._limit_s
+        self._leads = leads
+        if leads or not is_serving:
+            self.until = -math.inf
+        if knows_successor:
+            self.until = min(self.until, now + SUCCESSION_S)
+
+
+def defers(leader_for_s: float, *, by_transfer: bool, has_holder: bool, is_known_ready: bool) -> bool:
+    """Return whether a new leader must leave the label and the routes alone for now (rule 3)."""
+    return has_holder and not is_known_ready and not by_transfer and leader_for_s < DEFERRAL_S
+
+
+def setup(context: Context) -> None:
+    settings, manager = context.settings, context.manager
+    hold = LabelHold(
+        context.node,
+        settings.member,
+        manager.get(PodController),
+        manager.get(PodReadiness),
+        settings.label_hold_s,
+        may_defer=settings.follows_readiness,
+    )
+    context.on_role_change(manager.add("hold", hold).look_for_changes)
+
+
+class LabelHold(Reconciler):
+    """Tells the controllers of the label and the routes whether this member holds the label, or defers to a holder."""
+
+    def __init__(
+        self,
+        node: Raftq,
+        member: MemberId,
+        pod_controller: PodController,
+        readiness: PodReadiness,
+        limit_s: float,
+        *,
+        may_defer: bool = True,
+    ) -> None:
+        super().__init__(log)
+        self._node = node
+        self._member = member
+        self._pod_controller = pod_controller
+        self._readiness = readiness
+        self._hold = Hold(limit_s)
+        self._may_defer = may_defer and limit_s > 0
+        self._term = NO_TERM
+        """The last term in which this member has served as the leader."""
+        self._elected_at = -math.inf
+        self._holder: MemberId | None = None
+        self._listed_in = NO_TERM
+        """The last term in which this member has listed the pods as the leader."""
+        self._announced = (False, False)
+        self._listeners: list[Callable[[], object]] = []
+        self._confirmation: asyncio.Task[Term | None] | None = None
+        self._confirmed_until = -math.inf
+        readiness.subscribe(self.look_for_changes)
+
+    def subscribe(self, listener: Callable[[], object]) -> None:
+        """Call `listener` whenever `is_holding` or `is_deferring` has changed."""
+        self._listeners.append(listener)
+
+    @property
+    def is_holding(self) -> bool:
+        self._observe()
+        return loop_time() < self._hold.until
+
+    @property
+    def is_deferring(self) -> bool:
+        return self.awaited_holder is not None
+
+    @property
+    def awaited_holder(self) -> MemberId | None:
+        """The holder to which this new leader defers, or `None` if it does not defer."""
+        self._observe()
+        return self._holder
+
+    def look_for_changes(self) -> None:
+        """Notify the listeners if the hold or the deferral has begun or ended, and schedule their end."""
+        self._announce()
+        if any(self._announced):
+            self.enqueue()
+
+    def _announce(self) -> None:
+        state = self.is_holding, self.is_deferring
+        if state != self._announced:
+            self._announced = state
+            for listener in self._listeners:
+                listener()
+
+    async def reconcile(self) -> Result:
+        if self.is_deferring and self._listed_in != (term := self._term):
+            with contextlib.suppress(KubeError, TimeoutError):
+                async with asyncio.timeout_at(self._elected_at + DEFERRAL_S / 2):
+                    await self._readiness.refresh()
+            self._listed_in = term  # after a failure, the watch is the best that is known
+        self._announce()
+        is_holding, is_deferring = self._announced
+        ends_at = self._hold.until if is_holding else self._elected_at + DEFERRAL_S if is_deferring else math.inf
+        return Result(requeue_after=None if ends_at == math.inf else max(0.0, ends_at - loop_time()))
+
+    async def confirm(self) -> Term | None:
+        """Return the term of the label that this member holds, if it knows no leader and the Kubernetes API has just
+        shown that label.
+
+        A holder that is cut off would not notice its fence. All callers share one request a second.
+        """
+        if not self.is_holding or self._node.leadership().leader is not None:
+            return None
+        if self._confirmation is None or loop_time() >= self._confirmed_until:
+            self._confirmed_until = loop_time() + CONFIRMATION_S
+            self._confirmation = asyncio.create_task(self._read_labelled_term())
+        term = await asyncio.shield(self._confirmation)
+        return term if self.is_holding else None
+
+    async def _read_labelled_term(self) -> Term | None:
+        try:
+            async with asyncio.timeout(CONFIRMATION_S):
+                pod = await self._pod_controller.read(self._member)
+        except (KubeError, TimeoutError):
+            return None
+        is_own_label = pod is not None and pod.role == LEADER and pod.annotations.term <= self._term
+        return self._term if is_own_label else None
+
+    def _observe(self) -> None:
+        """Update the hold and the deferral from the current state.
+
+        Every query does this, so that no controller sees a new role together with the previous state of the hold.
+        """
+        now, role = loop_time(), serving_role(self._node, None)
+        leads = isinstance(role, Leading)
+        self._hold.observe(
+            now,
+            leads=leads,
+            knows_successor=self._node.leadership().leader not in (None, self._member),
+            is_serving=self._readiness.pod(self._member) is None or self._is_serving(self._member),
+        )
+        if isinstance(role, Leading) and role.term != self._term:
+            self._term, self._elected_at = role.term, now
+            others = (name for name in self._node.status().connected if name != self._member and self._may_defer)
+            self._holder = next(filter(self._is_serving, others), None)
+        if self._holder is not None and not (leads and self._defers_to(self._holder, now)):
+            self._holder = None
+        if self._holder is not None:  # the caller now waits, so the end must be announced
+            self._announced = (False, True)
+
+    def _defers_to(self, holder: MemberId, now: float) -> bool:
+        return defers(
+            now - self._elected_at,
+            by_transfer=any(each.term == self._term and each.reason == "transfer" for each in self._node.failovers()),
+            has_holder=self._is_serving(holder),
+            is_known_ready=self._listed_in == self._term and self._readiness.health(self._member) == READY,
+        )
+
+    def _is_serving(self, name: MemberId) -> bool:
+        return (pod := self._readiness.pod(name)) is not None and pod.is_serving

@@ -1,0 +1,42 @@
+"""Finds the Services that select the leader label of the agents' pods, and the endpoints that Kubernetes gave them."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from raftq_k8s.controllers.pod_model import LEADER, PodSet
+from raftq_k8s.controllers.pods.readiness import PodReadiness
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.objects import EndpointSlice, Service
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, of_services
+from raftq_k8s.kube.slice_writes import is_managed_by_agents
+from raftq_k8s.raft.types import MemberId
+
+
+def selecting_services(services: Iterable[Service], pod_labels: Mapping[str, str], label_key: str) -> list[Service]:
+    """Return the Services that select a pod with `pod_labels` only while it has the leader label, oldest first."""
+    leading = {**pod_labels, label_key: LEADER}
+    selecting = (
+        each
+        for each in services
+        if label_key in (selector := each.spec.selector or {})
+        and selector.items() <= leading.items()
+        and each.spec.type != "ExternalName"  # Kubernetes ignores the selector of such a Service
+    )
+    return sorted(selecting, key=lambda each: (each.metadata.creation_timestamp or "", each.metadata.name))
+
+
+class LabelServices:
+    def __init__(self, client: KubeClient, readiness: PodReadiness, pod_set: PodSet, member: MemberId) -> None:
+        self._client = client
+        self._readiness = readiness
+        self._label_key = pod_set.label_key
+        self._member = member
+
+    async def list(self) -> Sequence[Service]:
+        """Return the Services that select this pod while it leads, oldest first. Raises `KubeError`."""
+        services, pod = await self._client.list(SERVICES), self._readiness.pod(self._member)
+        return () if pod is None else selecting_services(services, pod.labels, self._label_key)
+
+    async def list_slices(self, services: Collection[str]) -> Sequence[EndpointSlice]:
+        """Return the EndpointSlices of these Services, except those that agents write. Raises `KubeError`."""
+        slices = await self._client.list(ENDPOINT_SLICES, labels=of_services(*services)) if services else ()
+        return [each for each in slices if not is_managed_by_agents(each)]
