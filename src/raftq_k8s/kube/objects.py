@@ -387,10 +387,11 @@ class Endpoint(msgspec.Struct, frozen=True, rename="camel"):
     """The zone of the endpoint's node."""
 
 
-class EndpointPort(msgspec.Struct, frozen=True):
+class EndpointPort(msgspec.Struct, frozen=True, rename="camel"):
     name: str = ""
     port: int | None = None
     protocol: str = "TCP"
+    app_protocol: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class EndpointSlice(msgspec.Struct, frozen=True, rename="camel"):
@@ -425,6 +426,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, rename="camel"):
     ports: tuple[ServicePort, ...] | None = None
     ip_families: tuple[str, ...] | None = None
     internal_traffic_policy: str | None = None
+    publish_not_ready_addresses: bool = False
 
 
 class Service(msgspec.Struct, frozen=True):
