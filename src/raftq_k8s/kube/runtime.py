@@ -11,7 +11,8 @@ follows these rules:
     reconciler's `RetryDelays`. `enqueue` ends such a delay early.
  3. *A conflict is no failure.* A `KubeConflict` means that the reconciler decided on outdated state. It runs again
     after 10 ms, and the delay doubles up to 1 s if conflicts continue.
- 4. *`Retry-After` is obeyed,* even if `enqueue` is called in the meantime.
+ 4. *`Retry-After` is obeyed,* even if `enqueue` is called in the meantime. The only exception is a reconciler that
+    `is_urgent`, such as a deposed leader that must remove its label.
  5. *A bug stops only one controller.* The manager logs any other exception and restarts that controller after 1 s.
 """
 
@@ -27,7 +28,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from raftq_k8s.kube.errors import KubeConflict, KubeError
 from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.util.control_loop import ControlLoop, run_with_restarts
+from raftq_k8s.util.control_loop import ControlLoop, loop_time, run_with_restarts
 
 _FIRST_REQUEUE_S: Final = 0.01
 _LONGEST_REQUEUE_S: Final = 1.0
@@ -41,6 +42,8 @@ class Result(NamedTuple):
     """Seconds until the next reconciliation, unless `enqueue` is called earlier."""
     requeue: bool = False
     """Whether the reconciler decided on outdated state, and must run again as after a conflict (rule 3)."""
+    is_unfinished: bool = False
+    """Whether the reconciler has met an obstacle and logged it. It then backs off as after a failure (rule 2)."""
 
 
 @dataclass
@@ -72,6 +75,8 @@ class Reconciler(ABC):
         self.metrics = ReconcileMetrics()
         self._retry_delays = retry_delays
         self._loop = ControlLoop(log)
+        self._was_enqueued = True
+        """Whether `enqueue`, and not a timer, has caused the current reconciliation."""
 
     @abstractmethod
     async def reconcile(self) -> Result:
@@ -83,6 +88,10 @@ class Reconciler(ABC):
 
     async def throttle(self) -> None:  # noqa: B027 (most controllers need no rate limit)
         """Wait until the next reconciliation may start. Override this method to limit the rate."""
+
+    def is_urgent(self) -> bool:
+        """Return whether a retry must not wait for `Retry-After`. The loop asks again after each `enqueue`."""
+        return False
 
     def describe_failure(self, error: KubeError) -> str | None:
         """Return the warning to log for a failed reconciliation, or `None` to log nothing.
@@ -100,7 +109,7 @@ class Reconciler(ABC):
         while True:
             await self.throttle()
             self._loop.dequeue()
-            await self._loop.wait(await self._reconcile_once())
+            self._was_enqueued = await self._loop.wait(await self._reconcile_once())
 
     async def _reconcile_once(self) -> float | None:
         """Reconcile and handle the outcome. Return the seconds until the next run, or `None` to wait for `enqueue`."""
@@ -112,14 +121,26 @@ class Reconciler(ABC):
         except KubeError as error:
             if (problem := self.describe_failure(error)) is not None:
                 self._loop.report(problem, error)
-            if error.retry_after_s:
-                await asyncio.sleep(error.retry_after_s)
-            return max(0.0, self._retry_delays.after_failure(self._loop, error) - error.retry_after_s)
+            waited_s = await self._wait_as_requested(error.retry_after_s) if error.retry_after_s else 0.0
+            return max(0.0, self._retry_delays.after_failure(self._loop, error) - waited_s)
+        if result.is_unfinished:
+            return self._retry_delays.after_failure(self._loop)
         if result.requeue:
             return self._loop.retry_delay(_FIRST_REQUEUE_S, _LONGEST_REQUEUE_S)
         self._loop.succeeded()
         self._loop.resolved(self.describe_recovery())
         return result.requeue_after
+
+    async def _wait_as_requested(self, seconds: float) -> float:
+        """Obey `Retry-After` (rule 4), and return the seconds waited. A call of `enqueue` takes effect afterwards."""
+        started_at = loop_time()
+        is_queued = self._loop.is_queued
+        while (waited_s := loop_time() - started_at) < seconds and not self.is_urgent():
+            self._loop.dequeue()
+            is_queued |= await self._loop.wait(seconds - waited_s)
+        if is_queued:
+            self.enqueue()
+        return waited_s
 
 
 class Runnable(Protocol):

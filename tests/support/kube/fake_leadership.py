@@ -5,6 +5,7 @@ import asyncio
 import msgspec
 
 from raftq_k8s.node.errors import NoLeader, NotStarted
+from raftq_k8s.node.serving_role import serving_role
 from raftq_k8s.node.status import UNSTARTED, Failover
 from raftq_k8s.raft.output import LeadershipState
 
@@ -70,7 +71,13 @@ class FakeNode:
 class NoHold:
     """A `LabelHold` that never holds or defers."""
 
-    is_holding = is_deferring = False
+    is_holding = False
+
+    def __init__(self, node):
+        self._node = node
+
+    def routing_role(self, application=None):
+        return serving_role(self._node, application)
 
     def subscribe(self, listener):
         pass

@@ -112,6 +112,22 @@ async def test_enqueue_does_not_end_the_wait_for_retry_after(manager):
     assert reconciler.runs == 1
 
 
+async def test_wait_for_retry_after_ends_when_the_reconciler_becomes_urgent(manager):
+    busy = KubeBusy()
+    busy.retry_after_s = 600.0
+    reconciler = manager.add("a", Scripted(busy))
+    await settle()
+    reconciler.is_urgent = lambda: True
+    reconciler.enqueue()
+    await settle()
+    assert reconciler.runs == 2
+
+
+async def test_unfinished_reconciliation_backs_off_like_a_failure():
+    unfinished = Result(9.0, is_unfinished=True)
+    assert await delays_of(Scripted(unfinished, unfinished, Result(9.0))) == [1.0, 2.0, 9.0]
+
+
 async def test_events_during_a_reconciliation_cause_exactly_one_more(manager):
     reconciler = Scripted()
     reconciler.during = lambda: [reconciler.enqueue() for _ in range(3) if reconciler.runs == 1]

@@ -31,7 +31,7 @@ from raftq_k8s.kube.resources import managed_by
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import MANAGER
-from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.node.serving_role import Leading
 from raftq_k8s.raft.types import MemberId, Term
 from raftq_k8s.util.control_loop import all_completed, loop_time
 
@@ -84,7 +84,6 @@ class BridgeController(Reconciler):
         self._period = _Period()
         self._pod_state: object = None
         self._reading: asyncio.Timeout | None = None
-        self._retry_at = -math.inf
         self.has_failed = False
         """Whether the leader's last attempt has failed, for example because a permission is missing."""
         self._readiness.subscribe(self.look_for_changes)
@@ -92,8 +91,8 @@ class BridgeController(Reconciler):
 
     def look_for_changes(self) -> None:
         """Wake the controller if the leadership, or the label or readiness of this member's pod, has changed."""
-        role, leader = serving_role(self._node, None), self._node.leadership().leader
-        own_term = LeaderAnnotations.by(role) if isinstance(role, Leading) and not self._hold.is_deferring else None
+        role, leader = self._hold.routing_role(), self._node.leadership().leader
+        own_term = LeaderAnnotations.by(role) if isinstance(role, Leading) else None
         if (leader, own_term) != (self._period.leader, self._period.own_term):
             self._period.tried.set()
             self._period = _Period(leader, own_term)
@@ -102,16 +101,12 @@ class BridgeController(Reconciler):
         if (state := pod and (pod.metadata.uid, pod.health, pod.labels)) != self._pod_state:
             self._pod_state = state
             self.enqueue()
-        if self._reading is not None and not self._reading.expired() and self._must_withdraw():
+        if self._reading is not None and not self._reading.expired() and self.is_urgent():
             self._reading.reschedule(0)
 
-    def _must_withdraw(self) -> bool:
+    def is_urgent(self) -> bool:
         may_publish = self._period.own_term is not None and self._publishable_pod(self._period) is not None
         return self._slices.may_route_here and not may_publish
-
-    async def throttle(self) -> None:
-        while loop_time() < self._retry_at and not self._must_withdraw():  # noqa: ASYNC110
-            await asyncio.sleep(FIRST_POLL_S)
 
     async def wait_until_tried(self, term: Term) -> None:
         """Wait until this member, as the leader of `term`, has added its address to the Services or has failed to."""
@@ -124,9 +119,8 @@ class BridgeController(Reconciler):
         period = self._period
         try:
             result = await (self._clean_up(period) if period.own_term is None else self._lead(period))
-        except KubeError as error:
+        except KubeError:
             self.has_failed = True
-            self._retry_at, error.retry_after_s = loop_time() + error.retry_after_s, 0.0  # `throttle` waits instead
             raise
         finally:
             period.tried.set()

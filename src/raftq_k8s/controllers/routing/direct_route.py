@@ -38,11 +38,10 @@ from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNot
 from raftq_k8s.kube.objects import EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import ReconcileMetrics
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, PromotedApplication, serving_role, watch_serving_role
+from raftq_k8s.node.serving_role import Leading, PromotedApplication, watch_serving_role
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.util.control_loop import ControlLoop
 
 log = logging.getLogger(__name__)
 
@@ -73,16 +72,11 @@ def setup(context: Context) -> None:
     if (route := context.settings.direct_route) is not None:
         hold = context.manager.get(LabelHold)
         controller = DirectRouteController(context.client, context.node, route, hold, application=context.application)
-        controller.metrics = context.manager.metrics["direct-route"]
         context.manager.add("direct-route", controller)
 
 
-class DirectRouteController:
-    """Keeps the leader's address in the EndpointSlices of one Service.
-
-    Failed Kubernetes API requests are logged and retried. The controller has its own loop instead of that of
-    `kube/runtime.py`, because a deposed leader ignores `Retry-After` until its address is gone.
-    """
+class DirectRouteController(Reconciler):
+    """Keeps the leader's address in the EndpointSlices of one Service."""
 
     def __init__(
         self,
@@ -94,6 +88,7 @@ class DirectRouteController:
         application: PromotedApplication | None = None,
         timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
+        super().__init__(log, timings)
         self._client = client
         self._node = node
         self._own = own
@@ -104,12 +99,10 @@ class DirectRouteController:
         """This member's role and the leader's name as last observed, used to detect changes."""
         self._releasing = False
         self._lock = asyncio.Lock()
-        self._loop = ControlLoop(log)
         names = [each.slice_name for each in own.endpoints]
         self._slices = OwnSlices(client, node, own.pod, names, of_services(own.service), self._loop)
         self._addresses: int | None = None
         hold.subscribe(self._leadership_changed)
-        self.metrics = ReconcileMetrics()
         self.pending = False
         """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""
 
@@ -122,7 +115,7 @@ class DirectRouteController:
         """Keep the direct route up to date until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, self._application, self._leadership_changed))
-            tasks.create_task(self._reconcile_until_cancelled())
+            tasks.create_task(super().run())
 
     async def release(self) -> None:
         """Stop publishing this pod's address, because the process is about to exit.
@@ -155,8 +148,8 @@ class DirectRouteController:
 
         `absent` lists the pods that no longer exist.
         """
-        leading = serving_role(self._node, None)
-        if isinstance(leading, Leading) and not self._releasing and not self._hold.is_deferring:
+        leading = self._hold.routing_role()
+        if isinstance(leading, Leading) and not self._releasing:
             promoted = self._application is None or self._application.promoted_in() == leading.term
             annotations = LeaderAnnotations.by(leading)
             return Serving(annotations) if promoted else Withholding(annotations)
@@ -169,32 +162,35 @@ class DirectRouteController:
             return self._node.leadership().leader in (None, self._own.pod.name)
         return self._node.status().leaderless_ms >= self._timings.leaderless * 1000 and not self._hold.is_holding
 
-    async def _reconcile_until_cancelled(self) -> None:
-        changed = True
-        while True:
-            self._loop.dequeue()
-            try:
-                async with self._lock:
-                    with self.metrics.measure():
-                        self.pending = not await self._slices.update(self._decide)
-            except KubeError as error:
-                self._loop.report(_describe(error), error)
-                delay_s = self._timings.after_failure(self._loop, error)
-                if not self._slices.may_route_here or not isinstance(self._role(), Following):
-                    delay_s = max(delay_s, error.retry_after_s)
-            else:
-                if self.pending:
-                    delay_s = self._timings.after_failure(self._loop)
-                else:
-                    self._loop.succeeded()
-                    self._loop.resolved("the direct route needs no further changes from this member")
-                    soon = changed or self._node.leadership().leader is None
-                    delay_s = self._timings.recheck if soon else self._timings.check
-                    if not isinstance(self._role(), Following):
-                        delay_s = min(delay_s, self._timings.repair)
-            changed = await self._loop.wait(delay_s)
-            if not changed:
-                self._slices.forget()
+    def is_urgent(self) -> bool:
+        return self._slices.may_route_here and isinstance(self._role(), Following)
+
+    async def reconcile(self) -> Result:
+        if not self._was_enqueued:
+            self._slices.forget()
+        async with self._lock:
+            self.pending = not await self._slices.update(self._decide)
+        soon = self._was_enqueued or self._node.leadership().leader is None
+        delay_s = self._timings.recheck if soon else self._timings.check
+        if not isinstance(self._role(), Following):
+            delay_s = min(delay_s, self._timings.repair)
+        return Result(delay_s, is_unfinished=self.pending)
+
+    def describe_failure(self, error: KubeError) -> str:
+        match error:
+            case KubeForbidden():
+                return (
+                    "cannot check or update the direct route, because the Kubernetes API refused a request (403). If "
+                    "an RBAC permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart "
+                    "to this pod's ServiceAccount. To route by label only, set directRoute.enabled=false"
+                )
+            case KubeInvalid():
+                return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
+            case _:
+                return "cannot check or update the direct route, because a Kubernetes API request failed (will retry)"
+
+    def describe_recovery(self) -> str:
+        return "the direct route needs no further changes from this member"
 
     async def _decide(self, slices: Slices) -> list[RouteDecision]:
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
@@ -212,17 +208,3 @@ class DirectRouteController:
             return (await self._client.get(POD_METADATA, pod.name)).uid != pod.uid
         except KubeNotFound:
             return True
-
-
-def _describe(error: KubeError) -> str:
-    match error:
-        case KubeForbidden():
-            return (
-                "cannot check or update the direct route, because the Kubernetes API refused a request (403). If an "
-                "RBAC permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart to this "
-                "pod's ServiceAccount. To route by label only, set directRoute.enabled=false"
-            )
-        case KubeInvalid():
-            return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
-        case _:
-            return "cannot check or update the direct route, because a Kubernetes API request failed (will retry)"

@@ -22,10 +22,11 @@ counterexamples.
 
 import asyncio
 import contextlib
+import copy
 import logging
 import math
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import LEADER
@@ -35,7 +36,7 @@ from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, serving_role
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util.control_loop import loop_time
 
@@ -73,6 +74,16 @@ def defers(leader_for_s: float, *, by_transfer: bool, has_holder: bool, is_known
     return has_holder and not is_known_ready and not by_transfer and leader_for_s < DEFERRAL_S
 
 
+class _State(NamedTuple):
+    hold: Hold
+    term: Term = NO_TERM
+    """The last term in which this member has served as the leader."""
+    elected_at: float = -math.inf
+    holder: MemberId | None = None
+    """The holder to which this member defers."""
+    is_holding: bool = False
+
+
 def setup(context: Context) -> None:
     settings, manager = context.settings, context.manager
     hold = LabelHold(
@@ -104,28 +115,27 @@ class LabelHold(Reconciler):
         self._member = member
         self._pod_controller = pod_controller
         self._readiness = readiness
-        self._hold = Hold(limit_s)
+        self._recorded = _State(Hold(limit_s))
+        """The state that the listeners were last told about."""
         self._may_defer = may_defer and limit_s > 0
-        self._term = NO_TERM
-        """The last term in which this member has served as the leader."""
-        self._elected_at = -math.inf
-        self._holder: MemberId | None = None
         self._listed_in = NO_TERM
         """The last term in which this member has listed the pods as the leader."""
-        self._announced = (False, False)
         self._listeners: list[Callable[[], object]] = []
         self._confirmation: asyncio.Task[Term | None] | None = None
         self._confirmed_until = -math.inf
         readiness.subscribe(self.look_for_changes)
 
     def subscribe(self, listener: Callable[[], object]) -> None:
-        """Call `listener` whenever `is_holding` or `is_deferring` has changed."""
+        """Call `listener` when this member is elected, and whenever `is_holding` or `is_deferring` has changed."""
         self._listeners.append(listener)
+
+    def routing_role(self, application: PromotedApplication | None = None) -> Leading | NotLeading:
+        """Return the role in which this member may write the label and the routes: `serving_role`, unless it defers."""
+        return NotLeading() if self.is_deferring else serving_role(self._node, application)
 
     @property
     def is_holding(self) -> bool:
-        self._observe()
-        return loop_time() < self._hold.until
+        return self._current().is_holding
 
     @property
     def is_deferring(self) -> bool:
@@ -134,31 +144,33 @@ class LabelHold(Reconciler):
     @property
     def awaited_holder(self) -> MemberId | None:
         """The holder to which this new leader defers, or `None` if it does not defer."""
-        self._observe()
-        return self._holder
+        return self._current().holder
 
     def look_for_changes(self) -> None:
         """Notify the listeners if the hold or the deferral has begun or ended, and schedule their end."""
-        self._announce()
-        if any(self._announced):
+        state = self._record()
+        if state.is_holding or state.holder is not None:
             self.enqueue()
 
-    def _announce(self) -> None:
-        state = self.is_holding, self.is_deferring
-        if state != self._announced:
-            self._announced = state
+    def _record(self) -> _State:
+        before = self._recorded
+        state = self._recorded = self._current()
+        if (state.term, state.holder, state.is_holding) != (before.term, before.holder, before.is_holding):
             for listener in self._listeners:
                 listener()
+        return state
 
     async def reconcile(self) -> Result:
-        if self.is_deferring and self._listed_in != (term := self._term):
+        state = self._record()
+        if state.holder is not None and self._listed_in != state.term:
             with contextlib.suppress(KubeError, TimeoutError):
-                async with asyncio.timeout_at(self._elected_at + DEFERRAL_S / 2):
+                async with asyncio.timeout_at(state.elected_at + DEFERRAL_S / 2):
                     await self._readiness.refresh()
-            self._listed_in = term  # after a failure, the watch is the best that is known
-        self._announce()
-        is_holding, is_deferring = self._announced
-        ends_at = self._hold.until if is_holding else self._elected_at + DEFERRAL_S if is_deferring else math.inf
+            self._listed_in = state.term  # after a failure, the watch is the best that is known
+            state = self._record()
+        if not state.is_holding and state.holder is None:
+            return Result()
+        ends_at = state.hold.until if state.is_holding else state.elected_at + DEFERRAL_S
         return Result(requeue_after=None if ends_at == math.inf else max(0.0, ends_at - loop_time()))
 
     async def confirm(self) -> Term | None:
@@ -181,37 +193,36 @@ class LabelHold(Reconciler):
                 pod = await self._pod_controller.read(self._member)
         except (KubeError, TimeoutError):
             return None
-        is_own_label = pod is not None and pod.role == LEADER and pod.annotations.term <= self._term
-        return self._term if is_own_label else None
+        term = self._current().term
+        is_own_label = pod is not None and pod.role == LEADER and pod.annotations.term <= term
+        return term if is_own_label else None
 
-    def _observe(self) -> None:
-        """Update the hold and the deferral from the current state.
+    def _current(self) -> _State:
+        """Return the state that follows from the recorded one and the current role and pods, without recording it.
 
-        Every query does this, so that no controller sees a new role together with the previous state of the hold.
+        A controller may notice a new role before `look_for_changes` runs, and must not combine it with the old state.
         """
         now, role = loop_time(), serving_role(self._node, None)
-        leads = isinstance(role, Leading)
-        self._hold.observe(
+        state = self._recorded
+        hold = copy.copy(state.hold)
+        hold.observe(
             now,
-            leads=leads,
+            leads=isinstance(role, Leading),
             knows_successor=self._node.leadership().leader not in (None, self._member),
             is_serving=self._readiness.pod(self._member) is None or self._is_serving(self._member),
         )
-        if isinstance(role, Leading) and role.term != self._term:
-            self._term, self._elected_at = role.term, now
+        if isinstance(role, Leading) and role.term != state.term:
             others = (name for name in self._node.status().connected if name != self._member and self._may_defer)
-            self._holder = next(filter(self._is_serving, others), None)
-        if self._holder is not None and not (leads and self._defers_to(self._holder, now)):
-            self._holder = None
-        if self._holder is not None:  # the caller now waits, so the end must be announced
-            self._announced = (False, True)
+            state = _State(hold, role.term, now, next(filter(self._is_serving, others), None))
+        holder = state.holder if isinstance(role, Leading) and self._defers(state, now) else None
+        return state._replace(hold=hold, holder=holder, is_holding=now < hold.until)
 
-    def _defers_to(self, holder: MemberId, now: float) -> bool:
-        return defers(
-            now - self._elected_at,
-            by_transfer=any(each.term == self._term and each.reason == "transfer" for each in self._node.failovers()),
-            has_holder=self._is_serving(holder),
-            is_known_ready=self._listed_in == self._term and self._readiness.health(self._member) == READY,
+    def _defers(self, state: _State, now: float) -> bool:
+        return state.holder is not None and defers(
+            now - state.elected_at,
+            by_transfer=any(each.term == state.term and each.reason == "transfer" for each in self._node.failovers()),
+            has_holder=self._is_serving(state.holder),
+            is_known_ready=self._listed_in == state.term and self._readiness.health(self._member) == READY,
         )
 
     def _is_serving(self, name: MemberId) -> bool:

@@ -8,15 +8,13 @@ follow once the label is set.
 
 Two parts postpone writes, which the protocol allows at any time. A new leader first gives the bridge a moment to add
 its address to the Services (`bridge.py`), and a former leader may hold its label until it has a successor (`hold.py`).
-
-This controller has its own loop instead of that of `kube/runtime.py`, because it must break the runtime's rule 4: a
-deposed leader ignores `Retry-After` until its label is gone, and a change of role ends any such wait.
 """
 
 import asyncio
 import contextlib
 import logging
 from collections import Counter
+from enum import Enum, auto
 from typing import Final
 
 from raftq_k8s.controllers.context import Context
@@ -41,13 +39,13 @@ from raftq_k8s.kube.errors import (
 )
 from raftq_k8s.kube.objects import Uid
 from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import ReconcileMetrics
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, serving_role, watch_serving_role
+from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, watch_serving_role
 from raftq_k8s.raft.types import MemberId, Term
 from raftq_k8s.util import log_markers
-from raftq_k8s.util.control_loop import ControlLoop, all_completed, backoff, loop_time
+from raftq_k8s.util.control_loop import all_completed, backoff, loop_time
 
 log = logging.getLogger(__name__)
 
@@ -85,6 +83,19 @@ class LabelTimings(RetryDelays, frozen=True):
     """
 
 
+class _Outcome(Enum):
+    """How a reconciliation has ended."""
+
+    SETTLED = auto()
+    """The labels need no further writes from this member."""
+    OUTRANKED = auto()
+    """A pod shows a higher term, so this leader steps down."""
+    BLOCKED = auto()
+    """This leader may not label its pod (see `LabelDecision.blocked_by`)."""
+    CONTENDED = auto()
+    """The pods kept changing for `_MAX_ROUNDS` steps."""
+
+
 def setup(context: Context) -> None:
     settings, manager = context.settings, context.manager
     controller = LabelController(
@@ -98,12 +109,11 @@ def setup(context: Context) -> None:
         bridge=manager.find(BridgeController),
         application=context.application,
     )
-    controller.metrics = manager.metrics["label"]
     context.transfers.subscribe(lambda target: controller.leave_label_to_successor())
     manager.add("label", controller)
 
 
-class LabelController:
+class LabelController(Reconciler):
     def __init__(
         self,
         client: KubeClient,
@@ -123,6 +133,7 @@ class LabelController:
         `uid` is the uid of this process's pod, from the downward API. Without it, the first pod that is found with the
         member's name is taken to be that pod.
         """
+        super().__init__(log, timings)
         self._client = client
         self._node = node
         self._pod_controller = pod_controller
@@ -147,7 +158,9 @@ class LabelController:
         self._fence_expected_until = 0.0
         self._fenced = asyncio.Event()
         self._lock = asyncio.Lock()
-        self._loop = ControlLoop(log)
+        self._must_list = True
+        self._reconciled_as: Leading | NotLeading | None = None
+        """This member's role at the end of the last reconciliation."""
         self._elected_at: float | None = None
         self._foreign_leaders: tuple[str, ...] = ()
         self._endpoint_check = EndpointCheck(
@@ -163,7 +176,6 @@ class LabelController:
         pod_controller.subscribe(self.pod_changed)
         hold.subscribe(self._hold_changed)
 
-        self.metrics = ReconcileMetrics()
         self.writes = Counter(written=0, conflict=0, gone=0, rejected=0, unreachable=0, withheld=0)
         """Number of label writes by outcome. A withheld write was not sent, because this member's role had changed."""
         self.pending = False
@@ -240,7 +252,7 @@ class LabelController:
         self.pending = True  # the first reconcile starts before the first call of `_role_changed`
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, self._application, self._role_changed))
-            tasks.create_task(self._reconcile_until_cancelled())
+            tasks.create_task(super().run())
             tasks.create_task(self._endpoint_check.run())
 
     def _role_changed(self) -> None:
@@ -254,9 +266,7 @@ class LabelController:
             self._loop.enqueue()
 
     def _current_role(self) -> Leading | NotLeading:
-        if self._releasing or self._hold.is_deferring:
-            return NotLeading()
-        return serving_role(self._node, self._application)
+        return NotLeading() if self._releasing else self._hold.routing_role(self._application)
 
     def _hold_changed(self) -> None:
         self._role_changed()
@@ -265,45 +275,34 @@ class LabelController:
     def _holds_label(self) -> bool:
         return self._hold.is_holding and not self._releasing
 
-    async def _reconcile_until_cancelled(self) -> None:
-        refresh = True
-        while True:
-            await self._wait_for_fence()
-            self._loop.dequeue()
-            try:
-                async with self._lock:
-                    with self.metrics.measure():
-                        done = await self._reconcile(refresh)
-            except KubeError as error:
-                self._loop.report(_describe(error), error)
-                delay_s = self._timings.after_failure(self._loop, error)
-                await self._wait_as_requested(error.retry_after_s)
-            else:
-                refresh = False
-                self.pending = not done
-                if done:
-                    self._loop.succeeded()
-                next_list_s = self._listed_at + self._timings.check - asyncio.get_running_loop().time()
-                delay_s = max(0.0, next_list_s) if done else self._timings.after_failure(self._loop)
-            woken = await self._loop.wait(delay_s)
-            # After a change of role, reuse the last known state, so that a deposed leader removes its label quickly.
-            refresh = refresh or not woken or self._consume_events()
+    async def throttle(self) -> None:
+        await self._wait_for_fence()
 
-    async def _wait_as_requested(self, seconds: float) -> None:
-        """Wait for the `seconds` that the Kubernetes API requested with `Retry-After`.
+    def is_urgent(self) -> bool:
+        """Return whether this member's role has changed, or whether it may have the label without leading."""
+        must_remove_label = self._may_be_labelled and isinstance(self._role, NotLeading)
+        return must_remove_label or self._role != self._reconciled_as
 
-        A change of role cuts the wait short, but watch events do not. A non-leader that may still have the leader label
-        does not wait at all, because removing the label is urgent.
-        """
-        role, end = self._role, loop_time() + seconds
-        if self._may_be_labelled and isinstance(role, NotLeading):
-            return
-        while self._role == role and loop_time() < end:
-            self._loop.dequeue()
-            await self._loop.wait(end - loop_time())
+    async def reconcile(self) -> Result:
+        # After a change of role, reuse the last known state, so that a deposed leader removes its label quickly.
+        self._must_list = self._must_list or not self._was_enqueued or self._consume_events()
+        try:
+            async with self._lock:
+                outcome = await self._update_labels(refresh=self._must_list)
+        finally:
+            self._reconciled_as = self._role
+        self._must_list = False
+        self.pending = outcome is not _Outcome.SETTLED
+        return Result(max(0.0, self._listed_at + self._timings.check - loop_time()), is_unfinished=self.pending)
 
-    async def _reconcile(self, refresh: bool) -> bool:
-        """Update the pods' role labels to match this member's role. Return `True` if they need no further writes."""
+    def describe_recovery(self) -> str:
+        return "the role labels of the pods need no further changes from this member"
+
+    def describe_failure(self, error: KubeError) -> str:
+        return _describe(error)
+
+    async def _update_labels(self, *, refresh: bool) -> _Outcome:
+        """Update the pods' role labels to match this member's role. With `refresh`, list the pods first."""
         if isinstance(self._current_role(), NotLeading):  # a deposed leader may be unable to list the pods
             await self._send(() if self._holds_label() else self._removal(), NotLeading())
         must_list = refresh or self._member not in self.state.pods
@@ -319,15 +318,14 @@ class LabelController:
             self._report(decision)
             if decision.higher_term is not None:
                 self._node.observe_term(decision.higher_term)
-                return False
+                return _Outcome.OUTRANKED
             if decision.blocked_by is not None:
-                return False
+                return _Outcome.BLOCKED
             if not decision.writes or self._holds_label():
-                self._loop.resolved("the role labels of the pods need no further changes from this member")
-                return True
+                return _Outcome.SETTLED
             await self._wait_for_bridge(role)
             await self._send(decision.writes, role)
-        return False
+        return _Outcome.CONTENDED
 
     async def _wait_for_bridge(self, role: Leading | NotLeading) -> None:
         if self._bridge is not None and self._elected_at is not None and isinstance(role, Leading):
@@ -483,7 +481,7 @@ class LabelController:
                 await self._send(self._removal(), self._current_role())
                 pod = self.state.pods.get(self._member)
                 is_removed = isinstance(pod, ObservedPod) and pod.role != LEADER
-                await self._reconcile(refresh=False)
+                await self._update_labels(refresh=False)
                 return is_removed
             finally:
                 self._loop.enqueue()

@@ -35,7 +35,7 @@ class Member:
         pod = PodReference(self.name, api.pods[self.name]["metadata"]["uid"], "test")
         own = own_route(SERVICE, pod, "worker-1", self.addresses, PORTS)
         self.controller = DirectRouteController(
-            self.client, self.node, own, NoHold(), application=application, timings=timings
+            self.client, self.node, own, NoHold(self.node), application=application, timings=timings
         )
         self.task = asyncio.create_task(self.controller.run())
 

@@ -102,6 +102,20 @@ async def test_ready_winner_trusts_its_watch_if_it_cannot_list_the_pods_in_time(
     await api.until(lambda: api.labelled() == {"raftq-1"})
 
 
+async def test_reading_the_hold_changes_nothing(api, members):
+    member = await members(0)
+    await member.take_the_label(5)
+    label_hold = member.operator.hold
+    member.node.quorum = False
+    told = []
+    label_hold.subscribe(lambda: told.append(label_hold.is_holding))
+    recorded = label_hold._recorded, vars(label_hold._recorded.hold).copy()
+    assert (label_hold.is_holding, label_hold.awaited_holder) == (True, None)
+    assert (label_hold._recorded, vars(label_hold._recorded.hold)) == recorded
+    label_hold.look_for_changes()
+    assert told == [True]
+
+
 async def test_agent_that_starts_the_application_never_holds(members):
     member = await members(0, application=FakeApplication(), label_hold_s=15)
     assert member.operator.context.settings.label_hold_s == 0

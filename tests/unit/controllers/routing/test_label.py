@@ -55,7 +55,7 @@ class Member:
             name,
             uid,
             services=services,
-            hold=NoHold(),
+            hold=NoHold(self.node),
             application=application,
             timings=timings,
         )
