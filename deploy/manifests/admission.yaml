@@ -4,10 +4,12 @@
 #
 #     kubectl apply --filename deploy/manifests/admission.yaml
 #
-# A cluster administrator applies this file once, and it covers all raftq installations in the Kubernetes cluster. It
-# needs Kubernetes 1.30 or later. The policies recognize the agents by their ServiceAccount, or by the names of their
-# pods. Pods, Secrets and ConfigMaps are checked only if they have the label app.kubernetes.io/name=raftq or
-# raftq.io/sidecar, so other workloads with similar names are not affected.
+# A cluster administrator applies this file once, and again before each upgrade of raftq. It covers all installations
+# in the Kubernetes cluster, and needs Kubernetes 1.30 or later.
+#
+# The policies recognize the agents by their ServiceAccount, or by the names of their pods. Pods, Secrets and ConfigMaps
+# are checked only if they have the label app.kubernetes.io/name=raftq or raftq.io/sidecar, so other workloads with
+# similar names are not affected.
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -198,6 +200,10 @@ spec:
   variables:
     - name: empty
       expression: "!has(object.endpoints) || dyn(object.endpoints) == null || size(object.endpoints) == 0"
+    - name: bridge
+      expression: object.metadata.name.matches('-bridge-[0-9]+-ipv[46]$')
+    - name: writer
+      expression: request.userInfo.extra['authentication.kubernetes.io/pod-name'][0]
     - name: labels
       expression: "has(object.metadata.labels) ? object.metadata.labels : {}"
     - name: annotations
@@ -216,17 +222,27 @@ spec:
         variables.oldAnnotations['raftq.io/term'].matches('^[0-9]{1,18}$')
         ? int(variables.oldAnnotations['raftq.io/term']) : 0
   validations:
-    - message: a raftq agent may put only its own pod into an EndpointSlice of the direct route or the bridge
+    - message: a raftq agent may put only one address of one pod into an EndpointSlice of the direct route or the bridge
       expression: >-
         variables.empty ||
-        size(object.endpoints) == 1 && size(object.endpoints[0].addresses) == 1 &&
-        has(object.endpoints[0].targetRef) &&
-        object.endpoints[0].targetRef.uid == request.userInfo.extra['authentication.kubernetes.io/pod-uid'][0]
+        size(object.endpoints) == 1 && size(object.endpoints[0].addresses) == 1 && has(object.endpoints[0].targetRef)
+    - message: a raftq agent may put only its own pod into an EndpointSlice of the direct route
+      expression: >-
+        variables.empty || variables.bridge || object.endpoints.all(e, has(e.targetRef) && has(e.targetRef.uid) &&
+          e.targetRef.uid == request.userInfo.extra['authentication.kubernetes.io/pod-uid'][0])
+    # An agent copies the endpoint of the former leader. Agents of version 0.5.0 write their own.
+    - message: a raftq agent may put only a pod of its own StatefulSet into an EndpointSlice of the bridge
+      expression: >-
+        variables.empty || !variables.bridge || object.endpoints.all(e, has(e.targetRef) &&
+          has(e.targetRef.kind) && e.targetRef.kind == 'Pod' &&
+          has(e.targetRef.namespace) && e.targetRef.namespace == request.namespace &&
+          has(e.targetRef.name) && e.targetRef.name.matches(
+            '^' + variables.writer.substring(0, variables.writer.lastIndexOf('-')) + '-[0-9]+$'))
     - message: a raftq agent must not decrease the annotation raftq.io/term of an EndpointSlice
       expression: variables.term >= variables.oldTerm || variables.oldTerm - variables.term > 4294967296
     - message: a raftq agent may use the EndpointSlices of the direct route only for the Service NAME-leader-direct
       expression: >-
-        variables.empty || object.metadata.name.matches('-bridge-[0-9]+-ipv[46]$') ||
+        variables.empty || variables.bridge ||
         'kubernetes.io/service-name' in variables.labels &&
         object.metadata.name == variables.labels['kubernetes.io/service-name'] + '-' + object.addressType.lowerAscii()
     # Without this label, the policy raftq-bridge would not apply.
@@ -274,7 +290,7 @@ spec:
           object.metadata.name.matches('^' + pod.substring(0, pod.lastIndexOf('-')) + '-bridge-[0-9]+-ipv[46]$'))
   validations:
     # The key of the leader label differs between installations, so only its value is checked.
-    - message: a raftq agent may add its pod only to Services whose selector has the value leader
+    - message: a raftq agent may add a pod only to Services whose selector has the value leader
       expression: >-
         !has(object.endpoints) || dyn(object.endpoints) == null || size(object.endpoints) == 0 ||
         has(params.spec.selector) && params.spec.selector.exists(k, params.spec.selector[k] == 'leader')

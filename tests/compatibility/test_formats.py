@@ -6,10 +6,13 @@ import pytest
 
 from raftq_k8s.agent import failover_log
 from raftq_k8s.controllers.own_address import own_route
-from raftq_k8s.controllers.pod_model import LeaderAnnotations
+from raftq_k8s.controllers.pod_model import LeaderAnnotations, ObservedPod
+from raftq_k8s.controllers.pods.readiness import WatchedPod
+from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.slice_rules import Serving, decide_route_write
+from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.objects import EndpointSlice
+from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, PodReference, Service, ServiceSpec
 from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse
 from raftq_k8s.transport import frames
@@ -43,11 +46,13 @@ def test_failovers_of_format_3_are_read_with_the_cause_that_it_added():
     assert failover_log.decode((FOLDER / "failovers-3.txt").read_bytes()).failovers[-1].cause == "api-unreachable"
 
 
+def kubernetes_objects(number):
+    lines = (FOLDER / f"kubernetes-{number}.txt").read_text().splitlines()
+    return {name: json.loads(fields) for name, fields in (line.split(": ", 1) for line in lines)}
+
+
 def test_direct_route_of_format_1_is_migrated_by_a_write_that_only_adds_a_label():
-    old, new = (
-        {name: json.loads(fields) for name, fields in (line.split(": ", 1) for line in text.splitlines())}
-        for text in ((FOLDER / f"kubernetes-{number}.txt").read_text() for number in (1, 2))
-    )
+    old, new = kubernetes_objects(1), kubernetes_objects(2)
     created, written = old["new direct route"], old["direct route"]
     stored = go_json.convert(written | {"metadata": created["metadata"] | written["metadata"]}, EndpointSlice)
     (own,) = own_route("direct", *stored.pods, "node", ["10.0.0.1"], stored.ports).endpoints
@@ -56,6 +61,27 @@ def test_direct_route_of_format_1_is_migrated_by_a_write_that_only_adds_a_label(
     assert migration.annotations == stored.metadata.annotations
     assert migration.patch()["metadata"]["labels"] == new["direct route"]["metadata"]["labels"]
     assert stored.metadata.labels.items() < migration.patch()["metadata"]["labels"].items()
+
+
+@pytest.mark.parametrize(("has_label", "stays"), [(True, True), (False, False)])
+def test_bridge_of_format_2_is_treated_as_a_copy_of_the_former_leader(has_label, stays):
+    """In format 2, the slice has the address of the leader that wrote it."""
+    written = kubernetes_objects(2)["bridge"]
+    stored = go_json.convert(written | {"metadata": written["metadata"] | {"name": "m-bridge-0-ipv4"}}, EndpointSlice)
+    writer = ObservedPod("m-0", "uid-0", "7", "leader" if has_label else "follower", LeaderAnnotations(), ours=True)
+    situation = bridge_rules.Situation(
+        services=[
+            Service(ObjectMeta("web", "uid", "7"), ServiceSpec(selector={"role": "leader"}, ip_families=("IPv4",)))
+        ],
+        kubernetes_slices=(),
+        find_pod={"m-0": WatchedPod(writer, READY, None, {}, ())}.get,
+        label_key="role",
+        since_change_s=bridge_rules.LIMIT_S,
+    )
+    own = own_route("m-bridge", PodReference("m-1", "uid-1"), "node", ["10.0.0.2"], ())
+    slices = {stored.metadata.name: stored}
+    (migration,) = bridge_rules.decide_leader_writes("m", slices, own, LeaderAnnotations(6, "c1"), situation)
+    assert (migration.endpoints, migration.ports) == (stored.endpoints if stays else (), stored.ports)
 
 
 def test_each_message_of_8fbebe1_is_understood():

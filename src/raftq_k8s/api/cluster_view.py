@@ -35,6 +35,8 @@ class LabelReport(msgspec.Struct, frozen=True):
     """Whether the member no longer leads, but keeps the leader label until there is a successor."""
     bridge: bool = False
     """Whether the bridge is on, with which a new leader keeps the Services that select the label from being empty."""
+    bridge_rejection: str | None = None
+    """Why the Kubernetes API has rejected a write to the bridge since this member was elected. Normally `None`."""
 
 
 class DurationReport(msgspec.Struct, frozen=True):

@@ -70,8 +70,8 @@ CORE_CONTROLLERS: Final = (
     ),
     ControllerInfo(
         bridge.setup,
-        watches="The Raft role, the agent's own pod, and a 12-second timer on the leader",
-        writes="The EndpointSlices `NAME-bridge-*`, which add a new leader to the Services that select the label",
+        watches="The Raft role, the agents' pods, and a 12-second timer on the leader",
+        writes="The EndpointSlices `NAME-bridge-*`, which keep the former leader in the Services while the label moves",
         permissions="list services; list, create, patch, delete endpointslices",
     ),
     ControllerInfo(

@@ -33,7 +33,8 @@ SERVICE, MANAGER = "kubernetes.io/service-name", "endpointslice.kubernetes.io/ma
 Rule = tuple[str, int]
 ONLY_METADATA, ONLY_ROLE_LABEL, ONLY_OWN_ANNOTATIONS, ONLY_OWN_POD, POD_TERM = (("raftq-pods", n) for n in range(5))
 SECRET_VALUES, BOOTSTRAP_RECORD = ("raftq-secrets", 0), ("raftq-bootstrap-records", 0)
-ONLY_OWN_ADDRESS, ROUTE_TERM, ONLY_DIRECT_SERVICE, MANAGER_LABEL = (("raftq-endpointslices", n) for n in range(4))
+ONE_POD, ONLY_OWN_ADDRESS, ONLY_OWN_STATEFULSET = (("raftq-endpointslices", n) for n in range(3))
+ROUTE_TERM, ONLY_DIRECT_SERVICE, MANAGER_LABEL = (("raftq-endpointslices", n) for n in range(3, 6))
 ONLY_SELECTING_SERVICES = ("raftq-bridge", 0)
 ONLY_LEADER_SERVICES, ONLY_OWN_SLICES, NOT_OWN_RELEASE = (("raftq-leader-services", n) for n in range(3))
 
@@ -201,10 +202,11 @@ def test_matching_name_restricts_only_objects_with_a_label_of_raftq(
         set_labels(original)
 
 
-def routed_to(release: Release, pod: str | None) -> dict[str, Any]:
+def routed_to(release: Release, pod: str | None, **changes: str) -> dict[str, Any]:
     endpoint: dict[str, Any] = {"addresses": ["192.0.2.1"]}
     if pod:
-        endpoint["targetRef"] = {"kind": "Pod", "name": pod, "uid": release.get("pod", pod)["metadata"]["uid"]}
+        uid = release.get("pod", pod)["metadata"]["uid"]
+        endpoint["targetRef"] = {"kind": "Pod", "namespace": release.namespace, "name": pod, "uid": uid} | changes
     return {"endpoints": [endpoint]}
 
 
@@ -213,13 +215,29 @@ def new_slice(name: str, service: str, manager: str = "raftq") -> dict[str, Any]
     return {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": fields, "addressType": "IPv4"}
 
 
-@pytest.mark.parametrize("name", [ROUTE_SLICE, BRIDGE_SLICE])
-@pytest.mark.parametrize(("target", "accepted"), [(WRITER, True), (PEER, False), (None, False)])
-def test_agent_routes_clients_to_no_pod_but_its_own(
-    installed: Release, writer: AgentAccount, name: str, target: str | None, accepted: bool
+@pytest.mark.parametrize(("target", "rule"), [(WRITER, None), (PEER, ONLY_OWN_ADDRESS), (None, ONE_POD)])
+def test_agent_puts_no_pod_but_its_own_into_the_direct_route(
+    installed: Release, writer: AgentAccount, target: str | None, rule: Rule | None
 ) -> None:
-    said = writer.denial("endpointslices", name, routed_to(installed, target))
-    assert said == (None if accepted else ONLY_OWN_ADDRESS)
+    assert writer.denial("endpointslices", ROUTE_SLICE, routed_to(installed, target)) == rule
+
+
+@pytest.mark.parametrize(
+    ("target", "changes", "rule"),
+    [
+        pytest.param(PEER, {}, None, id="former leader"),
+        pytest.param(WRITER, {}, None, id="own pod, as in version 0.5.0"),
+        pytest.param(None, {}, ONE_POD, id="no pod"),
+        pytest.param(PEER, {"name": "db-0"}, ONLY_OWN_STATEFULSET, id="other StatefulSet"),
+        pytest.param(PEER, {"name": f"{NAME}-two-0"}, ONLY_OWN_STATEFULSET, id="StatefulSet with a longer name"),
+        pytest.param(PEER, {"namespace": "other"}, ONLY_OWN_STATEFULSET, id="other namespace"),
+        pytest.param(PEER, {"kind": "Node"}, ONLY_OWN_STATEFULSET, id="other kind"),
+    ],
+)
+def test_agent_puts_only_pods_of_its_statefulset_into_the_bridge(
+    installed: Release, writer: AgentAccount, target: str | None, changes: dict[str, str], rule: Rule | None
+) -> None:
+    assert writer.denial("endpointslices", BRIDGE_SLICE, routed_to(installed, target, **changes)) == rule
 
 
 @pytest.mark.parametrize("name", [ROUTE_SLICE, BRIDGE_SLICE])
@@ -304,15 +322,18 @@ def test_agent_has_no_bridge_in_other_namespaces(installed: Release, writer: Age
 
 @pytest.mark.usefixtures("services")
 def test_new_leader_bridges_all_services_under_the_policies(release: Release) -> None:
-    successor = PEER if release.wait_settled().name == WRITER else WRITER
+    former = release.wait_settled().name
+    successor = PEER if former == WRITER else WRITER
     earlier = len(release.watch.slices.history)
     release.wait_transferred(successor)
 
     def bridged_services() -> set[str]:
         since = list(states(release.watch.slices.history))[earlier:]
-        return {each.service for _, state in since for each in bridging(state) if each.endpoints[0].pod == successor}
+        return {each.service for _, state in since for each in bridging(state) if each.endpoints[0].pod == former}
 
-    eventually(lambda: bridged_services() == {"web", f"{NAME}-leader"}, "the successor in the bridge of both Services")
+    eventually(
+        lambda: bridged_services() == {"web", f"{NAME}-leader"}, "the former leader in the bridge of both Services"
+    )
     release.wait_settled()
 
 

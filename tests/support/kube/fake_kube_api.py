@@ -130,10 +130,13 @@ class FakeKubeApi(InMemoryKubeApi):
 
     def publish(self, service: str, *pods: str) -> None:
         """Make these pods the endpoints in Kubernetes' own EndpointSlice of `service`."""
-        references = [{"kind": "Pod", "name": name, "uid": self.pods[name]["metadata"]["uid"]} for name in pods]
         self.create_slice(service, "")
         self.slices[f"{service}-x"]["endpoints"] = [
-            {"addresses": ["10.0.0.1"], "targetRef": each} for each in references
+            {
+                "addresses": [f"10.0.0.{name[-1]}"],
+                "targetRef": {"kind": "Pod", "name": name, "uid": self.pods[name]["metadata"]["uid"]},
+            }
+            for name in pods
         ]
 
     def scale(self, replicas: int, start: int = 0, **meta: Any) -> None:

@@ -20,7 +20,8 @@ from msgspec.structs import replace
 from raftq_k8s.agent import failover_log, startup_tasks
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
 from raftq_k8s.controllers.own_address import own_route
-from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations
+from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
+from raftq_k8s.controllers.pods.readiness import WatchedPod
 from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.label_rules import LabelWrite, LabelWritePurpose, label_patch
 from raftq_k8s.controllers.routing.slice_rules import Serving, decide_route_write
@@ -32,7 +33,18 @@ from raftq_k8s.features.leader_services.decision import Reason
 from raftq_k8s.features.singletons import coordinator
 from raftq_k8s.features.singletons import election_calls as calls
 from raftq_k8s.features.singletons import election_relay as relay
-from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
+from raftq_k8s.handover.transfer_target import READY
+from raftq_k8s.kube.objects import (
+    SERVICE_LABEL,
+    Endpoint,
+    EndpointConditions,
+    EndpointPort,
+    EndpointSlice,
+    ObjectMeta,
+    PodReference,
+    Service,
+    ServiceSpec,
+)
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
@@ -260,10 +272,23 @@ def kubernetes() -> Iterator[str]:
         )
         return write
 
+    labels = {"role": LEADER}
+    of_web = ObjectMeta("web-x", "uid", "7", {SERVICE_LABEL: "web"})
+    h2c_ports = (EndpointPort("grpc", 9000, app_protocol="kubernetes.io/h2c"),)
+    terminating = EndpointConditions(ready=False, serving=True, terminating=True)
+    former = Endpoint(("10.0.0.2",), terminating, "other-node", PodReference("m-1", "uid-1"))
+    former_pod = ObservedPod("m-1", "uid-1", "7", LEADER, LeaderAnnotations(4, "c1"), ours=True)
+
     def bridged(slices: dict[str, EndpointSlice]) -> object:
         unassigned = own_route("m-bridge", own.pod, "node", ("10.0.0.1",), ())
-        endpoints = own_route("web", own.pod, "node", ("10.0.0.1",), ports).endpoints
-        (write,) = bridge_rules.decide_leader_writes("m", slices, unassigned, leader, endpoints, ())
+        situation = bridge_rules.Situation(
+            services=[Service(ObjectMeta("web", "uid", "7"), ServiceSpec(selector=labels, ip_families=("IPv4",)))],
+            kubernetes_slices=[EndpointSlice(of_web, endpoints=(former,), ports=h2c_ports)],
+            find_pod=lambda name: WatchedPod(former_pod, READY, None, labels, ()),
+            label_key="role",
+            since_change_s=0.0,
+        )
+        (write,) = bridge_rules.decide_leader_writes("m", slices, unassigned, leader, situation)
         return write
 
     written = {
@@ -299,7 +324,7 @@ FORMATS = {
     "notes-1.txt": notes,
     "failovers-4.txt": failovers,
     "programs-1.txt": programs,
-    "kubernetes-2.txt": kubernetes,
+    "kubernetes-3.txt": kubernetes,
 }
 
 

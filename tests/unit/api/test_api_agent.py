@@ -26,7 +26,8 @@ async def test_status_tells_version_place_and_label(http: ClientSession) -> None
         state = await response.json()
     assert (state["version"], state["commit"]) == ("9.9.9", "530d61d")
     assert state["paused"] is None
-    assert state["label"] == {"pending": True, "labelled_leaders": 1, "leaders": [], "held": False, "bridge": False}
+    label = {"pending": True, "labelled_leaders": 1, "leaders": [], "held": False}
+    assert state["label"] == label | {"bridge": False, "bridge_rejection": None}
     assert (state["node"], state["address"]) == ("worker-1", "10.0.0.1")
     assert state["stalled_s_ago"] is None
 

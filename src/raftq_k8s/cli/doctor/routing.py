@@ -55,7 +55,22 @@ def check_routing(
         is_explained = has_no_label or cluster.has_problem(routing_health.NO_ENDPOINT) or cluster.leader in diagnosed
         yield from check_endpoints(services, serving, place, is_outage_explained=is_explained)
         yield from _check_gaps(cluster, services)
+    yield from _check_bridge_rejection(cluster, place)
     yield from _check_standbys(cluster, known, diagnosed, place)
+
+
+def _check_bridge_rejection(cluster: ClusterView, place: KubeContext) -> Iterator[Finding]:
+    if cluster.label and cluster.label.bridge_rejection:
+        found = (
+            "the Kubernetes API rejected the leader's write to the bridge, so Services that select the leader label "
+            f"may refuse connections when the leader changes: {cluster.label.bridge_rejection}"
+        )
+        advice = (
+            "if the message names a raftq admission policy, ask a cluster administrator to apply the policies of this "
+            "version, because Helm does not update them. This warning stays until the next change of leader"
+        )
+        commands = [place.kubectl("apply --filename deploy/manifests/admission.yaml")]
+        yield Finding.warning("bridge", found, with_commands(f"{advice}:", commands))
 
 
 def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> Iterator[Finding]:

@@ -1,43 +1,40 @@
-"""Adds a new leader's address to the Services that select the label, and removes it again (see `bridge_rules.py`).
+"""Keeps the former leader in the Services that select the label while the label moves. `bridge_rules.py` has the rules.
 
-After its election, the leader lists the Services and the bridge's EndpointSlices, and writes its address. The label
-controller waits a moment for that (`wait_until_tried`). The leader then polls the Services' own slices until they have
-its pod. For the rest of its term, it only checks that the bridge's slices stay empty.
-
-The removal of the leader's own address is urgent, so it waits neither for a slow read nor for `Retry-After`.
+After its election, the leader lists the Services and their EndpointSlices, and copies the former leader's endpoints.
+The label controller waits a moment for that (`wait_until_prepared`). The leader then polls Kubernetes' slices until it
+can withdraw the copies. For the rest of its term, it only checks that the bridge's slices stay empty.
 """
 
 import asyncio
-import contextlib
 import logging
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
+from raftq_k8s.controllers.own_address import OwnRoute
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
-from raftq_k8s.controllers.pods.readiness import PodReadiness, WatchedPod
+from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing import bridge_rules
+from raftq_k8s.controllers.routing.bridge_rules import Situation, Target
 from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.controllers.routing.slice_rules import RouteDecision
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
-from raftq_k8s.kube.errors import KubeError, KubeForbidden
-from raftq_k8s.kube.objects import PodReference
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid
+from raftq_k8s.kube.objects import EndpointSlice, Service
 from raftq_k8s.kube.resources import managed_by
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.kube.slice_writes import MANAGER
+from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice
 from raftq_k8s.node.serving_role import Leading
 from raftq_k8s.raft.types import MemberId, Term
 from raftq_k8s.util.control_loop import all_completed, loop_time
 
 FIRST_POLL_S: Final = 0.1
-RELIST_S: Final = 2.0
-"""Seconds after which the leader lists the Services and the bridge's slices again, if it still needs them."""
+LONGEST_POLL_S: Final = 2.0
+"""Limits of the interval at which a member reads the slices while it waits to withdraw a copy."""
 
 log = logging.getLogger(__name__)
 
@@ -49,18 +46,17 @@ def setup(context: Context) -> None:
 
 @dataclass
 class _Period:
-    """What this member has found out since the leader or its own role last changed."""
+    """The time since the leader or this member's role last changed."""
 
     leader: MemberId | None = None
     own_term: LeaderAnnotations | None = None
     """The term in which this member leads, or `None` if it does not."""
     began_at: float = field(default_factory=loop_time)
-    listed_at: float = -math.inf
-    endpoints: Sequence[OwnEndpoint] = ()
-    caught_up: set[bridge_rules.Target] = field(default_factory=set)
-    is_finished: bool = False
-    """Whether Kubernetes has caught up with all Services or, on other members, whether the clean-up is done."""
-    tried: asyncio.Event = field(default_factory=asyncio.Event)
+    prepared: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set once the label no longer waits for the bridge."""
+    is_assigned: bool = False
+    """Whether this leader has given each Service a slice."""
+    rejection: str | None = None
 
     @property
     def age_s(self) -> float:
@@ -73,59 +69,64 @@ class BridgeController(Reconciler):
         settings = context.settings
         self._node = context.node
         self._own = own
-        self._statefulset = settings.pods.statefulset
+        self._pod_set = settings.pods
         self._readiness = context.manager.get(PodReadiness)
         self._hold = context.manager.get(LabelHold)
-        self._services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
-        pool = {
-            name for each in own.endpoints for name in bridge_rules.slice_names(self._statefulset, each.address_type)
-        }
+        self.services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
+        families = [each.address_type for each in own.endpoints]
+        pool = {name for family in families for name in bridge_rules.slice_names(settings.pods.statefulset, family)}
         self._slices = OwnSlices(context.client, context.node, own.pod, pool, managed_by(MANAGER), self._loop)
         self._period = _Period()
-        self._pod_state: object = None
-        self._reading: asyncio.Timeout | None = None
-        self.has_failed = False
-        """Whether the leader's last attempt has failed, for example because a permission is missing."""
-        self._readiness.subscribe(self.look_for_changes)
+        self._returned_to: frozenset[Target] = frozenset()
+        self._is_watching_copies = False
+        """Whether this member may have to change a copy when a pod changes."""
+        self._pods_changed_at = 0.0
+        self._readiness.subscribe(self._pods_changed)
         self._hold.subscribe(self.look_for_changes)
 
+    @property
+    def rejection(self) -> str | None:
+        """Why the API has rejected a write of this leader, as an outdated admission policy does. Normally `None`."""
+        return self._period.rejection
+
     def look_for_changes(self) -> None:
-        """Wake the controller if the leadership, or the label or readiness of this member's pod, has changed."""
+        """Begin a new period, and wake the controller, if the leader or this member's role has changed."""
         role, leader = self._hold.routing_role(), self._node.leadership().leader
         own_term = LeaderAnnotations.by(role) if isinstance(role, Leading) else None
         if (leader, own_term) != (self._period.leader, self._period.own_term):
-            self._period.tried.set()
+            self._period.prepared.set()
             self._period = _Period(leader, own_term)
             self.enqueue()
-        pod = self._readiness.pod(self._own.pod.name)
-        if (state := pod and (pod.metadata.uid, pod.health, pod.labels)) != self._pod_state:
-            self._pod_state = state
+
+    def _pods_changed(self) -> None:
+        if self._is_watching_copies:
+            self._pods_changed_at = loop_time()
             self.enqueue()
-        if self._reading is not None and not self._reading.expired() and self.is_urgent():
-            self._reading.reschedule(0)
 
-    def is_urgent(self) -> bool:
-        may_publish = self._period.own_term is not None and self._publishable_pod(self._period) is not None
-        return self._slices.may_route_here and not may_publish
+    async def wait_until_prepared(self, term: Term) -> None:
+        """Wait until this member, as the leader of `term`, has written the copies or has failed to.
 
-    async def wait_until_tried(self, term: Term) -> None:
-        """Wait until this member, as the leader of `term`, has added its address to the Services or has failed to."""
+        Once this call has returned or was cancelled, the bridge assumes that the pod may have the label.
+        """
         self.look_for_changes()
-        if self._period.own_term is not None and self._period.own_term.term == term:
-            await self._period.tried.wait()
+        period = self._period
+        if period.own_term is not None and period.own_term.term == term:
+            try:
+                await period.prepared.wait()
+            finally:
+                period.prepared.set()
 
     async def reconcile(self) -> Result:
         self.look_for_changes()
         period = self._period
+        self._slices.forget()
         try:
-            result = await (self._clean_up(period) if period.own_term is None else self._lead(period))
-        except KubeError:
-            self.has_failed = True
+            return await (self._clean_up(period) if period.own_term is None else self._lead(period))
+        except KubeInvalid as error:
+            period.rejection = str(error)
             raise
         finally:
-            period.tried.set()
-        self.has_failed = result.requeue
-        return result
+            period.prepared.set()
 
     def describe_failure(self, error: KubeError) -> str:
         problem = "cannot update the bridge, so Services that select the label may be empty while the leader changes"
@@ -134,80 +135,98 @@ class BridgeController(Reconciler):
                 f"{problem}. If an RBAC permission is missing, allow this pod's ServiceAccount to list Services and to "
                 "write the bridge's EndpointSlices (docs/rbac.md). To do without the bridge, set bridge.enabled=false"
             )
+        if isinstance(error, KubeInvalid):
+            return f"{problem}. If a raftq admission policy is outdated, apply deploy/manifests/admission.yaml again"
         return f"{problem} (will retry)"
 
     async def _lead(self, period: _Period) -> Result:
-        update = partial(self._slices.update, partial(self._decide, period))
-        try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(None) as self._reading:
-                    try:
-                        await self._read(period)
-                    finally:
-                        self._reading = None
-        except KubeError as error:
-            if not error.retry_after_s:
-                await update()  # write the term and remove stale addresses, even if the Services are unknown
-            raise
-        if not await update():
+        if not period.is_assigned:
+            await all_completed((self._list_services(), self._list_slices()))
+        if not await self._slices.update(partial(self._decide, period)):
             return Result(requeue=True)
-        if not self._slices.may_route_here:
-            return Result(requeue_after=REPAIR_S)
-        poll_s = min(max(FIRST_POLL_S, period.age_s / 2), REPAIR_S)
-        left_s = bridge_rules.UNLABELLED_S - period.age_s
-        return Result(requeue_after=min(poll_s, left_s) if left_s > 0 else poll_s)
+        period.is_assigned = True
+        self._is_watching_copies = self._concerns_copies(await self._slices.read())
+        return Result(requeue_after=self._poll_s(period) if self._is_watching_copies else REPAIR_S)
 
-    async def _read(self, period: _Period) -> None:
-        """Read what the leader's decision depends on. The removal of its address needs only the bridge's slices."""
-        pod = self._publishable_pod(period)
-        if is_old := loop_time() - period.listed_at >= RELIST_S:
-            self._slices.forget()
-        if pod is None or period.is_finished:
-            return
-        if is_old:
-            await all_completed((self._list_services(period, pod), self._list_slices()))
-        if pod.is_serving:
-            slices = await self._services.list_slices({each.service for each in period.endpoints})
-            period.caught_up |= bridge_rules.caught_up(slices, self._own.pod)
-            period.is_finished = all((each.service, each.address_type) in period.caught_up for each in period.endpoints)
-
-    async def _list_services(self, period: _Period, pod: WatchedPod) -> None:
-        period.endpoints = bridge_rules.own_endpoints(await self._services.list(), self._own, pod.ports)
-        period.listed_at = loop_time()
+    async def _list_services(self) -> None:
+        await self.services.list()
 
     async def _list_slices(self) -> None:
         await self._slices.read()
 
-    def _publishable_pod(self, period: _Period) -> WatchedPod | None:
-        pod = self._readiness.pod(self._own.pod.name)
-        return pod if pod is not None and bridge_rules.may_publish(pod, self._own.pod, period.age_s) else None
+    async def _clean_up(self, period: _Period) -> Result:
+        if period.age_s < bridge_rules.LIMIT_S:
+            self._is_watching_copies = False
+            return Result(requeue_after=bridge_rules.LIMIT_S - period.age_s)
+        self._returned_to = frozenset()
+        if not await self._slices.update(partial(self._decide, period)):
+            return Result(requeue=True)
+        copied = {pod.name for each in (await self._slices.read()).values() for pod in each.pods}
+        self._is_watching_copies = bool(copied - {period.leader})  # a leader looks after its own copy
+        if self._is_watching_copies:
+            return Result(requeue_after=self._poll_s(period))
+        return Result(requeue_after=bridge_rules.LIMIT_S if period.leader is None else None)
+
+    def _concerns_copies(self, slices: Slices) -> bool:
+        return bool(self._returned_to) or any(each.endpoints for each in slices.values())
+
+    def _poll_s(self, period: _Period) -> float:
+        """Return the seconds until the next poll. Kubernetes is most likely to act just after a change of a pod."""
+        quiet_s = loop_time() - max(period.began_at, self._pods_changed_at)
+        poll_s = min(max(FIRST_POLL_S, quiet_s / 2), LONGEST_POLL_S)
+        left_s = bridge_rules.LIMIT_S - period.age_s
+        return min(poll_s, left_s) if left_s > 0 else poll_s
 
     async def _decide(self, period: _Period, slices: Slices) -> list[RouteDecision]:
+        is_preparing = period.own_term is not None and not period.is_assigned
+        if is_preparing or self._concerns_copies(slices):
+            situation = await self._read_situation(period, slices)
+        else:
+            situation = self._situation(period)
         self.look_for_changes()
         if period is not self._period:
             return []  # the next reconciliation is already queued
         if period.own_term is None:
-            return list(bridge_rules.decide_removals(slices, partial(self._is_stale, period)))
-        endpoints = period.endpoints if self._publishable_pod(period) else ()
-        return list(
+            return list(bridge_rules.decide_removals(slices, situation))
+        self._returned_to = bridge_rules.track_returns(
+            self._returned_to, slices, self._own.pod, situation, label_may_move=period.prepared.is_set()
+        )
+        decisions = list(
             bridge_rules.decide_leader_writes(
-                self._statefulset, slices, self._own, period.own_term, endpoints, period.caught_up
+                self._pod_set.statefulset, slices, self._own, period.own_term, situation, self._returned_to
             )
         )
+        if not self._returned_to and all(map(_only_fences, decisions)):
+            period.prepared.set()
+        return decisions
 
-    async def _clean_up(self, period: _Period) -> Result:
-        is_due = not period.is_finished and period.age_s >= bridge_rules.CLEAN_UP_S
-        if is_due or self._slices.may_route_here:
-            self._slices.forget()
-            if not await self._slices.update(partial(self._decide, period)):
-                return Result(requeue=True)
-        if is_due and period.leader is not None:
-            period.is_finished = not any(each.pods for each in (await self._slices.read()).values())
-        return Result(
-            requeue_after=None
-            if period.is_finished
-            else bridge_rules.CLEAN_UP_S - period.age_s % bridge_rules.CLEAN_UP_S
+    async def _read_situation(self, period: _Period, slices: Slices) -> Situation:
+        services = await self.services.list(max_age_s=LONGEST_POLL_S)
+        names = {each.metadata.name for each in services[: bridge_rules.MAX_SERVICES]}
+        names |= {each.service for each in slices.values() if each.endpoints and each.service}
+        return self._situation(period, services, await self.services.list_slices(names))
+
+    def _situation(
+        self, period: _Period, services: Sequence[Service] = (), kubernetes_slices: Sequence[EndpointSlice] = ()
+    ) -> Situation:
+        return Situation(
+            services=services,
+            kubernetes_slices=kubernetes_slices,
+            find_pod=self._readiness.pod,
+            label_key=self._pod_set.label_key,
+            since_change_s=period.age_s,
+            silent=self._silent_leaders(),
         )
 
-    def _is_stale(self, period: _Period, published: PodReference) -> bool:
-        return bridge_rules.is_stale(published, self._readiness.pod(published.name), self._own.pod, period.age_s)
+    def _silent_leaders(self) -> set[MemberId]:
+        """Return the members whose last leadership ended in silence, and that have not answered this leader."""
+        reasons = {each.from_: each.reason for each in self._node.failovers() if each.from_ is not None}
+        silent = {name for name, reason in reasons.items() if reason == "silent" and name != self._own.pod.name}
+        return silent and silent - {each.name for each in self._node.members.statuses() if each.match_index}
+
+
+def _only_fences(decision: RouteDecision) -> bool:
+    """Return whether a decision leaves the addresses as they are, so that the label need not wait for it."""
+    return decision is None or (
+        isinstance(decision, WriteSlice) and decision.endpoints == (decision.on.endpoints or ())
+    )

@@ -1,29 +1,40 @@
 """Decides the writes of the bridge. The functions keep no state and read no clock.
 
 The old leader label is removed before the new one is set, so a Service that selects the label would be empty for a
-moment. kube-proxy and Ingress controllers can keep that state for seconds. A Service's endpoints are the union of all
-its EndpointSlices, however. A new leader therefore adds its address in a slice of its own before it moves the label,
-and the Service goes from the old leader, through both, to the new one.
+moment. kube-proxy and Ingress controllers can keep that state for seconds. A Service can have several EndpointSlices,
+however. Before it moves the label, a new leader therefore *copies* the former leader's endpoint from Kubernetes' slice
+into a slice of the bridge. It withdraws the copy once Kubernetes has published the new leader.
+
+kube-proxy routes to the union of all slices. Cilium 1.18 to 1.20 and Linkerd drop an address as soon as any one slice
+loses it, and ingress-nginx ignores the bridge. The bridge withdraws only addresses that have to go anyway, so none of
+these readers gets less than Kubernetes alone would give it.
 
 Rules:
 
- 1. *Shared slices.* All leaders use the same slice for a Service and IP family, and follow `slice_rules.py`.
-    A leader writes its term on every slice of the bridge, even on one that it leaves empty. A late write of an earlier
-    leader then has no effect.
- 2. *Only what the Service would publish.* The leader publishes its pod only while the pod is Ready and not terminating,
-    and either has the label or was elected less than `UNLABELLED_S` ago.
- 3. *Only until Kubernetes has caught up.* Once the Service's own slice has the pod, the leader empties the bridge's.
- 4. *A fixed pool.* RBAC can limit writes only to names that are known in advance, so the slices are numbered, and a
+ 1. *Shared slices.* All leaders use the same slice for a Service and IP family, and follow `slice_rules.py`. A leader
+    writes its term on every slice of the bridge, even on one that it leaves empty. A late write of an earlier leader,
+    or of a member that cleans up, then has no effect.
+ 2. *What is copied.* In its first `LIMIT_S`, a leader copies another agent's pod that Kubernetes publishes as ready, or
+    as terminating but serving. It does not copy a silent pod, which may be gone although it still counts as Ready.
+ 3. *What is never withdrawn.* A copy follows Kubernetes' slice for as long as that slice publishes the address. It also
+    stays while its pod has the label and qualifies for the Service, because Kubernetes is then about to publish it.
+ 4. *What is withdrawn.* Any other copy goes when Kubernetes has published another pod, when its own pod is silent or
+    no longer qualifies for the Service, and at the latest `LIMIT_S` after the change of leader.
+ 5. *A quick return.* A former leader that is elected again withdraws its own copy only before it takes the label.
+    Afterwards, a withdrawal that is still on its way could arrive after Kubernetes has published the pod. If the leader
+    has seen its address in the bridge that late, it therefore keeps a copy of it for as long as it has the label.
+ 6. *Other members only clean up,* from `LIMIT_S` after the last change of leader, by rules 3 and 4.
+ 7. *A fixed pool.* RBAC can limit writes only to names that are known in advance, so the slices are numbered, and a
     label assigns each to its Service. A new slice is unassigned, because its creation is not conditional. A slice is
     reassigned only while it is empty, because kube-proxy would keep its last address for the previous Service.
- 5. *Other members clean up.* A member that does not lead removes its own address at once. `CLEAN_UP_S` after the last
-    change of leader, it also removes that of any pod that is not both labelled and Ready.
 
-`tests/unit/controllers/routing/test_bridge_model.py` searches for counterexamples.
+Rule 5 needs the leader to read the bridge before Kubernetes publishes its pod. The label waits for that, but only for a
+limited time. `tests/unit/controllers/routing/test_bridge_model.py` searches for counterexamples.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Final, TypeAlias
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -31,18 +42,74 @@ from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
 from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import WatchedPod
-from raftq_k8s.controllers.routing.slice_rules import RouteDecision, Serving, Withholding, decide_route_write, withdraw
+from raftq_k8s.controllers.routing.services import selecting_services
+from raftq_k8s.controllers.routing.slice_rules import RouteDecision, Serving, Withholding, decide_route_write
 from raftq_k8s.controllers.routing.slices import Slices
-from raftq_k8s.handover.transfer_target import READY
-from raftq_k8s.kube.objects import ContainerPort, EndpointPort, EndpointSlice, PodReference, Service, ServicePort
+from raftq_k8s.kube.objects import Endpoint, EndpointPort, EndpointSlice, PodReference, Service
+from raftq_k8s.kube.slice_writes import WriteSlice
 
 MAX_SERVICES: Final = 16
 """Number of slices in the pool for each IP family. The chart's Role lists their names."""
-UNLABELLED_S: Final = 2.0
-CLEAN_UP_S: Final = 5.0
+LIMIT_S: Final = 5.0
+"""Seconds for which a copy may stand in for a new leader that Kubernetes has not published."""
 
 Target: TypeAlias = tuple[str | None, str]
 """The name of a Service, and an IP family."""
+
+
+class Copy(NamedTuple):
+    """An endpoint with the ports of its EndpointSlice."""
+
+    endpoint: Endpoint
+    ports: tuple[EndpointPort, ...]
+
+    def is_of(self, pod: PodReference) -> bool:
+        return self.endpoint.target_ref is not None and self.endpoint.target_ref.uid == pod.uid
+
+
+@dataclass(frozen=True, kw_only=True)
+class Situation:
+    """What a member knows besides the bridge's own slices."""
+
+    services: Sequence[Service]
+    """The Services that select the label, oldest first."""
+    kubernetes_slices: Sequence[EndpointSlice]
+    """Kubernetes' own slices of these Services, and of any other Service that has a copy."""
+    find_pod: Callable[[str], WatchedPod | None]
+    label_key: str
+    since_change_s: float
+    """Seconds since the last change of leader."""
+    silent: Collection[str] = ()
+    """The former leaders that stopped responding, and have not answered this leader."""
+
+    def published(self, target: Target) -> list[Copy]:
+        """Return the endpoints to which Kubernetes' own slices route new connections."""
+        return [
+            Copy(endpoint, each.ports or ())
+            for each in self.kubernetes_slices
+            if target_of(each) == target
+            for endpoint in each.endpoints or ()
+            if endpoint.conditions.ready is not False or endpoint.conditions.serving
+        ]
+
+    def qualifying_pod(self, copy: Copy, target: Target) -> WatchedPod | None:
+        """Return the pod of an endpoint if it is an agent's pod that the Service would publish with the label."""
+        reference = copy.endpoint.target_ref
+        pod = reference and self.find_pod(reference.name)
+        if not reference or not pod or not pod.metadata.ours or pod.metadata.uid != reference.uid:
+            return None
+        named = (each for each in self.services if each.metadata.name == target[0])
+        selecting = selecting_services(named, pod.labels, self.label_key)
+        return pod if any(pod.health.ready or each.spec.publish_not_ready_addresses for each in selecting) else None
+
+    def may_stand_in(self, copy: Copy, target: Target) -> bool:
+        """Return whether an endpoint may get the traffic until Kubernetes has published the new leader."""
+        pod = self.qualifying_pod(copy, target)
+        return pod is not None and pod.metadata.name not in self.silent and self.since_change_s < LIMIT_S
+
+
+def target_of(found: EndpointSlice) -> Target:
+    return found.service, found.address_type
 
 
 def slice_names(statefulset: str, address_type: str) -> list[str]:
@@ -50,40 +117,50 @@ def slice_names(statefulset: str, address_type: str) -> list[str]:
     return [f"{object_names.bridge(statefulset)}-{slot}-{address_type.lower()}" for slot in range(MAX_SERVICES)]
 
 
-def may_publish(pod: WatchedPod, own: PodReference, leader_for_s: float) -> bool:
-    """Return whether a leader may have its address in the bridge (rule 2). `pod` is the pod with the leader's name."""
-    is_own = pod.metadata.ours and pod.metadata.uid == own.uid
-    return is_own and pod.health == READY and (pod.metadata.role == LEADER or leader_for_s < UNLABELLED_S)
+def protected_copy(found: EndpointSlice, situation: Situation) -> Copy | None:
+    """Return what a slice of the bridge must contain because its address must not be withdrawn (rule 3)."""
+    target = target_of(found)
+    for endpoint in found.endpoints or ():
+        for published in situation.published(target):
+            if published.endpoint.addresses == endpoint.addresses:
+                return published
+        copy = Copy(endpoint, found.ports or ())
+        if (pod := situation.qualifying_pod(copy, target)) is not None and pod.metadata.role == LEADER:
+            return copy
+    return None
 
 
-def own_endpoints(services: Sequence[Service], own: OwnRoute, ports: Sequence[ContainerPort]) -> list[OwnEndpoint]:
-    """Return what Kubernetes would publish for a pod with these `ports` in the first `MAX_SERVICES` of `services`."""
-    return [
-        replace(each, service=service.metadata.name, ports=tuple(_target_ports(service.spec.ports or (), ports)))
-        for service in services[:MAX_SERVICES]
-        for each in own.endpoints
-        if each.address_type in (service.spec.ip_families or ())
-    ]
+def wanted_copy(
+    found: EndpointSlice, target: Target, own: PodReference, situation: Situation, returned_to: Collection[Target]
+) -> Copy | None:
+    """Return what the leader wants in the slice `found` for `target`, or `None` to leave it empty (rules 2 to 5)."""
+    if (protected := protected_copy(found, situation)) is not None:
+        return protected
+    published = situation.published(target)
+    if own_copy := next((each for each in published if each.is_of(own)), None):
+        return own_copy if target in returned_to else None
+    candidates = published or [Copy(each, found.ports or ()) for each in found.endpoints or ()]
+    return next((each for each in candidates if situation.may_stand_in(each, target)), None)
 
 
-def _target_ports(service_ports: Iterable[ServicePort], ports: Sequence[ContainerPort]) -> Iterator[EndpointPort]:
-    """Yield the pod's port for each port of a Service. Like Kubernetes, skip a name that no container has."""
-    for each in service_ports:
-        named = (
-            port.container_port for port in ports if (port.name, port.protocol) == (each.target_port, each.protocol)
-        )
-        if number := each.target_port if isinstance(each.target_port, int) else next(named, None):
-            yield EndpointPort(each.name, number, each.protocol)
+def track_returns(
+    returned_to: frozenset[Target], observed: Slices, own: PodReference, situation: Situation, *, label_may_move: bool
+) -> frozenset[Target]:
+    """Update the targets for which the leader must keep a copy of its own address (rule 5).
 
-
-def caught_up(kubernetes_slices: Iterable[EndpointSlice], own: PodReference) -> set[Target]:
-    """Return the Services and IP families for which Kubernetes has published the pod `own` as ready (rule 3)."""
-    return {
-        (each.service, each.address_type)
-        for each in kubernetes_slices
-        for endpoint in each.endpoints or ()
-        if endpoint.target_ref and endpoint.target_ref.uid == own.uid and endpoint.conditions.ready is not False
-    }
+    A target is forgotten if the address is seen to be gone while Kubernetes cannot have published it yet, or if the
+    Service no longer selects the label.
+    """
+    pod = situation.find_pod(own.name)
+    may_have_label = label_may_move or pod is None or pod.metadata.role == LEADER
+    selecting = {each.metadata.name for each in situation.services}
+    remembered = (
+        target
+        for target in returned_to
+        if target[0] in selecting and (may_have_label or any(each.is_of(own) for each in situation.published(target)))
+    )
+    seen = (target_of(each) for each in observed.values() if any(pod.uid == own.uid for pod in each.pods))
+    return frozenset((*remembered, *seen))
 
 
 def decide_leader_writes(
@@ -91,44 +168,51 @@ def decide_leader_writes(
     observed: Slices,
     own: OwnRoute,
     leader: LeaderAnnotations,
-    endpoints: Sequence[OwnEndpoint],
-    done: Collection[Target],
+    situation: Situation,
+    returned_to: Collection[Target] = (),
 ) -> Iterator[RouteDecision]:
     """Yield the leader's next decision for each slice that exists or is needed.
 
-    `endpoints` is the result of `own_endpoints`, or empty if the leader may not publish its pod. `done` is the result
-    of `caught_up`. The slices of `own` are unassigned: their label names a Service that does not exist.
+    The slices of `own` are unassigned: their label names a Service that does not exist. `returned_to` is the result of
+    `track_returns`.
     """
     for unassigned in own.endpoints:
         family = unassigned.address_type
-        waiting: dict[str | None, OwnEndpoint] = {
-            each.service: each for each in endpoints if each.address_type == family
-        }
+        covered = (each for each in situation.services[:MAX_SERVICES] if family in (each.spec.ip_families or ()))
         names = slice_names(statefulset, family)
-        assigned = {name: waiting.pop(observed[name].service, None) for name in names if name in observed}
-        for name in sorted(names, key=lambda name: name not in observed):
-            found, endpoint = observed.get(name), assigned.get(name)
-            if endpoint is None and waiting:
-                newcomer = waiting.pop(next(iter(waiting)))
-                if found is None:
-                    yield decide_route_write(None, replace(unassigned, slice_name=name), Withholding(leader))
-                elif not found.endpoints:
-                    endpoint = newcomer
-            if endpoint is not None:
-                role = Withholding(leader) if (endpoint.service, family) in done else Serving(leader)
-                yield decide_route_write(found, endpoint, role)
-            elif found is not None:
-                unchanged = replace(unassigned, service=found.service or own.service, ports=found.ports or ())
-                yield decide_route_write(found, unchanged, Withholding(leader))
+        for name, service in _assign(names, observed, [each.metadata.name for each in covered]).items():
+            if (found := observed.get(name)) is None:
+                yield decide_route_write(None, replace(unassigned, slice_name=name), Withholding(leader))
+            elif service is not None:
+                copy = wanted_copy(found, (service, family), own.pod, situation, returned_to)
+                yield _write(found, replace(unassigned, service=service), copy, leader)
+            elif protected_copy(found, situation) is None:  # otherwise, an admission policy may reject any write
+                yield _write(found, replace(unassigned, service=found.service or own.service), None, leader)
 
 
-def is_stale(published: PodReference, pod: WatchedPod | None, own: PodReference, since_change_s: float) -> bool:
-    """Return whether a member that does not lead should remove an address (rule 5). `pod` has the published name."""
-    is_serving = pod is not None and pod.metadata.uid == published.uid and pod.is_serving
-    return published.name == own.name or (since_change_s >= CLEAN_UP_S and not is_serving)
+def _assign(names: Sequence[str], observed: Slices, services: Sequence[str]) -> dict[str, str | None]:
+    """Return the Service of each slice that exists or must be created, or `None` if it has none yet (rule 7)."""
+    waiting = list(services)
+    assigned: dict[str, str | None] = {name: None for name in names if name in observed}
+    for name in assigned:
+        if (service := observed[name].service) in waiting:
+            waiting.remove(service)
+            assigned[name] = service
+    free = [name for name in assigned if assigned[name] is None and not observed[name].endpoints]
+    assigned |= zip(free, waiting, strict=False)
+    missing = [name for name in names if name not in observed]
+    shortage = max(0, len(waiting) - len(free))
+    return assigned | dict.fromkeys(missing[:shortage])
 
 
-def decide_removals(observed: Slices, must_go: Callable[[PodReference], bool]) -> Iterator[RouteDecision]:
-    """Yield the writes with which a member that does not lead removes the addresses of stale pods (rule 5)."""
+def _write(found: EndpointSlice, slot: OwnEndpoint, copy: Copy | None, leader: LeaderAnnotations) -> RouteDecision:
+    if copy is None:  # a change of the ports would make kube-proxy sync, and so delay its next sync
+        return decide_route_write(found, replace(slot, ports=found.ports or ()), Withholding(leader))
+    return decide_route_write(found, replace(slot, endpoint=copy.endpoint, ports=copy.ports), Serving(leader))
+
+
+def decide_removals(observed: Slices, situation: Situation) -> Iterator[WriteSlice]:
+    """Yield the writes with which a member that does not lead withdraws the copies that were left behind (rule 6)."""
     for found in observed.values():
-        yield withdraw(found, frozenset(pod.uid for pod in found.pods if must_go(pod)))
+        if found.endpoints and situation.since_change_s >= LIMIT_S and protected_copy(found, situation) is None:
+            yield WriteSlice(found, ())

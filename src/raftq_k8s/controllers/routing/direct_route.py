@@ -185,7 +185,7 @@ class DirectRouteController(Reconciler):
                     "to this pod's ServiceAccount. To route by label only, set directRoute.enabled=false"
                 )
             case KubeInvalid():
-                return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
+                return "the Kubernetes API rejected an update of the direct route (routing by label is not affected)"
             case _:
                 return "cannot check or update the direct route, because a Kubernetes API request failed (will retry)"
 

@@ -1,14 +1,17 @@
-"""Creates a Kubernetes Event and verifies the Services' endpoints each time that a new leader has labelled its pod.
+"""Helps Kubernetes to publish a new leader without delay, and creates an Event about the election.
 
-The verification works around a race in the EndpointSlice controller of Kubernetes, which reads its own last write from
-a cache. If it sees the new label before the cache shows the removal of the previous leader, it backs off. The back-off
-starts at one second and can grow to minutes, but a further label change cuts it short. The leader therefore removes and
-reapplies its label if the endpoints are wrong, and again whenever they have changed but are still wrong. No pod has the
-label for a moment when it does so, which empties all these Services again. The leader therefore first waits long enough
-for a controller that is merely slow, and skips the verification if the bridge keeps its address in the Services.
+The EndpointSlice controller of Kubernetes reads its own last write from a cache. If it sees the new label before that
+cache shows the removal of the previous leader, it backs off. The back-off starts at one second and can grow to minutes,
+but a further label change cuts it short. The leader takes two measures:
+
+ 1. Between the two writes that move the label, it waits a moment for Kubernetes to remove the previous leader.
+ 2. If the endpoints are still wrong some seconds later, it removes and reapplies its label, and again whenever they
+    have changed but are still wrong. No pod has the label for a moment when it does so, which empties all these
+    Services again. The leader therefore first waits long enough for a controller that is merely slow.
 """
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
@@ -34,6 +37,8 @@ _MAX_CHECKS: Final = 40
 The checks span about 2 minutes, because Kubernetes may need over a minute to resume updating endpoints after an API
 outage.
 """
+_REMOVAL_POLL_S: Final = 0.01
+_SERVICES_MAX_AGE_S: Final = 2.0
 
 
 class EndpointCheck:
@@ -64,6 +69,16 @@ class EndpointCheck:
         self._write_label_again = write_label_again
         self._loop = ControlLoop(log)
         self._labelled: asyncio.Queue[tuple[Term, Uid]] = asyncio.Queue()
+
+    async def wait_for_removal(self, timeout_s: float) -> None:
+        """Wait until Kubernetes has removed the agents' pods from the Services that select the label.
+
+        Give up after `timeout_s` seconds, or if a request fails.
+        """
+        with contextlib.suppress(TimeoutError, KubeError):
+            async with asyncio.timeout(timeout_s):
+                while any((await self._routed_pods()).values()):  # noqa: ASYNC110 (the Role does not allow a watch)
+                    await asyncio.sleep(_REMOVAL_POLL_S)
 
     def labelled(self, term: Term, uid: Uid) -> None:
         """Notify `run` that this agent's pod has received the leader label in `term`. `uid` is the pod's uid."""
@@ -127,7 +142,7 @@ class EndpointCheck:
     async def _routed_pods(self) -> dict[str | None, set[Uid]]:
         """Return the agents' pods that Kubernetes has published for each Service that selects the label."""
         try:
-            names = [each.metadata.name for each in await self._services.list()]
+            names = [each.metadata.name for each in await self._services.list(_SERVICES_MAX_AGE_S)]
         except KubeRejected:  # a Role that was written for version 0.4.0 or earlier does not allow this
             names = [object_names.leader_service(self._statefulset)]
         routed: dict[str | None, set[Uid]] = {}

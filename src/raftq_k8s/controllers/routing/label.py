@@ -6,8 +6,9 @@ already correct. Errors of the Kubernetes API never reach the caller. The agent 
 (`clear_own_label`) and at shutdown (`release`), both times with a timeout. `endpoint_check.py` contains the steps that
 follow once the label is set.
 
-Two parts postpone writes, which the protocol allows at any time. A new leader first gives the bridge a moment to add
-its address to the Services (`bridge.py`), and a former leader may hold its label until it has a successor (`hold.py`).
+Three parts postpone writes, which the protocol allows at any time. A new leader gives the bridge a moment to copy the
+former leader's endpoints (`bridge.py`), and Kubernetes a moment to notice the fence (`endpoint_check.py`). A former
+leader may hold its label until it has a successor (`hold.py`).
 """
 
 import asyncio
@@ -67,8 +68,10 @@ class LabelTimings(RetryDelays, frozen=True):
     """
     bridge: float = 0.2
     """Maximum seconds that a new leader waits for the bridge before it moves the label."""
+    removal: float = 0.2
+    """Maximum seconds that a new leader waits for Kubernetes to remove the former leader from the Services."""
     endpoints: float = 3.0
-    """Seconds that a new leader without a bridge waits before each check of the Services' endpoints.
+    """Seconds that a new leader waits before each check of the Services' endpoints.
 
     Kubernetes usually updates them within 50 ms, but a busy or backing-off controller needs one or two seconds.
     """
@@ -98,15 +101,20 @@ class _Outcome(Enum):
 
 def setup(context: Context) -> None:
     settings, manager = context.settings, context.manager
+    bridge = manager.find(BridgeController)
+    if bridge is None:
+        services = LabelServices(context.client, manager.get(PodReadiness), settings.pods, settings.member)
+    else:
+        services = bridge.services
     controller = LabelController(
         context.client,
         context.node,
         manager.get(PodController),
         settings.member,
         settings.pod_uid,
-        services=LabelServices(context.client, manager.get(PodReadiness), settings.pods, settings.member),
+        services=services,
         hold=manager.get(LabelHold),
-        bridge=manager.find(BridgeController),
+        bridge=bridge,
         application=context.application,
     )
     context.transfers.subscribe(lambda target: controller.leave_label_to_successor())
@@ -324,14 +332,21 @@ class LabelController(Reconciler):
             if not decision.writes or self._holds_label():
                 return _Outcome.SETTLED
             await self._wait_for_bridge(role)
+            unlabels_predecessor = any(map(self._unlabels_another_pod, decision.writes))
             await self._send(decision.writes, role)
+            if unlabels_predecessor and self.labelled_leaders == 0:
+                await self._endpoint_check.wait_for_removal(self._timings.removal)
         return _Outcome.CONTENDED
+
+    def _unlabels_another_pod(self, write: label_rules.LabelWrite) -> bool:
+        pod = self.state.pods.get(write.name)
+        return write.name != self._member and isinstance(pod, ObservedPod) and pod.role == LEADER
 
     async def _wait_for_bridge(self, role: Leading | NotLeading) -> None:
         if self._bridge is not None and self._elected_at is not None and isinstance(role, Leading):
             try:
                 async with asyncio.timeout_at(self._elected_at + self._timings.bridge):
-                    await self._bridge.wait_until_tried(role.term)
+                    await self._bridge.wait_until_prepared(role.term)
             except TimeoutError:
                 self._loop.report("moving the leader label without waiting longer for the bridge", source="bridge")
             else:
@@ -469,7 +484,7 @@ class LabelController(Reconciler):
 
     def _needs_endpoint_check(self, term: Term) -> bool:
         role = self._current_role()
-        return isinstance(role, Leading) and role.term == term and (self._bridge is None or self._bridge.has_failed)
+        return isinstance(role, Leading) and role.term == term
 
     async def _write_label_again(self) -> bool:
         """Remove this pod's leader label. If this member is still the leader, set the label again.

@@ -1,5 +1,6 @@
 """Finds the Services that select the leader label of the agents' pods, and the endpoints that Kubernetes gave them."""
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from raftq_k8s.controllers.pod_model import LEADER, PodSet
@@ -9,6 +10,7 @@ from raftq_k8s.kube.objects import EndpointSlice, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, of_services
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.control_loop import loop_time
 
 
 def selecting_services(services: Iterable[Service], pod_labels: Mapping[str, str], label_key: str) -> list[Service]:
@@ -30,11 +32,21 @@ class LabelServices:
         self._readiness = readiness
         self._label_key = pod_set.label_key
         self._member = member
+        self._listed: Sequence[Service] = ()
+        self._listed_at = -math.inf
 
-    async def list(self) -> Sequence[Service]:
-        """Return the Services that select this pod while it leads, oldest first. Raises `KubeError`."""
-        services, pod = await self._client.list(SERVICES), self._readiness.pod(self._member)
-        return () if pod is None else selecting_services(services, pod.labels, self._label_key)
+    async def list(self, max_age_s: float = 0.0) -> Sequence[Service]:
+        """Return the Services that select this pod while it leads, oldest first. Raises `KubeError`.
+
+        The result of an earlier call is reused if it is less than `max_age_s` seconds old.
+        """
+        if loop_time() - self._listed_at >= max_age_s:
+            services, pod = await self._client.list(SERVICES), self._readiness.pod(self._member)
+            if pod is None:
+                return ()
+            self._listed = selecting_services(services, pod.labels, self._label_key)
+            self._listed_at = loop_time()
+        return self._listed
 
     async def list_slices(self, services: Collection[str]) -> Sequence[EndpointSlice]:
         """Return the EndpointSlices of these Services, except those that agents write. Raises `KubeError`."""

@@ -155,6 +155,14 @@ def test_routes_are_compared_with_the_holder_of_the_label():
     assert [(each.state, "raftq-1" in each.found) for each in found] == [(Severity.ERROR, True), (Severity.OK, True)]
 
 
+def test_rejected_write_to_the_bridge_is_a_warning_that_quotes_the_api():
+    rejection = "ValidatingAdmissionPolicy 'raftq-endpointslices' denied request"
+    (found,) = check_routing(cluster(label=LabelReport(bridge=True, bridge_rejection=rejection)), None)
+    assert (found.state, found.check) == (Severity.WARNING, "bridge")
+    assert rejection in found.found
+    assert "deploy/manifests/admission.yaml" in found.advice
+
+
 @pytest.mark.parametrize(("count", "bridge", "named"), [(0, True, []), (1, True, ["a-newest"]), (1, False, [])])
 async def test_newest_service_beyond_the_pool_of_the_bridge_is_a_warning(count, bridge, named):
     older = [service(f"web-{number}") for number in range(MAX_SERVICES - 1 + count)]

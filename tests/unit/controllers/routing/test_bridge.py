@@ -2,23 +2,27 @@
 
 import asyncio
 from itertools import groupby
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.controllers.routing import bridge, bridge_rules
-from raftq_k8s.kube.errors import KubeUnreachable
+from raftq_k8s.node.status import Failover
 from tests.support.kube.fake_leadership import FakeApplication
 from tests.support.kube.logged import logged
 from tests.support.kube.routing_members import DIRECT, published
 
 SLICE = "raftq-bridge-0-ipv4"
+FORMER = {"10.0.0.0"}
 
 
 @pytest.fixture(autouse=True)
 def web(api, monkeypatch):
-    monkeypatch.setattr(bridge_rules, "UNLABELLED_S", 600.0)
-    api.create_service("web", ports=[{"name": "plain", "port": 80, "targetPort": "web"}])
+    monkeypatch.setattr(bridge_rules, "LIMIT_S", 600.0)
+    monkeypatch.setattr(bridge, "FIRST_POLL_S", 0.01)
+    monkeypatch.setattr(bridge, "LONGEST_POLL_S", 0.02)
+    api.create_service("web")
 
 
 def set_timings(member, **timings):
@@ -27,139 +31,195 @@ def set_timings(member, **timings):
     label._endpoint_check._interval_s = label._timings.endpoints
 
 
-async def bridging_leader(api, members, ordinal=0):
+async def patient(members, ordinal):
+    """Return a member whose label waits for the bridge, but neither waits for Kubernetes nor is reapplied."""
     member = await members(ordinal)
-    await member.take_the_label(5)
-    await api.until(lambda: published(api, "web") == {f"10.0.0.{ordinal}"})
+    set_timings(member, bridge=600, removal=0, endpoints=600)
     return member
 
 
-async def test_address_is_in_every_service_before_the_old_label_goes_and_until_kubernetes_has_it(api, members):
-    old, new = await bridging_leader(api, members), await members(1)
-    set_timings(new, bridge=600)
-    api.create_service("later", ipFamilies=["IPv6", "IPv4"])
-    at_label_writes = []
+async def published_leader(api, members):
+    """Return raftq-0, which leads in term 5 and is in Kubernetes' slice."""
+    member = await patient(members, 0)
+    await member.take_the_label(5)
+    api.publish("web", "raftq-0")
+    await api.until(lambda: not member.operator.direct_route.pending and term_of_bridge(api) == "5")
+    return member
+
+
+async def in_the_gap(api, members):
+    """Return the former leader raftq-0 and the new leader raftq-1, while only the bridge has an endpoint."""
+    former, leader = await published_leader(api, members), await patient(members, 1)
+    await leader.take_the_label(6)
+    await former.node.follow(6, "raftq-1")
+    api.publish("web")
+    await reconciled(api, leader)
+    assert published(api, "web") == FORMER
+    return former, leader
+
+
+async def reconciled(api, member):
+    """Wait until the member's bridge has acted on the current state."""
+    for _ in range(2):
+        runs = member.operator.bridge.metrics.count
+        member.operator.bridge.enqueue()
+        await api.until(lambda runs=runs: member.operator.bridge.metrics.count > runs)
+
+
+def term_of_bridge(api):
+    return api.slices.get(SLICE, {}).get("metadata", {}).get("annotations", {}).get("raftq.io/term")
+
+
+def at_label_writes(api, read):
+    """Return a list to which the result of `read` is added before each later write to a pod."""
+    found = []
 
     def record(request, body):
         if request.method == "PATCH" and "/pods/" in request.path:
-            at_label_writes.append((published(api, "web"), published(api, "later")))
+            found.append(read())
 
     api.before = record
-    await new.take_the_label(6)
-    assert at_label_writes[0] == at_label_writes[-1] == ({"10.0.0.1"}, {"10.0.0.1", "fd00::1"})
-    assert api.slices[SLICE]["ports"] == [{"name": "plain", "port": 8080, "protocol": "TCP"}]
-    await old.node.follow(6, "raftq-1")
+    return found
 
-    api.publish("later", "raftq-1")  # only IPv4
-    await api.until(lambda: published(api, "later") == {"fd00::1"})
-    assert published(api, "web") == {"10.0.0.1"}
+
+async def test_former_leader_is_in_every_service_before_its_label_goes_and_until_kubernetes_has_the_new_one(
+    api, members
+):
+    former, leader = await published_leader(api, members), await patient(members, 1)
+    api.create_service("later")
+    api.publish("later", "raftq-0")
+    seen = at_label_writes(api, lambda: (published(api, "web"), published(api, "later")))
+    await leader.take_the_label(6)
+    assert seen[0] == seen[-1] == (FORMER, FORMER)
+    assert api.slices[SLICE]["metadata"]["ownerReferences"][0]["name"] == "raftq-1"
+    await former.node.follow(6, "raftq-1")
+
+    api.publish("web")
+    api.publish("later", "raftq-1")
+    await api.until(lambda: not published(api, "later"))
+    assert published(api, "web") == FORMER
     api.publish("web", "raftq-1")
     await api.until(lambda: not published(api, "web"))
-    assert api.slices[SLICE]["metadata"]["annotations"]["raftq.io/term"] == "6"
+    assert term_of_bridge(api) == "6"
 
 
-@pytest.mark.parametrize("event", ["unready", "deleted", "deposed"])
-async def test_leader_withdraws_its_address_even_if_it_cannot_list_the_services(api, members, monkeypatch, event):
-    member = await bridging_leader(api, members)
-    monkeypatch.setattr(bridge, "RELIST_S", 0.0)
-    monkeypatch.setattr(bridge_rules, "CLEAN_UP_S", 600.0)
-    api.refuse = lambda request: 500 if request.path.endswith("services") else None
+async def test_label_waits_until_kubernetes_has_removed_the_former_leader(api, members):
+    """Otherwise, the EndpointSlice controller often finds its cache outdated, and backs off for a second."""
+    await published_leader(api, members)
+    leader = await patient(members, 1)
+    set_timings(leader, removal=600)
+    await leader.lead(6)
+    await api.until(lambda: not api.labelled())
+    requests = len(api.requests)
+    await api.until(lambda: len(api.requests) > requests + 20)
+    assert not api.labelled()
+    api.publish("web")
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+
+
+@pytest.mark.parametrize(("match_index", "copied"), [(0, set()), (7, FORMER)])
+async def test_silent_former_leader_is_copied_only_if_it_has_answered_since(api, members, match_index, copied):
+    await published_leader(api, members)
+    leader = await patient(members, 1)
+    leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, "silent", 900.0),)
+    leader.node.members = SimpleNamespace(statuses=lambda: [SimpleNamespace(name="raftq-0", match_index=match_index)])
+    await leader.take_the_label(6)
+    await reconciled(api, leader)
+    assert (published(api, "web"), term_of_bridge(api)) == (copied, "6")
+
+
+@pytest.mark.parametrize("event", ["unready", "other selector", "time limit"])
+async def test_copy_goes_without_a_successor(api, members, monkeypatch, event):
+    await in_the_gap(api, members)
     if event == "unready":
         api.set_ready("raftq-0", False)
-    elif event == "deleted":
-        api.condemn("raftq-0")
+    elif event == "other selector":
+        api.services["web"]["spec"]["selector"] = {"app": "other"}
     else:
-        await member.node.follow(6, "raftq-1")
+        monkeypatch.setattr(bridge_rules, "LIMIT_S", 0.0)
     await api.until(lambda: not published(api, "web"))
 
 
-@pytest.mark.parametrize("obstacle", ["slow read", "Retry-After"])
-async def test_withdrawal_waits_for_nothing(api, members, monkeypatch, obstacle):
-    member = await bridging_leader(api, members)
-    is_reached = asyncio.Event()
-
-    async def list_slices(_):
-        is_reached.set()
-        if obstacle == "slow read":
-            await asyncio.Event().wait()
-        error = KubeUnreachable("busy")
-        error.retry_after_s = 3600.0
-        raise error
-
-    monkeypatch.setattr(member.operator.bridge._services, "list_slices", list_slices)
-    await api.until(is_reached.is_set)
-    api.set_ready("raftq-0", False)
-    await api.until(lambda: not published(api, "web"))
+async def test_copy_outlasts_the_limit_while_kubernetes_publishes_the_former_leader(api, members, monkeypatch):
+    await published_leader(api, members)
+    leader = await patient(members, 1)
+    await leader.take_the_label(6)
+    monkeypatch.setattr(bridge_rules, "LIMIT_S", 0.0)
+    await reconciled(api, leader)
+    assert published(api, "web") == FORMER
 
 
-async def test_leader_that_cannot_list_the_services_still_removes_its_predecessor(api, members):
-    await bridging_leader(api, members)
-    api.refuse = lambda request: 500 if request.path.endswith("services") else None
-    await (await members(1)).lead(6)
-    await api.until(lambda: api.slices[SLICE]["metadata"]["annotations"]["raftq.io/term"] == "6")
-    assert not published(api, "web")
-
-
-async def test_settled_leader_looks_only_at_the_interval_of_repairs(api, members):
-    """Its address in the direct route is not mistaken for one in the bridge."""
-    member = await bridging_leader(api, members)
+async def test_returning_leader_replaces_its_own_copy_before_it_takes_the_label(api, members):
+    former, leader = await in_the_gap(api, members)
+    await leader.node.follow(7, "raftq-0")
+    await reconciled(api, leader)
+    api.publish("web", "raftq-1")
+    seen = at_label_writes(api, lambda: published(api, "web"))
+    await former.take_the_label(7)
+    assert seen[0] == {"10.0.0.1"}
     api.publish("web", "raftq-0")
-    await api.until(lambda: not published(api, "web") and published(api, DIRECT))
-    member.operator.bridge._slices.forget()
+    await api.until(lambda: not published(api, "web"))
+
+
+async def test_leader_whose_copy_is_left_when_it_takes_the_label_keeps_and_restores_it(api, members, monkeypatch):
+    former, leader = await in_the_gap(api, members)
+    await leader.node.follow(7, "raftq-0")
+    await former.take_the_label(7)
+    api.publish("web", "raftq-0")
+    monkeypatch.setattr(bridge_rules, "LIMIT_S", 0.0)
+    await reconciled(api, leader)
+    await reconciled(api, former)
+    assert published(api, "web") == FORMER
+    api.slices[SLICE]["endpoints"] = []
+    await api.until(lambda: published(api, "web") == FORMER)
+
+
+async def test_settled_leader_reads_only_its_own_slices_at_the_interval_of_repairs(api, members):
+    """Its address in the direct route is not mistaken for one in the bridge."""
+    member = await published_leader(api, members)
+    await reconciled(api, member)
+    api.refuse = lambda request: 500 if request.path.endswith("services") else None
+    assert published(api, DIRECT)
     assert (await member.operator.bridge.reconcile()).requeue_after == bridge.REPAIR_S
 
 
-async def test_leader_that_cannot_label_its_pod_withdraws_its_address(api, members, monkeypatch):
-    api.refuse = lambda request: 403 if request.method == "PATCH" and "/pods/" in request.path else None
-    await (await members(0)).lead(5)
-    await api.until(lambda: published(api, "web"))
-    monkeypatch.setattr(bridge_rules, "UNLABELLED_S", 0.1)
-    await api.until(lambda: not published(api, "web"))
-
-
-async def test_follower_removes_the_address_of_a_dead_leader_once_its_pod_is_unready(api, members, monkeypatch):
-    monkeypatch.setattr(bridge_rules, "CLEAN_UP_S", 0.02)
-    dead = await bridging_leader(api, members)
+async def test_follower_withdraws_the_copy_of_a_dead_leader_after_the_limit(api, members, monkeypatch):
+    former, dead = await in_the_gap(api, members)
     dead.operator.manager.remove(dead.operator.bridge)
-    follower = await members(1)
-    await api.until(lambda: follower.operator.bridge.metrics.count > 3)
-    assert published(api, "web")
-    api.set_ready("raftq-0", False)
-    await api.until(lambda: not published(api, "web"))
+    await reconciled(api, former)
+    assert published(api, "web") == FORMER
+    monkeypatch.setattr(bridge_rules, "LIMIT_S", 0.01)
+    await reconciled(api, former)
+    assert not published(api, "web")
 
 
 async def test_label_does_not_wait_for_a_bridge_that_hangs(api, members, monkeypatch):
-    monkeypatch.setattr(bridge.BridgeController, "_read", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr(bridge.BridgeController, "_list_slices", lambda *_: asyncio.Event().wait())
     await (await members(0)).take_the_label(5)
 
 
-@pytest.mark.parametrize("status", [None, 403, 500])
-async def test_label_is_reapplied_only_if_the_bridge_fails(api, members, caplog, status):
+async def test_label_is_reapplied_if_kubernetes_keeps_the_former_leader(api, members):
     api.publish("web", "raftq-1")
-    api.refuse = lambda request: status if "-bridge-" in request.path else None
     member = await members(0)
-    set_timings(member, bridge=600, endpoints=0.001)
+    set_timings(member, endpoints=0.001)
     await member.take_the_label(5)
+    await api.until(lambda: [each for each, _ in groupby(api.history)].count(frozenset({"raftq-0"})) == 2)
 
-    def times_labelled():
-        return [each for each, _ in groupby(api.history)].count(frozenset({"raftq-0"}))
 
-    if status is None:
-        polls = member.operator.bridge.metrics.count
-        await api.until(lambda: member.operator.bridge.metrics.count > polls + 2)
-        assert times_labelled() == 1
-    else:
-        await api.until(lambda: times_labelled() == 2)
-        (warning,) = logged(caplog, "controllers.routing.bridge")
-        assert ("bridge.enabled" in warning) is (status == 403)
+@pytest.mark.parametrize(("status", "remedy"), [(403, "bridge.enabled"), (422, "admission.yaml"), (500, "retry")])
+async def test_label_moves_although_the_bridge_fails(api, members, caplog, status, remedy):
+    api.refuse = lambda request: status if "-bridge-" in request.path else None
+    member = await patient(members, 0)
+    await member.take_the_label(5)
+    await reconciled(api, member)
+    (warning,) = logged(caplog, "controllers.routing.bridge")
+    assert remedy in warning
+    assert (member.operator.bridge.rejection is not None) is (status == 422)
 
 
 async def test_settled_leader_writes_only_to_empty_a_slice_that_somebody_has_filled(api, members, monkeypatch):
     monkeypatch.setattr(bridge, "REPAIR_S", 0.01)
-    monkeypatch.setattr(bridge, "RELIST_S", 0.005)
-    member = await bridging_leader(api, members)
-    api.publish("web", "raftq-0")
-    await api.until(lambda: not published(api, "web") and not member.operator.direct_route.pending)
+    member = await published_leader(api, members)
     written, checks = len(api.patches), member.operator.bridge.metrics.count
     await api.until(lambda: member.operator.bridge.metrics.count > checks + 5)
     assert len(api.patches) == written
@@ -168,12 +228,12 @@ async def test_settled_leader_writes_only_to_empty_a_slice_that_somebody_has_fil
 
 
 async def test_leader_steps_down_for_a_higher_term_on_the_bridge(api, members):
-    await bridging_leader(api, members)
+    await published_leader(api, members)
     api.slices[SLICE]["metadata"]["annotations"]["raftq.io/term"] = "9"
     late = await members(1)
     await late.lead(6)
     await api.until(lambda: 9 in late.node.observed)
-    assert published(api, "web") == {"10.0.0.0"}
+    assert (published(api, "web"), term_of_bridge(api)) == (set(), "9")
 
 
 @pytest.mark.parametrize(
