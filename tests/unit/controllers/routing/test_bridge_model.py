@@ -146,7 +146,8 @@ class BridgeModel(RuleBasedStateMachine):
                 member.become(None, self.now)
                 return []
             if not writes:
-                self.fenced |= {each.metadata.uid: member.leader.term for each in slices.values()}
+                in_use = (each for each in slices.values() if each.service in self.services[:2] or not each.pods)
+                self.fenced |= {each.metadata.uid: member.leader.term for each in in_use}
         for write in writes:
             if isinstance(write, WriteSlice):
                 self._check(write, member)
@@ -314,6 +315,20 @@ class BridgeModel(RuleBasedStateMachine):
         self.settle()
         assert is_return or not self._bridged(), "an address remained in a settled Service"
 
+    @precondition(lambda self: self.labelled in self.ready)
+    @rule(successor=name, rounds=st.integers(0, 1), number=number)
+    def return_quickly(self, successor, rounds, number):
+        """The former leader takes the label again while the withdrawal of its copy is on its way."""
+        former = self.labelled
+        self.elect(successor, rounds=3, is_silent=False)
+        self.take_label(is_synced=True)
+        self.reconcile(successor, rounds=0)
+        self.elect(former, rounds, is_silent=False)
+        self.take_label(is_synced=True)
+        if self.requests:
+            self.deliver(number, is_repeated=False)
+        self.settle()
+
     @rule(survivor=name, is_leading=st.booleans())
     def stop_publishing(self, survivor, is_leading):
         """No pod gets the label, for example because there is no quorum."""
@@ -336,7 +351,12 @@ def test_bridge_keeps_its_rules():
 @pytest.mark.parametrize(
     ("function", "correct", "wrong", "symptom"),
     [
-        ("decide_leader_writes", "elif protected_copy(", "elif found.endpoints and protected_copy(", "an older leader"),
+        (
+            "_write",
+            "if copy is None:",
+            "if not (copy or found.pods): return None\n    if copy is None:",
+            "an older leader",
+        ),
         (
             "decide_leader_writes",
             "replace(unassigned, slice_name=name)",
