@@ -171,8 +171,9 @@ directRoute:
   # NAME-leader works either way.
   enabled: true
 
-# The bridge keeps Services that select the leader label from becoming empty while the label moves. A new leader adds
-# its address to each of them through an EndpointSlice of its own, until Kubernetes has caught up (docs/routing.md).
+# The bridge keeps Services that select the leader label from becoming empty while the label moves. A new leader keeps
+# the former leader in each of them through an additional EndpointSlice, until Kubernetes has caught up
+# (docs/routing.md).
 bridge:
   # Enable the bridge. The agents then need the RBAC permission to write EndpointSlices, which by default only a cluster
   # administrator can grant. Default: true if the direct route is enabled, or if leader Services are enabled in the

@@ -460,8 +460,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     bridge: Annotated[
         Switch,
         _doc(
-            "whether a new leader adds its address to the Services that select the leader label before it moves the "
-            "label, so that they are not empty meanwhile. Requires pod_uid, pod_ips and RBAC permission to list "
+            "whether a new leader keeps the former leader in the Services that select the leader label while it moves "
+            "the label, so that they are not empty. Requires pod_uid, pod_ips and RBAC permission to list "
             "Services and to write the bridge's EndpointSlices. The value auto means on if direct_route is set, or if "
             "leader_services includes this namespace. If the agent starts the application, this is always off"
         ),

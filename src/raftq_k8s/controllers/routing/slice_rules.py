@@ -1,4 +1,4 @@
-"""The rules for the EndpointSlices of the direct route and the bridge, in which a leader publishes its own address.
+"""The rules for the EndpointSlices that the leader writes itself: those of the direct route and the bridge.
 
 `decide_route_write` returns the next write to a slice, given the slice's state and this member's role. The function
 keeps no state.
@@ -7,13 +7,13 @@ Rules:
 
  1. *Conditional writes.* A write has no effect if the slice was changed or replaced after the decision (see
     `slice_writes`).
- 2. *A higher term wins.* A leader writes its term along with its address. If it finds a higher term on the slice, it
+ 2. *A higher term wins.* A leader writes its term along with the address. If it finds a higher term on the slice, it
     writes nothing and steps down, as it does for the leader label (see `label_rules.py`).
- 3. *One address.* A leader replaces the whole list of endpoints with its own address, or with an empty list if its pod
-    must not get traffic through this slice.
+ 3. *One address.* A leader replaces the whole list of endpoints with one address, or with an empty list. In the
+    direct route, that address is its own. In the bridge, it is the former leader's (see `bridge_rules.py`).
  4. *Other members only remove.* A member that does not lead never adds an address, and leaves the term unchanged.
 
-By rules 3 and 4, a slice never has more than one address, and that address belongs to the leader of the term on the
+By rules 3 and 4, a slice never has more than one address, and that address was written by the leader of the term on the
 slice. An older leader never overwrites a newer one: by rule 1, its write would have been decided on the slice as the
 newer leader left it, and by rule 2 such a write is not sent. The proof does not depend on clocks or on the order of
 requests, so a write may arrive hours late. `tests/unit/controllers/routing/test_direct_route_model.py` searches for
@@ -21,7 +21,7 @@ counterexamples.
 
 *Deleted slices.* A recreated slice has no term. A leader that does not yet know that it was deposed could write its
 address there, until its leader lease expires or the new leader overwrites the address. A slice is owned by the pod
-whose address it contains and is deleted with that pod, so that no client waits for a pod that is gone. Before
+of the leader that wrote it, and is deleted with that pod, so that no client waits for a pod that is gone. Before
 Kubernetes 1.34, the garbage collector may delete a slice just after a new leader has taken it over
 (kubernetes/kubernetes#114603). The leader therefore checks the slices again 6 seconds after its election.
 """
@@ -38,7 +38,7 @@ from raftq_k8s.raft.types import Term
 
 
 class Serving(msgspec.Struct, frozen=True):
-    """The state of a leader that should publish its pod's address in the EndpointSlices."""
+    """The state of a leader that should publish an address in an EndpointSlice."""
 
     leader: LeaderAnnotations
 
