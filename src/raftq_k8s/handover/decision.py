@@ -14,8 +14,10 @@ Rules:
     leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
     member again soon because of a full volume.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
-    Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, a leader that
-    has not been Ready since its election therefore does not hand over to a pod that led in the last `ROLE_CHANGE_S`.
+    Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, an unready
+    leader therefore does not hand over to a pod that *resigned*, by a transfer, in the last `ROLE_CHANGE_S`. An
+    ordinary election ignores readiness, so it makes every Ready former leader a successor again. The winner resigns by
+    handing back, so the leadership cannot go back and forth.
  4. *Back-off.* Leadership itself may break an application, for example if the traffic overloads it. If leaders keep
     breaking within `SETTLED_S` of their election, only the first of them hands over immediately. The wait doubles with
     each further one, up to `MAX_BACK_OFF_S`. It is reset if `SETTLED_S` passes after the wait without such a handover.
@@ -90,10 +92,6 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
 
     It is measured from the oldest leader change that the process remembers.
     """
-
-    @property
-    def was_elected_unready(self) -> bool:
-        return self.unready_for_s > self.leader_for_s
 
     @property
     def is_broken(self) -> bool:
@@ -191,8 +189,8 @@ def _decide_for(
                 return HandOver(peer.name, cause, adds_back_off=False)
         if _awaits_first_probe(leader):
             return KeepLeadership(StayReason.STARTING)
-        if _may_become_ready_by_leading(leader, peers):
-            peers = [peer for peer in peers if peer.since_leading_s >= ROLE_CHANGE_S]
+        if not _followers_can_be_ready(leader, peers):
+            peers = [peer for peer in peers if not _has_just_resigned(peer)]
     if cause is TransferCause.PREFERENCE:
         peers = [peer for peer in peers if peer.name == leader.preferred]
     if cause is TransferCause.DISK_FULL and not leader.is_broken:
@@ -231,8 +229,8 @@ def _followers_can_be_ready(leader: LeaderHealth, peers: Sequence[Peer]) -> bool
     return leader.ready_as_follower or any(peer.ready_as_follower for peer in peers)
 
 
-def _may_become_ready_by_leading(leader: LeaderHealth, peers: Sequence[Peer]) -> bool:
-    return leader.was_elected_unready and not _followers_can_be_ready(leader, peers)
+def _has_just_resigned(peer: Peer) -> bool:
+    return peer.resigned and peer.since_leading_s < ROLE_CHANGE_S
 
 
 def _needs_serving_successor(cause: TransferCause, leader: LeaderHealth, peers: Sequence[Peer]) -> bool:

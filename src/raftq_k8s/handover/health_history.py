@@ -106,7 +106,7 @@ class ReadinessHistory:
         if was_ready and not ready and now - self._led_until >= UNRELATED_AFTER_S:
             self.handovers.clear()
         if ready != was_ready:
-            self._became_ready_as_follower = ready and not leads
+            self._became_ready_as_follower = ready and not leads and now - self._led_until > ROLE_CHANGE_S
         self._ready_until = math.inf if ready else min(self._ready_until, now)
         self._led_until = math.inf if leads else min(self._led_until, now)
 
@@ -118,6 +118,7 @@ class ReadinessHistory:
     def ready_as_follower(self) -> bool:
         """Whether this pod has shown that the application can be Ready without leading.
 
-        Either the pod is Ready and became so as a follower, or it was once Ready without having led recently.
+        Either the pod is Ready and became so as a follower, or it was once Ready without having led recently. A pod
+        that becomes Ready soon after it has led shows nothing, because that may be a late effect of leading.
         """
         return self._became_ready_as_follower or self._was_ready_without_leading

@@ -13,7 +13,15 @@ from typing import Final, Protocol, TypeAlias
 import msgspec
 
 from raftq_k8s.handover.peer_health import PeerHealth
-from raftq_k8s.handover.transfer_target import READY, UNSELECTED, Peer, PodHealth, choose_successor, connected_voters
+from raftq_k8s.handover.transfer_target import (
+    READY,
+    UNSELECTED,
+    Peer,
+    PodHealth,
+    choose_successor,
+    connected_voters,
+    resigned_members,
+)
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.node.raftq import Raftq
@@ -130,6 +138,7 @@ class Successors:
         heeds_readiness = prefers_ready and self._is_any_ready([peer.name for peer in voters])
         failovers, now, readiness = self._node.failovers(), self._clock(), self.readiness
         led_until = {each.from_: each.at for each in failovers}
+        resigned = resigned_members(failovers)
         others_term = max((each.term for each in failovers if each.to != self._member), default=NO_TERM)
         tried_at = {name: at for name, (term, at) in self._attempts.items() if term > others_term}
 
@@ -148,6 +157,7 @@ class Successors:
                 outdated=readiness is not None and readiness.revision(peer.name) == readiness.revision(self._member),
                 preference=self._rank(peer.name),
                 since_leading_s=time.time() - led_until.get(peer.name, -math.inf),
+                resigned=peer.name in resigned,
                 since_attempt_s=now - tried_at.get(peer.name, -math.inf),
             )
 

@@ -29,7 +29,7 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.node.status import MemberStatus, TransferCause
+from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
 from raftq_k8s.raft.types import MemberId
 
 MAX_SUCCESSOR_LAG: Final = 1000
@@ -76,6 +76,8 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     """The member's configured leader priority, and whether it runs in the preferred zone."""
     since_leading_s: float = math.inf
     """Seconds since this voter was last the leader. Infinite if it is not known to have led."""
+    resigned: bool = False
+    """Whether this voter is one of `resigned_members`."""
     since_attempt_s: float = math.inf
     """Seconds since the current leader last tried to hand over to this voter. Infinite if it has not tried."""
 
@@ -99,6 +101,20 @@ def connected_voters(me: MemberId, members: Iterable[MemberStatus]) -> list[Peer
         for each in members
         if each.name != me and each.kind == "voter" and each.connected
     ]
+
+
+def resigned_members(failovers: Iterable[Failover]) -> set[MemberId]:
+    """Return the members that have given the leadership away by a transfer since the last ordinary election.
+
+    `failovers` lists the changes of the leader, oldest first.
+    """
+    resigned: set[MemberId] = set()
+    for failover in failovers:
+        if failover.reason != "transfer":
+            resigned.clear()
+        elif failover.from_ is not None:
+            resigned.add(failover.from_)
+    return resigned
 
 
 def choose_successor(peers: Iterable[Peer], cause: TransferCause) -> Peer | None:

@@ -5,14 +5,15 @@ through its watch, and Kubernetes marks its pod even later. A Raft election igno
 """
 
 import math
+from collections import deque
 from dataclasses import dataclass, field
 
 from hypothesis import strategies as st
 
 from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
 from raftq_k8s.handover.health_history import ApiContact, FullVolumeHistory, ReadinessHistory
-from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor
-from raftq_k8s.node.status import TransferCause
+from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor, resigned_members
+from raftq_k8s.node.status import MAX_FAILOVERS, Failover, TransferCause
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
 CONFIRMED_BY_A_LIST = {"pod-not-ready", "pod-not-selected", "disk-full", "preference"}
@@ -79,6 +80,7 @@ class Cluster:
         self.api_is_frozen = False
         """Connections to a frozen API server stay open, so only the periodic list notices it."""
         self.handovers, self.attempts = [], {}
+        self.failovers = deque(maxlen=MAX_FAILOVERS)
         self.preferred = self.label_holder = None
         self.decision = None
         self.leader = self.labelled = self.pods[0]
@@ -100,7 +102,15 @@ class Cluster:
                 self.labelled = None
 
     def elect(self, pod):
+        """Let `pod` win an election that the leader has not asked for."""
+        self._change_leader(pod, "silent")
+
+    def transfer(self, pod):
+        self._change_leader(pod, "transfer")
+
+    def _change_leader(self, pod, reason):
         previous = self.leader
+        self.failovers.append(Failover(self.now, previous.name, pod.name, 0, reason, 0.0))
         previous.leads, previous.role_changed_at, previous.led_until = False, self.now, self.now
         self.leader, self.elected_at, self.attempts = pod, self.now, {}
         self.preferred = self.label_holder = None
@@ -171,6 +181,7 @@ class Cluster:
             outdated=pod.revision == self.leader.revision,
             preference=(pod.priority, pod.in_zone),
             since_leading_s=self.now - pod.led_until,
+            resigned=pod.name in resigned_members(self.failovers),
             since_attempt_s=self.now - self.attempts.get(pod.name, -math.inf),
         )
 
@@ -228,7 +239,7 @@ class Cluster:
         assert successor.may_lead or successor.silent, "handed over to a member that may not lead"
         self.attempts[name] = self.now
         if successor.may_lead and not successor.refuses_transfers:
-            self.elect(successor)
+            self.transfer(successor)
         return successor.leads
 
 

@@ -233,13 +233,32 @@ async def test_back_off_counts_the_handovers_of_all_members(leader):
     assert await leader.reconcile() == ([], "back-off")
 
 
-async def test_previous_leader_is_distrusted_after_an_election_of_an_unready_pod(leader):
+async def test_previous_leader_is_distrusted_after_its_transfer_to_an_unready_pod(leader):
     leader.pods.watched["raftq-2"] = False
     leader.history += (Failover(time.time(), "raftq-1", "raftq-0", 2, "transfer", 1.0),)
     assert await leader.reconcile(after_s=60.0) == ([], "no-successor")
     leader.answers["raftq-1"] = PeerHealth(ready_as_follower=True)
     assert await leader.reconcile() == (["raftq-1"], None)
     assert leader.controller.peer_health().handover_ages_s == ()
+
+
+@pytest.mark.parametrize(
+    ("reasons", "targets"),
+    [
+        (("silent", "silent"), ["raftq-1"]),
+        (("connection-lost", "transfer"), ["raftq-1"]),
+        (("transfer", "silent"), ["raftq-1"]),
+        (("transfer", "transfer"), []),
+    ],
+    ids=str,
+)
+async def test_ready_former_leader_is_a_successor_if_there_has_been_an_election_since_it_led(leader, reasons, targets):
+    leader.pods.watched["raftq-2"] = False
+    leader.history += (
+        Failover(time.time(), "raftq-1", "raftq-2", 2, reasons[0], 1.0),
+        Failover(time.time(), "raftq-2", "raftq-0", 3, reasons[1], 1.0),
+    )
+    assert (await leader.reconcile(after_s=60.0))[0] == targets
 
 
 async def test_member_that_has_just_joined_waits_for_its_first_probe():

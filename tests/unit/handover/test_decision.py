@@ -81,13 +81,19 @@ def test_new_member_waits_for_its_first_probe():
     assert decide(A, member_for_s=5.0, leader_for_s=5.0, unready_for_s=0.1).successor == "raftq-1"
 
 
-def test_leader_that_was_elected_unready_distrusts_only_the_previous_leader():
+def test_unready_leader_distrusts_only_a_pod_that_has_just_resigned():
     elected_unready = {"unready_for_s": 100.0, "leader_for_s": 1.0}
-    previous = Peer(name="raftq-1", pod=READY, since_leading_s=89.0)
+    previous = Peer(name="raftq-1", pod=READY, since_leading_s=89.0, resigned=True)
     assert decide(previous, **elected_unready) == KeepLeadership("no-successor")
     assert decide(previous, B, **elected_unready).successor == "raftq-2"
-    assert decide(Peer(name="raftq-1", pod=READY, since_leading_s=90.0), **elected_unready).successor == "raftq-1"
-    assert decide(previous, unready_for_s=0.1, leader_for_s=9.0).successor == "raftq-1"
+    assert decide(Peer(name="raftq-1", since_leading_s=90.0, resigned=True), **elected_unready).successor == "raftq-1"
+    assert decide(previous, unready_for_s=0.1, leader_for_s=9.0) == KeepLeadership("no-successor")
+
+
+def test_unready_winner_hands_back_to_the_deposed_leader_despite_the_back_off():
+    deposed = Peer(name="raftq-1", since_leading_s=1.0)
+    decision = decide(deposed, unready_for_s=math.inf, leader_for_s=1.0, handovers=[1.0])
+    assert decision == HandOver("raftq-1", "pod-not-ready", adds_back_off=False)
 
 
 @pytest.mark.parametrize("recently", ["since_leading_s", "since_attempt_s"])
@@ -102,7 +108,7 @@ def test_pod_that_was_broken_before_its_election_does_not_back_off():
 
 def test_previous_leader_is_trusted_once_any_pod_has_been_ready_as_a_follower():
     elected_unready = {"unready_for_s": 100.0, "leader_for_s": 1.0}
-    previous = Peer(name="raftq-1", since_leading_s=1.0)
+    previous = Peer(name="raftq-1", since_leading_s=1.0, resigned=True)
     witness = Peer(name="raftq-2", may_lead=False, ready_as_follower=True)
     assert decide(previous, witness, **elected_unready).successor == "raftq-1"
     assert decide(previous, ready_as_follower=True, **elected_unready).successor == "raftq-1"
@@ -132,6 +138,15 @@ def test_brief_readiness_of_a_follower_is_proof_unless_a_previous_process_may_ha
     history = ReadinessHistory(0.0)
     history.observe(1.0, ready=True, leads=False, pod_age_s=pod_age_s)
     history.observe(20.0, ready=False, leads=False, pod_age_s=pod_age_s + 19)
+    assert history.ready_as_follower is is_proof
+
+
+@pytest.mark.parametrize(("after_s", "is_proof"), [(89.0, False), (91.0, True)])
+def test_pod_that_becomes_ready_after_leading_is_proof_only_if_leading_cannot_be_the_reason(after_s, is_proof):
+    history = ReadinessHistory(0.0)
+    history.observe(1.0, ready=False, leads=True, pod_age_s=1.0)
+    history.observe(2.0, ready=False, leads=False, pod_age_s=2.0)
+    history.observe(2.0 + after_s, ready=True, leads=False, pod_age_s=2.0 + after_s)
     assert history.ready_as_follower is is_proof
 
 

@@ -26,9 +26,41 @@ def check_ready_only_while_leading(cluster, delay_s=0):
     """The application learns its role `delay_s` late."""
     for successor in (cluster.pods[1], cluster.pods[0], cluster.pods[-1]):
         cluster.run(150, lambda pod, age_s: pod.leads == (age_s > delay_s))
-        cluster.elect(successor)
+        cluster.transfer(successor)
     cluster.run(150, lambda pod, age_s: pod.leads == (age_s > delay_s))
     assert cluster.handovers == [], "handed back to the previous leader"
+
+
+def check_election_beside_a_ready_leader(cluster, away_s=0, transfers=0):
+    """Only the first leader has ever been Ready. It is out of reach for `away_s` after another pod is elected."""
+    first = cluster.leader
+    cluster.run(100, lambda pod, age_s: pod is first)
+    cluster.elect(cluster.pods[1])
+    for successor in cluster.pods[2:][:transfers]:
+        cluster.transfer(successor)
+    first.lagging = True
+    cluster.run(away_s, lambda pod, age_s: pod is first)
+    first.lagging = False
+    cluster.run(1, lambda pod, age_s: pod is first)
+    assert cluster.leader is first, "not handed back to the Ready former leader"
+
+
+def check_election_while_only_the_leader_is_ready(cluster, delay_s=30, away_s=20):
+    """The application works if its pod led `delay_s` ago, so even a short change of the role shows later."""
+    first, leaders = cluster.leader, {}
+
+    def works(pod, age_s):
+        leaders[cluster.now] = cluster.leader
+        return leaders.get(cluster.now - delay_s) is pod
+
+    cluster.run(200, works)
+    cluster.elect(cluster.pods[1])
+    first.lagging = True
+    cluster.run(away_s, works)
+    first.lagging = False
+    cluster.run(400, works)
+    assert len(cluster.handovers) <= 1, "went in circles"
+    assert cluster.leader.ready
 
 
 def check_restart_on_role_change(cluster, restart_s):
@@ -77,6 +109,17 @@ def test_first_handover_goes_to_a_working_pod_in_the_second_of_the_failed_probe(
 @given(clusters(), st.integers(0, 60))
 def test_application_that_is_ready_only_while_it_leads_keeps_each_leader(cluster, delay_s):
     check_ready_only_while_leading(cluster, delay_s)
+
+
+@given(clusters(), st.integers(0, 100), st.integers(0, 3))
+def test_unready_winner_hands_back_as_soon_as_the_ready_former_leader_is_in_reach(cluster, away_s, transfers):
+    check_election_beside_a_ready_leader(cluster, away_s, transfers)
+
+
+@few_examples
+@given(clusters(), st.integers(0, 60), st.integers(0, 60))
+def test_election_causes_at_most_one_handover_if_only_the_leader_is_ready(cluster, delay_s, away_s):
+    check_election_while_only_the_leader_is_ready(cluster, delay_s, away_s)
 
 
 @few_examples
@@ -182,7 +225,9 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
     ("rule", "replacement", "check"),
     [
         ("_awaits_first_probe", lambda leader: False, check_start),
-        ("_may_become_ready_by_leading", lambda leader, peers: False, check_ready_only_while_leading),
+        ("_has_just_resigned", lambda peer: False, check_ready_only_while_leading),
+        ("_has_just_resigned", lambda peer: False, check_election_while_only_the_leader_is_ready),
+        ("_has_just_resigned", lambda peer: peer.since_leading_s < 90, check_election_beside_a_ready_leader),
         ("_routing_defects", lambda peer: (), check_ready_only_while_leading),
         ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),

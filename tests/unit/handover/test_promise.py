@@ -8,6 +8,7 @@ import contextlib
 import math
 import random
 from collections import defaultdict
+from itertools import takewhile
 
 import msgspec
 import pytest
@@ -187,9 +188,11 @@ class Scenario:
                 and not was_elected_broken
                 and leader.has_api
             )
-        all_led_recently = all(cluster.now - pod.led_until < ROLE_CHANGE_S for pod in better)
+        since_election = list(takewhile(lambda change: change.reason == "transfer", reversed(cluster.failovers)))
+        resigned = {change.from_ for change in since_election if cluster.now - change.at < ROLE_CHANGE_S}
+        all_resigned = all(pod.name in resigned for pod in better)
         has_witness = any(pod.leads or not pod.silent for pod in self.was_ready_as_follower)
-        return cluster.now - leader.started_at < STARTUP_S or (all_led_recently and not has_witness)
+        return cluster.now - leader.started_at < STARTUP_S or (all_resigned and not has_witness)
 
 
 def seems_broken(pod, now):
@@ -301,8 +304,9 @@ MISSING_RULES = {
     "failed attempts": ("choose_successor", ignoring(since_attempt_s=math.inf)),
     "successor's API": ("choose_successor", ignoring(reaches_api=True)),
     "successor's health": ("choose_successor", ignoring(application_healthy=True)),
-    "trust": ("_may_become_ready_by_leading", lambda leader, peers: leader.was_elected_unready),
-    "exemptions": ("_needs_back_off", lambda cause, leader, successor: not leader.was_elected_unready),
+    "trust": ("_followers_can_be_ready", lambda leader, peers: False),
+    "deposed leader": ("_has_just_resigned", lambda peer: peer.since_leading_s < ROLE_CHANGE_S),
+    "exemptions": ("_needs_back_off", lambda cause, leader, successor: leader.unready_for_s <= leader.leader_for_s),
 }
 
 
