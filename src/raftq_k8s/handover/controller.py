@@ -15,7 +15,15 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from raftq_k8s.handover.decision import HandOver, KeepLeadership, LeaderHealth, StayReason, decide_handover, find_causes
+from raftq_k8s.handover.decision import (
+    HandOver,
+    KeepLeadership,
+    LeaderHealth,
+    StayReason,
+    decide_handover,
+    find_causes,
+    holder_to_return_to,
+)
 from raftq_k8s.handover.health_history import FullVolumeHistory, ReadinessHistory
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.preference import PreferenceWatch
@@ -177,7 +185,11 @@ class HandoverController:
             return await self._successors.ask_quickly()
         needs_answers = self._health_check is not None or leader.has_lost_api
         timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
-        return await self._successors.ask(timeout_s, check_api=leader.has_lost_api)
+        return await self._successors.ask(
+            timeout_s,
+            check_api=leader.has_lost_api,
+            is_enough=lambda answers: holder_to_return_to(leader, self._successors.peers(answers)) is not None,
+        )
 
     async def _confirm(self, cause: TransferCause) -> None:
         """List the pods again if the handover rests on the Kubernetes API. Raises `KubeError`."""

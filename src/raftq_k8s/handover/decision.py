@@ -27,8 +27,9 @@ Rules:
     and if the leader was already broken at its election and the successor is fit. An application cannot cause a cycle
     of those, because the successor works at its own election. A leader with only a lesser cause can afford to wait for
     the back-off, but does not lengthen it.
- 6. *Back to the holder.* If the previous leader still holds the label and is fit, an unready leader hands over to it at
-    once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`).
+ 6. *Back to the holder.* If the previous leader still holds the label and is fit, a broken leader hands over to it at
+    once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`). No other member
+    affects this decision, so the leader does not wait for their answers.
 
 The tests `test_model.py` and `test_promise.py` in `tests/unit/handover/` run these rules against simulated pods.
 """
@@ -183,10 +184,9 @@ def _decide_for(
 ) -> HandOver | KeepLeadership:
     if leader.paused and not leader.drained:
         return KeepLeadership(StayReason.PAUSED)
+    if (holder := holder_to_return_to(leader, peers)) is not None:
+        return HandOver(holder, cause, adds_back_off=False)
     if cause is TransferCause.POD_NOT_READY:
-        for peer in peers:
-            if peer.name == leader.label_holder and peer.is_fit and peer.answered:
-                return HandOver(peer.name, cause, adds_back_off=False)
         if _awaits_first_probe(leader):
             return KeepLeadership(StayReason.STARTING)
         if not _followers_can_be_ready(leader, peers):
@@ -206,6 +206,12 @@ def _decide_for(
     if in_back_off:
         return KeepLeadership(StayReason.BACK_OFF)
     return HandOver(successor.name, cause, adds_back_off=leader.is_broken or leader.has_lost_api)
+
+
+def holder_to_return_to(leader: LeaderHealth, peers: Iterable[Peer]) -> MemberId | None:
+    """Return the holder of the label if rule 6 makes it the successor, and otherwise `None`."""
+    is_holder_fit = any(peer.name == leader.label_holder and peer.is_fit and peer.answered for peer in peers)
+    return leader.label_holder if leader.is_broken and is_holder_fit else None
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:

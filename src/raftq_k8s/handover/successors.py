@@ -119,15 +119,30 @@ class Successors:
         answers, _ = await asyncio.gather(self.ask(SHORT_WAIT_S), self._reread_unready_pods())
         return answers
 
-    async def ask(self, timeout_s: float, *, check_api: bool = False) -> Answers:
-        """Query the health of all connected members. The result omits those that do not answer."""
-        asked = {
-            each.name: self._ask(each.http_address, timeout_s, check_api=check_api)
-            for each in self._node.members.statuses()
-            if each.name != self._member and each.connected and each.http_address is not None
-        }
-        answers = await asyncio.gather(*asked.values())
-        return {name: answer for name, answer in zip(asked, answers, strict=True) if answer is not None}
+    async def ask(
+        self, timeout_s: float, *, check_api: bool = False, is_enough: Callable[[Answers], bool] = lambda answers: False
+    ) -> Answers:
+        """Query the health of all connected members. The result omits those that do not answer.
+
+        The remaining queries are cancelled as soon as `is_enough` accepts the answers so far.
+        """
+        answers: dict[MemberId, PeerHealth] = {}
+
+        async def query(name: MemberId, address: str) -> None:
+            if (answer := await self._ask(address, timeout_s, check_api=check_api)) is not None:
+                answers[name] = answer
+
+        async with asyncio.TaskGroup() as tasks:
+            pending = {
+                tasks.create_task(query(each.name, each.http_address))
+                for each in self._node.members.statuses()
+                if each.name != self._member and each.connected and each.http_address is not None
+            }
+            while pending and not is_enough(answers):
+                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            for task in pending:
+                task.cancel()
+        return answers
 
     def peers(self, answers: Answers, *, prefers_ready: bool = False) -> list[Peer]:
         """Combine the members' answers with the current state of Raft and of the pods.

@@ -18,6 +18,8 @@ from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus, TransferCause
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.output import LeadershipState
+from tests.support.timeouts import CONDITION_S
+from tests.support.waiting import until
 
 NAMES = ("raftq-0", "raftq-1", "raftq-2")
 
@@ -70,6 +72,8 @@ class Leader:
         self.history = (Failover(time.time() - 30, None, "raftq-0", 1, "first", 1.0),)
         self.answers = {name: PeerHealth() for name in NAMES[1:]}
         self.transfer_fails, self.transfers, self.asked = False, [], 0
+        self.answer_allowed = {}
+        """For each slow member, the event that lets it answer."""
         self.pods, self.label_holder = FakeReadiness(), None
         self.successors = Successors(
             self,
@@ -106,6 +110,8 @@ class Leader:
     async def ask(self, address, timeout_s, *, check_api):
         assert check_api is self.pods.has_lost_api
         self.asked += 1
+        if address in self.answer_allowed:
+            await self.answer_allowed[address].wait()
         return self.answers[address]
 
     async def transfer_leadership(self, target, timeout_s, *, cause):
@@ -393,3 +399,27 @@ async def test_unready_winner_transfers_to_the_holder_of_the_label():
     leader.label_holder = "raftq-2"
     await leader.reconcile()
     assert leader.transfers == [("raftq-2", "pod-not-ready")]
+
+
+@pytest.mark.parametrize(
+    ("pod", "has_failed", "cause"),
+    [(False, False, "pod-not-ready"), (False, True, "application-unhealthy"), (UNSELECTED, False, "pod-not-selected")],
+)
+async def test_broken_winner_transfers_to_the_holder_without_waiting_for_a_silent_member(pod, has_failed, cause):
+    leader = Leader(SimpleNamespace(subscribe=id, has_failed=has_failed, is_healthy=False, unhealthy_for_s=30.0))
+    leader.pods.show("raftq-0", pod)
+    leader.label_holder, leader.answer_allowed["raftq-1"] = "raftq-2", asyncio.Event()
+    await asyncio.wait_for(leader.reconcile(), CONDITION_S)
+    assert leader.transfers == [("raftq-2", cause)]
+
+
+@pytest.mark.parametrize("answer", [None, PeerHealth(may_lead=False)], ids=["silent", "drained"])
+async def test_winner_waits_for_the_other_members_if_the_holder_cannot_take_over(answer):
+    leader = Leader(SimpleNamespace(subscribe=id, has_failed=False, is_healthy=False, unhealthy_for_s=1.0))
+    leader.label_holder, leader.answers["raftq-2"] = "raftq-2", answer
+    leader.answer_allowed["raftq-1"] = asyncio.Event()
+    reconciling = asyncio.create_task(leader.reconcile())
+    await until(lambda: leader.asked == 2, "the queries")
+    leader.answer_allowed["raftq-1"].set()
+    assert await reconciling == (["raftq-1"], None)
+    assert leader.asked == 2

@@ -33,6 +33,16 @@ def test_unready_winner_hands_over_to_the_label_holder_despite_start_up_and_back
     assert decision == HandOver("raftq-2", "pod-not-ready", adds_back_off=False)
 
 
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [({"application_failed": True}, "application-unhealthy"), ({"pod": UNSELECTED}, "pod-not-selected")],
+)
+def test_winner_that_is_broken_in_another_way_also_prefers_the_label_holder(fault, cause):
+    holder = Peer(name="raftq-2", since_leading_s=1.0)
+    assert decide(A, holder, label_holder="raftq-2", **fault) == HandOver("raftq-2", cause, adds_back_off=False)
+    assert decide(A, holder, label_holder="raftq-2", paused=True, **fault) == KeepLeadership("paused")
+
+
 @pytest.mark.parametrize("defect", [{"answered": False}, {"may_lead": False}, {"application_healthy": False}])
 def test_label_holder_that_cannot_take_over_is_passed_over(defect):
     assert decide(A, Peer(name="raftq-2", pod=READY, **defect), label_holder="raftq-2").successor == "raftq-1"
