@@ -4,6 +4,8 @@ The real `decide_route_write` runs for several members against a model of the AP
 else: elections and deposed leaders that do not know it, promoted applications, writes that are late, repeated,
 reordered or rejected, lost responses, and slices that are deleted. The model relies on two properties of Raft: a term
 has one leader, and each election has a higher term. `make soak` runs it with more examples.
+
+Three kinds of readers see every change of the slice. They must always agree, and have only the leader in the end.
 """
 
 import msgspec
@@ -17,7 +19,9 @@ from raftq_k8s.controllers.routing.slice_rules import Following, HigherTerm, Ser
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
 from tests.support.kube.model_search import search, search_for_deliberate_bug
+from tests.support.kube.route_readers import RouteReaders
 
+SERVICE = "raftq-leader-direct"
 MEMBERS = ("raftq-0", "raftq-1", "raftq-2")
 PORTS = (EndpointPort("http", 7480),)
 
@@ -31,7 +35,12 @@ class Api:
 
     def __init__(self):
         self.slice = None
+        self.readers = RouteReaders(SERVICE)
         self._version = 0
+
+    def store(self, changed):
+        self.slice = changed
+        self.readers.show(changed)
 
     def _next(self):
         self._version += 1
@@ -41,7 +50,7 @@ class Api:
         """The new state of the slice, 404 or 409."""
         if isinstance(write, CreateSlice):
             if self.slice is None:
-                self.slice = EndpointSlice(ObjectMeta(own.slice_name, f"uid-{self._next()}", self._next()))
+                self.store(EndpointSlice(ObjectMeta(own.slice_name, f"uid-{self._next()}", self._next())))
             return self.slice
         if self.slice is None:
             return 404
@@ -50,12 +59,13 @@ class Api:
         if (patch["metadata"]["uid"], patch["metadata"]["resourceVersion"]) != (meta.uid, meta.resource_version):
             return 409
         annotations = patch["metadata"].get("annotations", meta.annotations)
-        self.slice = msgspec.structs.replace(
+        changed = msgspec.structs.replace(
             self.slice,
             metadata=msgspec.structs.replace(meta, resource_version=self._next(), annotations=annotations),
             endpoints=patch["endpoints"],
             ports=patch.get("ports", self.slice.ports),
         )
+        self.store(changed)
         return self.slice
 
 
@@ -65,7 +75,7 @@ class Member:
     def __init__(self, ordinal):
         self.name = MEMBERS[ordinal]
         pod = PodReference(self.name, f"uid-of-{self.name}", "here")
-        self.own = own_route("raftq-leader-direct", pod, "node", [f"10.0.0.{ordinal}"], PORTS).endpoints[0]
+        self.own = own_route(SERVICE, pod, "node", [f"10.0.0.{ordinal}"], PORTS).endpoints[0]
         self.role = Following()
         self.seen = None
 
@@ -160,7 +170,7 @@ class DirectRouteModel(RuleBasedStateMachine):
     @rule()
     def delete(self):
         """By a person, or with the pod that owns it."""
-        self.api.slice = None
+        self.api.store(None)
 
     @rule()
     def recover(self):
@@ -186,6 +196,7 @@ class DirectRouteModel(RuleBasedStateMachine):
             for member, write in self.requests:
                 self.api.carry_out(write, member.own)
         assert self.api.slice.endpoints == (latest[0].own.endpoint,)
+        assert self.api.readers.pods() == {latest[0].own.pod.uid}
         assert LeaderAnnotations.of(self.api.slice.metadata) == self._latest()
 
     def _latest(self):
@@ -199,6 +210,14 @@ class SafetyModel(DirectRouteModel):
 @pytest.mark.slow
 def test_slice_never_returns_to_an_older_leader():
     search(DirectRouteModel)
+
+
+def test_model_notices_a_slice_that_is_not_named_after_the_service():
+    model = DirectRouteModel()
+    first = model.members[0]
+    first.own = msgspec.structs.replace(first.own, slice_name="raftq-route-ipv4")
+    with pytest.raises(AssertionError, match="the readers disagree"):
+        model.recover()
 
 
 @pytest.mark.slow

@@ -2,7 +2,8 @@
 
 The real `Decider`, with its probe results, and the real `next_writes` run for several agents against a model of
 Kubernetes. Random histories decide about everything else: programs crash and hang, pods drain, nodes are lost with the
-agents on them, firewalls come and go, and a deposed leader of Raft goes on writing for a while.
+agents on them, firewalls come and go, and a deposed leader of Raft goes on writing for a while. Three kinds of
+readers see every change of the EndpointSlice, and must always agree on the pod.
 
 By hand, for many histories:
 
@@ -31,11 +32,12 @@ from raftq_k8s.features.leader_services.route import (
 )
 from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta
 from raftq_k8s.kube.slice_writes import CreateSlice
+from tests.support.kube.route_readers import RouteReaders
 from tests.support.kube.workload import HTTP, pod
 
 pytestmark = pytest.mark.slow
 
-SLICE = "orders-leader-raftq-ipv4"
+SERVICE, SLICE = "orders-leader", "orders-leader-raftq-ipv4"
 STEP_S = 0.25
 LENGTH_S = 150.0
 LONGEST_GAP_S = 15.0
@@ -52,7 +54,12 @@ class Api:
 
     def __init__(self):
         self.slice = None
+        self.readers = RouteReaders(SERVICE)
         self._version = 0
+
+    def store(self, changed):
+        self.slice = changed
+        self.readers.show(changed)
 
     def _next(self):
         self._version += 1
@@ -68,7 +75,7 @@ class Api:
         """Whether it replaced the endpoints."""
         if isinstance(write, CreateSlice):
             if self.slice is None:
-                self.slice = EndpointSlice(ObjectMeta(SLICE, f"uid-{self._next()}", self._next()))
+                self.store(EndpointSlice(ObjectMeta(write.name, f"uid-{self._next()}", self._next())))
             return False
         if not self.is_current(write):
             return False
@@ -76,11 +83,12 @@ class Api:
         meta = self.slice.metadata if self.slice is not None else ObjectMeta(SLICE, f"uid-{self._next()}", "")
         annotations = patch["metadata"]["annotations"]
         assert LeaderAnnotations.of(meta).term <= int(annotations["raftq.io/term"]), "a newer leader was overruled"
-        self.slice = EndpointSlice(
+        changed = EndpointSlice(
             msgspec.structs.replace(meta, resource_version=self._next(), annotations=annotations),
             endpoints=patch["endpoints"],
             ports=patch.get("ports", ()),
         )
+        self.store(changed)
         return True
 
     def leader(self):
@@ -147,7 +155,7 @@ class World:
             if each.gone_at is not None and self.now >= each.gone_at:
                 del self.pods[uid]
                 if self.api.leader() == uid:
-                    self.api.slice = None  # its owner is gone
+                    self.api.store(None)  # its owner is gone
 
     def works(self, uid):
         each = self.pods.get(uid)
@@ -281,7 +289,7 @@ class World:
         for _ in range(2):  # create, write
             slices = {SLICE: observed} if observed is not None else {}
             route, change = DesiredRoute(candidate, (HTTP,)), RouteChange(reason, str(self.now))
-            for write in next_writes("orders-leader", slices, ["IPv4"], route, author, change):
+            for write in next_writes(SERVICE, slices, ["IPv4"], route, author, change):
                 if self.api.carry_out(write):
                     works = "works" if self.works(self.api.leader()) else "does not work"
                     self.note("LEADS TO", candidate and candidate.pod.name, f"({reason}), which {works}")
@@ -320,6 +328,7 @@ class World:
                 next_event = self.now + self.random.choice([0.5, 2, 12, 25, 40])
             self.agents_act()
             assert self.api.slice is None or len(self.api.slice.endpoints or ()) <= 1
+            assert self.api.readers.pods() == {self.api.leader()} - {None}
             leader = self.pods.get(self.api.leader())
             assert leader is None or leader.ended_at is None or self.now - leader.ended_at < ENDED_S, "\n".join(
                 self.log
@@ -364,7 +373,7 @@ def race(seed):
                     DesiredRoute(pod(rng.choice("ab")), (HTTP,)),
                     Author("here/raftq", LeaderAnnotations(term, "c")),
                 )
-                late += next_writes("orders-leader", observed, ["IPv4"], route, author)
+                late += next_writes(SERVICE, observed, ["IPv4"], route, author)
             case "arrive" if late:
                 api.carry_out(late.pop(rng.randrange(len(late))))
 
