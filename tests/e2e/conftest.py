@@ -4,7 +4,9 @@ All images are built before the first test. Each module then installs one Helm r
 default values and those in its VALUES, and watches its pods and EndpointSlices from the beginning. If the module sets
 SERVES_SHOP, the release also serves the workloads of the namespace `shop`. After each test, the watch must never have
 shown two pods with the leader label, two addresses in one of the agents' slices, or two pods behind a Service of the
-leader. Only the bridge may add a second pod to a Service, and it must be empty before the next test begins.
+leader. Only the bridge may add a second pod to a Service, and it must remove that pod before the next test begins.
+The three readers in `tests/support/slice_readers.py` must have exactly the leader, and must never have lacked an
+endpoint because of the bridge.
 """
 
 import re
@@ -153,7 +155,7 @@ def installed(access: Access, image: Image, own_namespace: str, request: pytest.
 
 @pytest.fixture
 def release(installed: Release, request: pytest.FixtureRequest) -> Iterator[Release]:
-    """Return the module's release when it is healthy. Afterwards, check that traffic never had two leaders."""
+    """Return the module's release when it is healthy. Afterwards, check the history of its labels and routes."""
     try:
         installed.wait_settled()
         if "faults" in request.fixturenames:
@@ -161,7 +163,7 @@ def release(installed: Release, request: pytest.FixtureRequest) -> Iterator[Rele
     except AssertionError as error:
         raise AssertionError(f"{error}\n{installed.evidence()}") from None
     yield installed
-    installed.assert_never_two_leaders()
+    installed.assert_routes_were_correct()
 
 
 @pytest.fixture

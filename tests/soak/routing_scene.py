@@ -17,7 +17,7 @@ from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, NAME, names
 from tests.support.cluster.recovery import wait_recovered
-from tests.support.cluster.route_history import bridging
+from tests.support.cluster.route_history import bridged_pods
 from tests.support.cluster.small_volumes import SmallVolumes
 from tests.support.cluster.web_example import AGENT, CONTAINER, WebExample
 from tests.support.waiting import eventually
@@ -28,8 +28,8 @@ _MAX_HOLD_S = LIMIT_WITHOUT_API_S + _OVERTIME_S + 5
 _PROOFS = 3
 """Number of consecutive answers from a fit leader that show a recovery."""
 _BRIDGE_LIMIT_S = 10.0
-"""Seconds for which the bridge may keep an address after Kubernetes' own slices have the leader. If the address is not
-the leader's, another member removes it within about 6 seconds."""
+"""Seconds for which the bridge may keep a former leader after Kubernetes' own slices have the new one. The agents
+remove that address at most 5 seconds after the election."""
 _PADDING = "x" * 100_000
 """The value that is written until an agent runs out of space."""
 
@@ -61,6 +61,7 @@ class RoutingScene:
         self._image = image
         self._chart = chart
         self._rollouts = 0
+        self._readers_checked_at = 0.0
 
     def roles(self) -> list[str]:
         """Return the leader, and then the followers in random order."""
@@ -237,12 +238,17 @@ class RoutingScene:
                     return
 
     def repair(self) -> None:
-        """Undo all faults, and wait until all members are healthy, the bridge is empty, and the Service works."""
+        """Undo all faults, and wait until all members are healthy, the bridge has settled, and the Service works."""
         self.repairs.close()
         eventually(self._is_settled, "healthy members, and the leader in Kubernetes' slices", timeouts.RECOVERY_S, 0.1)
-        self.release.watch.wait_bridge_withdrawn(_BRIDGE_LIMIT_S)
+        self.release.watch.wait_bridge_settled(_BRIDGE_LIMIT_S)
         now = time.monotonic()
         eventually(lambda: self._has_recovered(since=now), "the Service to work after the repair", every_s=INTERVAL_S)
+
+    def check_readers(self) -> None:
+        """Check that all three readers have the leader, and had no gap because of the bridge since the last check."""
+        since, self._readers_checked_at = self._readers_checked_at, time.monotonic()
+        self.release.assert_readers_follow_leader(since)
 
     def back_off_left_s(self) -> float:
         return max(0.0, back_off_ends_at(self.observer.judgement().handovers) - time.monotonic())
@@ -278,8 +284,9 @@ class RoutingScene:
         return leader is not None and {(each.pod, each.ready) for each in selected} == {(leader.name, True)}
 
     def _has_recovered(self, since: float) -> bool:
-        if bridging(self.release.watch.slices.state):  # with two endpoints, a few good answers would prove nothing
-            return False
+        watch = self.release.watch
+        if bridged_pods(watch.slices.state) - {watch.labelled()}:
+            return False  # with two endpoints, a few good answers would prove nothing
         latest = self.observer.samples()[-_PROOFS:]
         return len(latest) == _PROOFS and all(each.at > since and _is_served_by_fit_leader(each) for each in latest)
 

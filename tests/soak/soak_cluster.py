@@ -3,7 +3,7 @@ cluster, while clients write through every Service, and others connect to a Depl
 
 After each fault there must be a leader again, with its label and its routes, and no acknowledged write may be missing.
 At no time may two pods be labelled, or be behind a Service of the leader. Only the bridge may add a second pod, and it
-must be empty again after each fault. The leader Service must lead to a working pod again, never to two, and never to
+must remove it again after each fault. The leader Service must lead to a working pod again, never to two, and never to
 one of another workload. The exit code is 1 otherwise, and 130 after Ctrl-C. All faults are undone at the end, whatever
 the end is. The seed determines the faults, but not the timing of the cluster.
 """

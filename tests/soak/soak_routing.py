@@ -2,9 +2,10 @@
 
 While a quorum runs and one of its members is fit, the leader's server must answer through the Service within 10 seconds
 of Kubernetes showing a fault, or 30 seconds if the leader has lost the Kubernetes API. Two pods must never have the
-leader label. No connection may fail while a leader without a quorum holds its label, and the bridge must be empty after
-each round. The exit code is 1 otherwise, and 130 after Ctrl-C. The seed determines the order of the scenarios, but not
-the timing of the cluster.
+leader label. No connection may fail while a leader without a quorum holds its label. After each round, three kinds of
+readers of EndpointSlices must have exactly the leader, and none may have lacked an endpoint because of the bridge. The
+exit code is 1 otherwise, and 130 after Ctrl-C. The seed determines the order of the scenarios, but not the timing of
+the cluster.
 """
 
 import argparse
@@ -29,11 +30,13 @@ from tests.support.cluster import cluster_access, images
 from tests.support.cluster.cluster_access import CHART
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import Release, namespace
+from tests.support.cluster.reader_history import Gap, gaps
 from tests.support.cluster.route_history import two_addresses, two_endpoints, two_leaders
 from tests.support.cluster.small_volumes import small_volumes
 from tests.support.cluster.web_example import WebExample
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.slice_readers import READERS
 
 _NEAR_MISS_S = 5.0
 """The agents' logs are also kept if an outage ends less than this many seconds before its limit."""
@@ -49,6 +52,10 @@ _LEGEND = """\
 Each time is the longest of its rounds, in seconds. A round counts for every kind of event that it contains.
 outage: the leader's server did not answer. failed: no server answered. counted: the time to which the limit applies.
 back-off, start-up: excused by these documented delays."""
+_READERS_LEGEND = """\
+A gap is a period in which a reader of the Service's EndpointSlices had no endpoint. Times are in seconds.
+union: like kube-proxy. per-slice: like Cilium and Linkerd. kubernetes-only: ignores the bridge, like ingress-nginx.
+extra: while the reader that ignores the bridge had an endpoint. There must be no extra gap."""
 
 
 class RoutingSoak:
@@ -60,6 +67,7 @@ class RoutingSoak:
         self._rounds: list[dict[str, Any]] = []
         self._recorded_events: Counter[str] = Counter()
         self._overlaps: set[str] = set()
+        self._services = (*scene.release.user_services, *scene.release.leader_services)
         self._started_at = time.monotonic()
         self._term = self._labelled_term()
 
@@ -90,6 +98,7 @@ class RoutingSoak:
             "events": dict(self._scene.events.most_common()),
             "scenarios": {name: _summarize(rounds) for name, rounds in groups.items() if rounds},
             "event_kinds": {kind: _summarize(rounds) for kind, rounds in kinds.items()},
+            "readers": self._reader_figures(),
             "two_leaders": sorted(self._overlaps),
             "problems": self.problems,
             "rounds": self._rounds,
@@ -112,7 +121,10 @@ class RoutingSoak:
         try:
             if attempt(lambda: scenario(scene)):
                 attempt(scene.hold)
-            return attempt(scene.repair) or attempt(lambda: scene.replace(*scene.release.members))
+            is_healthy = attempt(scene.repair) or attempt(lambda: scene.replace(*scene.release.members))
+            if is_healthy:
+                attempt(scene.check_readers)
+            return is_healthy
         except KeyboardInterrupt:
             errors.append(KeyboardInterrupt("the round was not completed"))
             raise
@@ -127,7 +139,8 @@ class RoutingSoak:
             for each in outages
             if each.is_violation
         ]
-        problems += [f"{type(error).__name__}: {error}".strip() for error in errors]
+        # The round's log has the remaining lines of each error.
+        problems += [f"{type(error).__name__}: {error}".strip().partition("\n")[0] for error in errors]
         problems += [f"two leaders: {overlap}" for overlap in self._new_overlaps()]
         figures = {field: round(max((getattr(each, field) for each in outages), default=0), 1) for field in _FIGURES}
         # Many elections under a high load show that a round failed because the agents got no processor time.
@@ -164,6 +177,28 @@ class RoutingSoak:
         new, self._overlaps = found - self._overlaps, found
         return sorted(new)
 
+    def _reader_figures(self) -> dict[str, dict[str, dict[str, float]]]:
+        """Return the figures of the gaps since the first round, by Service and reader."""
+        release, now = self._scene.release, time.monotonic()
+        history = release.watch.slices.history
+        all_gaps, extra_gaps = gaps(history), gaps(history, only_extra=True)
+
+        def durations(found: Sequence[Gap], service: str, reader: str) -> list[float]:
+            own = (gap for gap in found if (gap.service, gap.reader) == (service, reader))
+            return [gap.seconds(now) for gap in own if gap.start >= self._started_at]
+
+        def figures(service: str, reader: str) -> dict[str, float]:
+            seconds, extra_seconds = durations(all_gaps, service, reader), durations(extra_gaps, service, reader)
+            return {
+                "gaps": len(seconds),
+                "total_s": round(sum(seconds), 2),
+                "longest_s": round(max(seconds, default=0), 2),
+                "extra_gaps": len(extra_seconds),
+                "extra_s": round(sum(extra_seconds), 2),
+            }
+
+        return {service: {reader: figures(service, reader) for reader in READERS} for service in self._services}
+
     def _save(self) -> None:
         (self._options.output / "result.json").write_text(json.dumps(self.result(), indent=2) + "\n")
 
@@ -187,6 +222,16 @@ def _rows(heading: str, summaries: Mapping[str, Mapping[str, float]]) -> list[st
     return lines
 
 
+def _reader_rows(services: Mapping[str, Mapping[str, Mapping[str, float]]]) -> list[str]:
+    headings = ("gaps", "total", "longest", "extra", "extra time")
+    lines = [f"{'Service and reader':38}" + "".join(f"{each:>11}" for each in headings)]
+    for service, readers in services.items():
+        for reader, row in readers.items():
+            cells = f"{row['gaps']:11}{row['total_s']:11.2f}{row['longest_s']:11.2f}"
+            lines.append(f"{f'{service}, {reader}':38}{cells}{row['extra_gaps']:11}{row['extra_s']:11.2f}")
+    return lines
+
+
 def table(result: Mapping[str, Any]) -> str:
     events, rounds = result["events"], result["rounds"]
     back_offs = [each["back_off_s"] for each in rounds if each["back_off_s"]]
@@ -195,6 +240,10 @@ def table(result: Mapping[str, Any]) -> str:
         "",
         *_rows("kind of event", result["event_kinds"]),
         _LEGEND,
+        "",
+        *_reader_rows(result["readers"]),
+        _READERS_LEGEND,
+        "",
         f"{sum(events.values())} events in {len(rounds)} rounds and {result['seconds'] / 60:.1f} minutes: "
         + ", ".join(f"{kind} {count}" for kind, count in events.items()),
         f"rounds with a back-off: {len(back_offs)}, for {sum(back_offs):.1f} s in total",

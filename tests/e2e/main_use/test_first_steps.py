@@ -134,6 +134,7 @@ def terminal(access: Access, faults: Faults, tmp_path: Path) -> Iterator[Termina
         with Release(access, name) as release, ExitStack() as running:
             yield Terminal(tmp_path, release, faults, running)
             release.assert_never_two_leaders()
+            release.watch.assert_no_extra_gaps()
     finally:
         delete_namespace(name)
 

@@ -1,6 +1,6 @@
 """The web example behind Traefik, which fails all requests for 2 seconds if it sees a Service without an endpoint.
 
-A new leader waits only 0.2 s for its bridge, and a terminating pod serves only for the drain time. A busy machine can
+A new leader waits only briefly for its bridge, and a terminating pod serves only for the drain time. A busy machine can
 exceed either limit, so each test passes with the first of a few rounds in which no request fails. Without the bridge or
 the direct route, requests fail in every round. The benchmark `routes` measures how often a round fails.
 """

@@ -65,7 +65,7 @@ def release(access: Access, image: Image, own_namespace: str, faults: Faults) ->
             pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [idle]}}
             release.kubectl("create", "--filename=-", feed=json.dumps(pod))
         yield release
-        release.assert_never_two_leaders()
+        release.assert_routes_were_correct()
 
 
 def printed(release: Release, pod: str, script: str, *arguments: str) -> set[str]:

@@ -170,6 +170,7 @@ def release(access: Access, faults: Faults) -> Iterator[Release]:
         release.members = PODS
         yield release
         release.watch.assert_never_two_leaders("store-leader")
+        release.watch.assert_no_extra_gaps()
 
 
 @pytest.fixture

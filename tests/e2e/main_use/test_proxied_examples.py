@@ -38,7 +38,7 @@ def release(
         with release:
             install_example(example, release, image, extra_image, *values)
             yield release
-            release.assert_never_two_leaders()
+            release.assert_routes_were_correct()
 
 
 def transfer(release: Release) -> str:

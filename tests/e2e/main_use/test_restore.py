@@ -115,10 +115,5 @@ def test_backup_restored_on_every_volume_has_one_leader(release: Release, manual
     unready = wait_explained(release)
     leader = release.wait_correctly_labelled()
     assert {leader.name, *unready} == {*MEMBERS}
-    behind = [(leader.name, True)]
-    eventually(
-        lambda: [(each.pod, each.ready) for each in release.watch.lasting_endpoints(BY_LABEL)] == behind,
-        f"only {leader.name} behind {BY_LABEL}",
-    )
-    release.watch.wait_bridge_withdrawn()
+    release.watch.assert_readers_follow(lambda: leader.name, BY_LABEL)
     assert colour(release) == "blue"

@@ -16,7 +16,7 @@ from tests.support.cluster.agent_metrics import scrape, total
 from tests.support.cluster.cluster_access import Access, Image, Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import DIRECT, MEMBERS, NAME, Release
-from tests.support.cluster.route_history import bridging, leaders, ready_pods_since, states
+from tests.support.cluster.route_history import bridged_pods, bridging, leaders, ready_pods_since, states
 from tests.support.cluster.web_example import AGENT, EXAMPLE, HOLD_S, PORT, Visitors, WebExample
 from tests.support.waiting import Unanswered, eventually
 
@@ -46,8 +46,8 @@ def others(leader: str) -> list[str]:
     return [name for name in MEMBERS if name != leader]
 
 
-def behind(release: Release, service: str) -> list[str]:
-    return [each.pod for each in release.watch.endpoints(service) if each.ready]
+def behind(release: Release, service: str) -> set[str]:
+    return {each.pod for each in release.watch.endpoints(service) if each.ready}
 
 
 def claims_to_lead(release: Release, pod: str) -> bool:
@@ -70,6 +70,30 @@ def assert_label_stayed(release: Release, pod: str, since: float) -> None:
 # The bridge
 
 
+def test_all_readers_have_the_leader_after_each_transfer(release: Release) -> None:
+    first = release.wait_settled().name
+    for successor in (*others(first), first):
+        release.wait_transferred(successor)
+        release.assert_readers_follow_leader()
+
+
+def test_all_readers_have_the_leader_after_a_quick_return(release: Release) -> None:
+    """The bridge may still have the first leader's address when that pod gets the label again."""
+    first = release.wait_settled().name
+    for successor in others(first):
+        release.wait_transferred(successor)
+        release.wait_transferred(first)
+        release.assert_readers_follow_leader()
+
+
+def test_bridge_keeps_the_former_leader_and_not_the_new_one(release: Release) -> None:
+    former, start = release.wait_settled(), time.monotonic()
+    new = release.wait_transferred(others(former.name)[0])
+    assert release.wait_settled() == (new.name, former.term + 1), "an election disturbed the test"
+    later = [state for event, state in states(release.watch.slices.history) if event.at > start]
+    assert {pod for state in later for pod in bridged_pods(state)} == {former.name}
+
+
 @pytest.fixture
 def later_service(release: Release) -> Iterator[Place]:
     """Create a second Service like the example's, which the leader has never seen. Its target port is a name."""
@@ -89,11 +113,10 @@ def test_service_created_later_is_never_empty_during_a_transfer(release: Release
     def check_transfer(new: str) -> None:
         start = time.monotonic()
         release.wait_transferred(new)
-        eventually(lambda: [each.pod for each in release.watch.lasting_endpoints(service)] == [new], "the new endpoint")
         release.wait_settled()
+        release.watch.assert_readers_follow(lambda: new, service, since=start)
         routes = ready_pods_since(slices.history, service, start)
         assert all(routes), routes
-        assert behind(release, service) == [new]
         eventually(lambda: release.json(later_service, "/")["pod"] == new, "an answer from the new leader")
 
     first = release.wait_settled().name
@@ -184,6 +207,8 @@ def test_damaged_slice_of_the_direct_route_is_repaired(release: Release, figures
 
 
 def test_slices_of_the_direct_route_and_the_bridge_are_excluded_from_backups(release: Release) -> None:
+    release.wait_transferred(others(release.wait_settled().name)[0])  # a first election needs no bridge
+    release.wait_settled()
     written = [each for _, state in states(release.watch.slices.history) for each in state.values() if each.by_agents]
     assert {DIRECT_SLICE, f"{NAME}-bridge-0-ipv4"} <= {each.name for each in written}
     assert {each.name for each in written if not each.excluded_from_backups} == set()

@@ -71,6 +71,7 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
         release.upgrade(image, *options)
         wait_replaced(release, clients)
         figures.append(f"upgrade from {main}, values {values}: {time.monotonic() - start:.0f} s, {clients}")
+        release.assert_readers_follow_leader(since=time.monotonic())  # the bridge of 0.5.0 causes gaps until then
         release.watch.wait_excluded_from_backups()
         if main != "8fbebe1" and values == "reused":  # a rollback is the same for both kinds of values
             release.roll_back(1)
@@ -100,6 +101,7 @@ def test_upgrade_fails_no_request_to_the_application_through_the_direct_route(
             example.wait_routed_to_leader_only()
         figures.append(f"upgrade from {main}, {target}: {len(visitors.failed_at)} of {len(visitors.attempts)} failed")
         assert visitors.failed_at == []
+        release.assert_readers_follow_leader(since=time.monotonic())
 
 
 def wait_replaced(release: Release, clients: CheckedClients) -> None:

@@ -14,7 +14,7 @@ VALUES = ("--set", "bridge.enabled=false")
 def test_traffic_follows_a_transfer_without_a_slice_of_the_bridge(release: Release) -> None:
     old = release.wait_settled()
     new = release.wait_transferred(next(name for name in MEMBERS if name != old.name)).name
-    release.wait_settled()
+    release.assert_readers_follow_leader()
     eventually(lambda: release.json(release.services[BY_LABEL], "/v1/status")["member"] == new, "the new leader")
     assert [release.status(name)["label"]["bridge"] for name in MEMBERS] == [False] * len(MEMBERS)
     history = states(release.watch.slices.history)

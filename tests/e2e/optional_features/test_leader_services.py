@@ -38,14 +38,18 @@ def workload(access: Access, image: Image, installed: Release, shop: str) -> Ite
 
 
 @pytest.fixture
-def orders(release: Release, workload: LedWorkload) -> LedWorkload:
-    """One of its three pods leads at the start of the test, and the others could take over."""
+def orders(release: Release, workload: LedWorkload) -> Iterator[LedWorkload]:
+    """One of its three pods leads at the start of the test, and the others could take over.
+
+    Afterwards, check that all three readers have the pod that leads then.
+    """
 
     def all_ready() -> bool:
         return len(release.listed("services").get("orders-leader", {"spares": []})["spares"]) == 2
 
     eventually(all_ready, "two pods that could take over")
-    return workload
+    yield workload
+    workload.assert_readers_follow_leader()
 
 
 def _raftq(release: Release, *words: str) -> str:

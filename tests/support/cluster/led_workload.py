@@ -128,6 +128,10 @@ class LedWorkload:
 
         return eventually(answering, f"an answer through {self.leader_service}", within_s, every_s=0.02)
 
+    def assert_readers_follow_leader(self) -> None:
+        """Check that all three readers of the leader Service have exactly the pod that answers through it."""
+        self.watch.assert_readers_follow(self.wait_led, self.leader_service)
+
     def time_failover(self, place: Place, leader: str, fault: Callable[[], object] = lambda: None) -> float:
         """Seconds from the fault, or from now, to the first answer of another pod at this place."""
         start = time.monotonic()

@@ -24,7 +24,7 @@ from tests.support.cluster.cluster_access import (
     helm,
     kubectl,
 )
-from tests.support.cluster.route_history import Pod, State, bridging, labelled_at, leaders, routed_at
+from tests.support.cluster.route_history import Pod, State, labelled_at, leaders, routed_at
 from tests.support.cluster.route_watch import RouteWatch
 from tests.support.waiting import Unanswered, eventually
 
@@ -117,6 +117,8 @@ class Release:
         self.watch = RouteWatch(access, namespace)
         self.members = MEMBERS
         """Names of the pods that there should be. Change it together with the number of replicas."""
+        self.user_services: tuple[str, ...] = ()
+        """Names of the Services that select the leader label, but are not part of the chart."""
         self._values: tuple[str, ...] = ()
 
     def __enter__(self) -> Self:
@@ -331,14 +333,14 @@ class Release:
         return leader if set(voters) == set(self.members) else None
 
     def wait_settled(self, within_s: float = timeouts.RECOVERY_S) -> Leader:
-        """Wait until the release is `settled` and the bridge is empty, and return the leader."""
+        """Wait until the release is `settled` and the bridge has no other pod than the leader. Return the leader."""
 
-        def settled_without_bridge() -> Leader | None:
+        def settled_with_bridge() -> Leader | None:
             leader = self.settled()
-            return None if bridging(self.watch.slices.state) else leader
+            return leader if leader and self.watch.is_bridge_settled(leader.name) else None
 
-        what = f"{len(self.members)} ready pods with correct labels and routes, and an empty bridge"
-        return eventually(settled_without_bridge, what, within_s, every_s=0.1)
+        what = f"{len(self.members)} ready pods with correct labels and routes, and a settled bridge"
+        return eventually(settled_with_bridge, what, within_s, every_s=0.1)
 
     def wait_started_again(self, killed: Pod, within_s: float = timeouts.RECOVERY_S) -> None:
         """Wait until the API shows the restart. Until then it shows a killed process as ready."""
@@ -391,6 +393,27 @@ class Release:
 
     def assert_never_two_leaders(self) -> None:
         self.watch.assert_never_two_leaders(*self.leader_services)
+
+    def assert_readers_follow_leader(self, since: float = 0.0) -> None:
+        """Wait until the release has settled, and apply `RouteWatch.assert_readers_follow` to all its routes."""
+
+        def leader() -> str | None:
+            found = self.settled()
+            return found.name if found else None
+
+        self.watch.assert_readers_follow(leader, *self.leader_services, *self.user_services, since=since)
+
+    def assert_routes_were_correct(self) -> None:
+        """Check the whole history at the end of a test. The readers need a leader only if the release is healthy."""
+        self.assert_never_two_leaders()
+        try:
+            is_healthy = self.settled() is not None
+        except Unanswered:
+            is_healthy = False
+        if is_healthy:
+            self.assert_readers_follow_leader()
+        else:
+            self.watch.assert_no_extra_gaps()
 
     def agents_may(self, verb: str, resource: str, name: str = "", namespace: str | None = None) -> bool:
         """Whether the ServiceAccount of the pods has a right in a namespace, by default its own. `resource` is followed

@@ -48,6 +48,18 @@ class Endpoint(NamedTuple):
     address: str
     ready: bool
     """Whether the Service routes to it. True for all pods of a Service that publishes addresses which are not ready."""
+    draining: bool = False
+    """Whether its pod is terminating, but still serving."""
+
+    @classmethod
+    def of(cls, shown: Mapping[str, Any]) -> "Endpoint":
+        conditions = shown.get("conditions", {})
+        return cls(
+            shown.get("targetRef", {}).get("name", ""),
+            shown["addresses"][0],
+            ready=conditions.get("ready") is not False,
+            draining=conditions.get("terminating") is True and conditions.get("serving") is not False,
+        )
 
 
 class EndpointSlice(NamedTuple):
@@ -64,7 +76,7 @@ class EndpointSlice(NamedTuple):
 
     @property
     def is_bridge(self) -> bool:
-        """Whether a new leader uses this slice to add its address to a Service until Kubernetes has caught up."""
+        """Whether this slice keeps the former leader in a Service until Kubernetes has published the new one."""
         return self.by_agents and re.search(r"-bridge-\d+-ipv[46]$", self.name) is not None
 
     @classmethod
@@ -74,14 +86,7 @@ class EndpointSlice(NamedTuple):
             shown["metadata"]["name"],
             labels.get("kubernetes.io/service-name", ""),
             shown["addressType"],
-            tuple(
-                Endpoint(
-                    each.get("targetRef", {}).get("name", ""),
-                    each["addresses"][0],
-                    each.get("conditions", {}).get("ready") is not False,
-                )
-                for each in shown.get("endpoints") or ()
-            ),
+            tuple(map(Endpoint.of, shown.get("endpoints") or ())),
             by_agents=labels.get("endpointslice.kubernetes.io/managed-by") == "raftq",
             ports=tuple(each["port"] for each in shown.get("ports") or () if "port" in each),
             excluded_from_backups=labels.get("velero.io/exclude-from-backup") == "true",
@@ -154,6 +159,30 @@ def bridging(state: State[EndpointSlice]) -> tuple[EndpointSlice, ...]:
     return tuple(part for part in state.values() if part.is_bridge and part.endpoints)
 
 
+def bridged_pods(state: State[EndpointSlice]) -> set[str]:
+    return {endpoint.pod for part in bridging(state) for endpoint in part.endpoints}
+
+
+RETAINED_S = 6.0
+"""Time after which an address that is still in the bridge is meant to stay. The bridge's own limit is 5 seconds."""
+
+
+def is_bridge_settled(history: Sequence[Event[EndpointSlice]], leader: str, now: float) -> bool:
+    """Return whether the bridge is empty, or retains only the leader.
+
+    After a quick return to a former leader, that pod's address stays in the bridge for the whole term. It counts as
+    retained only after `RETAINED_S` without a change, so that a test does not end just before a harmful withdrawal.
+    """
+    state: State[EndpointSlice] = {}
+    changed_at = 0.0
+    for event in history:
+        state = after(state, event)
+        if isinstance(event, Listed) or event.item.is_bridge:
+            changed_at = event.at
+    pods = bridged_pods(state)
+    return not pods or (pods == {leader} and now - changed_at >= RETAINED_S)
+
+
 def two_leaders(history: Sequence[Event[Pod]]) -> list[str]:
     """One line for each event after which several pods had the leader label."""
     return [
@@ -172,7 +201,7 @@ def two_endpoints(
 ) -> list[str]:
     """One line for each event after which a Service of the leader had several pods behind it.
 
-    The bridge does not count, because it adds the new leader beside the former one on purpose. See `two_addresses`.
+    The bridge does not count, because it keeps the former leader beside the new one on purpose. See `two_addresses`.
 
     When the API server was away, the EndpointSlice controller lists the pods again and updates its copy one pod after
     the other. If the label moved meanwhile, it may see both pods with it, and write both. That is left out for

@@ -14,6 +14,7 @@ from typing import Any, Generic
 
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access
+from tests.support.cluster.reader_history import Backend, Frontend, Views, final_views, format_slices, gaps
 from tests.support.cluster.route_history import (
     Changed,
     Deleted,
@@ -28,11 +29,14 @@ from tests.support.cluster.route_history import (
     bridging,
     endpoints,
     format_history,
+    is_bridge_settled,
+    leaders,
     two_addresses,
     two_endpoints,
     two_leaders,
     without_bridge,
 )
+from tests.support.slice_readers import KUBERNETES_ONLY, UNION
 from tests.support.waiting import eventually
 
 _SILENCE_S = 90.0
@@ -159,10 +163,18 @@ class RouteWatch:
         """Return the endpoints of a Service without those of the bridge."""
         return endpoints(without_bridge(self.slices.state), service)
 
-    def wait_bridge_withdrawn(self, within_s: float = timeouts.CONDITION_S) -> None:
-        """Wait until no slice of the bridge has an address, so that Services have only the pods that they select."""
+    def is_bridge_settled(self, leader: str) -> bool:
+        """Return whether the bridge is empty, or retains only this pod."""
+        return not bridging(self.slices.state) or is_bridge_settled(self.slices.history, leader, time.monotonic())
+
+    def labelled(self) -> str | None:
+        """Return the name of the pod that has the leader label."""
+        return next((pod.name for pod in leaders(self.pods.state)), None)
+
+    def wait_bridge_settled(self, within_s: float = timeouts.CONDITION_S) -> None:
+        """Wait until the bridge adds no pod to a Service but the one that has the leader label."""
         try:
-            eventually(lambda: not bridging(self.slices.state), "the bridge to be empty", within_s)
+            eventually(lambda: self.is_bridge_settled(self.labelled() or ""), "the bridge to settle", within_s)
         except AssertionError as error:
             raise AssertionError(f"{error}: {bridging(self.slices.state)}") from None
 
@@ -190,3 +202,42 @@ class RouteWatch:
         for service in services:
             overlaps = two_endpoints(self.slices.history, service, self.slices.api_returned_at)
             assert not overlaps, f"two pods behind a Service of the leader: {overlaps}\n{self.story()}"
+
+    def assert_readers_follow(self, leader: Callable[[], str | None], *services: str, since: float = 0.0) -> None:
+        """Wait until the routes have settled, and check that all three readers of each Service have exactly the leader.
+
+        Also check `assert_no_extra_gaps` from the monotonic time `since`. `leader` returns the name of the pod that the
+        Services should route to. It is called repeatedly, because an election can happen during the wait.
+        """
+        expected: set[Backend] = set()
+        views: dict[str, Views] = {}
+
+        def have_settled() -> bool:
+            pod = self.pods.state.get(leader() or "")
+            if pod is None or pod.address is None or not self.is_bridge_settled(pod.name):
+                return False
+            expected.clear()
+            expected.add(Backend(pod.name, pod.address))
+            found, family = final_views(self.slices.history), "IPv6" if ":" in pod.address else "IPv4"
+            views.update({service: found[Frontend(service, family)] for service in services})
+            # The third reader gets no extra time: an address that it lacks now returns only with an unrelated write.
+            return all(each[UNION] == each[KUBERNETES_ONLY] == expected for each in views.values())
+
+        try:
+            eventually(have_settled, f"only the leader behind {', '.join(services)}", timeouts.RECOVERY_S, every_s=0.1)
+        except AssertionError as error:
+            bridge = bridging(self.slices.state)
+            raise AssertionError(f"{error}: expected {expected}, found {views}, bridge {bridge}") from None
+        for service, by_reader in views.items():
+            wrong = {reader: set(backends) for reader, backends in by_reader.items() if backends != expected}
+            assert not wrong, f"readers of {service} without the leader {expected}: {wrong}\n{self._story_of(service)}"
+        self.assert_no_extra_gaps(since)
+
+    def assert_no_extra_gaps(self, since: float = 0.0) -> None:
+        """Check that no reader of any Service was empty while the reader that ignores the bridge had an endpoint."""
+        found = [gap for gap in gaps(self.slices.history, only_extra=True) if gap.start >= since]
+        lines = "; ".join(map(str, found))
+        assert not found, f"no endpoint although Kubernetes had one: {lines}\n{self._story_of(found[0].service)}"
+
+    def _story_of(self, service: str) -> str:
+        return format_slices(self.slices.history, service)

@@ -36,6 +36,7 @@ class WebExample:
         example = ("--values", str(EXAMPLE / "values.yaml"), "--set-string", f"extraContainers[0].image={image.name}")
         release.install(image, *example, *values, chart=chart)
         self.service = release.services["web"]
+        release.user_services = (self.service.name,)
 
     def answering_pod(self) -> str:
         """Return the pod that answers a new connection to the Service. Raises `Unanswered`."""

@@ -1,6 +1,9 @@
 """Tests the checks that the cluster tests apply to the history of leader labels and endpoints, without a cluster."""
 
+import pytest
+
 from tests.support.cluster.route_history import (
+    RETAINED_S,
     Changed,
     Deleted,
     Endpoint,
@@ -9,6 +12,7 @@ from tests.support.cluster.route_history import (
     Listed,
     Pod,
     bridging,
+    is_bridge_settled,
     labelled_at,
     ready_pods_since,
     routed_at,
@@ -113,6 +117,36 @@ def test_two_addresses_are_found_only_in_slices_of_the_agents() -> None:
 def test_only_a_slice_of_the_bridge_with_an_address_is_bridging() -> None:
     parts = (bridge("a"), bridge(), behind("direct", "a", by_agents=True), bridge("a")._replace(by_agents=False))
     assert bridging({str(number): each for number, each in enumerate(parts)}) == parts[:1]
+
+
+def test_empty_bridge_is_settled_at_once() -> None:
+    assert is_bridge_settled([Changed(1.0, bridge("a")), Changed(2.0, bridge())], "b", now=2.0)
+
+
+def test_bridge_with_a_former_leader_is_never_settled() -> None:
+    assert not is_bridge_settled([Changed(1.0, bridge("a"))], "b", now=1000.0)
+
+
+def test_bridge_with_the_leader_is_settled_once_the_address_has_stayed() -> None:
+    history = [Changed(1.0, bridge("a")), Changed(3.0, behind("leader", "a"))]
+    assert not is_bridge_settled(history, "a", now=RETAINED_S)
+    assert is_bridge_settled(history, "a", now=1.0 + RETAINED_S)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "ready", "draining"),
+    [
+        ({}, True, False),
+        ({"ready": False, "serving": True, "terminating": True}, False, True),
+        ({"ready": False, "serving": False, "terminating": True}, False, False),
+        ({"ready": False, "serving": False, "terminating": False}, False, False),
+    ],
+)
+def test_endpoint_drains_while_it_is_terminating_and_serving(
+    conditions: dict[str, bool], ready: bool, draining: bool
+) -> None:
+    shown = {"addresses": ["10.0.0.1"], "conditions": conditions, "targetRef": {"name": "a"}}
+    assert Endpoint.of(shown) == Endpoint("a", "10.0.0.1", ready, draining)
 
 
 def test_moment_without_a_ready_endpoint_is_found() -> None:
