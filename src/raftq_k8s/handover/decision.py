@@ -28,8 +28,8 @@ Rules:
     of those, because the successor works at its own election. A leader with only a lesser cause can afford to wait for
     the back-off, but does not lengthen it.
  6. *Back to the holder.* If the previous leader still holds the label and is fit, a broken leader hands over to it at
-    once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`). No other member
-    affects this decision, so the leader does not wait for their answers.
+    once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`). No
+    other member affects this decision, so the leader does not wait for their answers.
 
 The tests `test_model.py` and `test_promise.py` in `tests/unit/handover/` run these rules against simulated pods.
 """
