@@ -23,7 +23,7 @@ from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.controllers.routing.slice_rules import RouteDecision
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid
-from raftq_k8s.kube.objects import EndpointSlice, Service
+from raftq_k8s.kube.objects import Service
 from raftq_k8s.kube.resources import managed_by
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
@@ -57,6 +57,8 @@ class _Period:
     is_assigned: bool = False
     """Whether this leader has given each Service a slice."""
     rejection: str | None = None
+    situation: tuple[Slices, Situation] | None = None
+    """The last situation, with the list of the bridge's slices after which it was read."""
 
     @property
     def age_s(self) -> float:
@@ -145,14 +147,13 @@ class BridgeController(Reconciler):
         if not await self._slices.update(partial(self._decide, period)):
             return Result(requeue=True)
         period.is_assigned = True
-        self._is_watching_copies = self._concerns_copies(await self._slices.read())
-        return Result(requeue_after=self._poll_s(period) if self._is_watching_copies else REPAIR_S)
+        return Result(requeue_after=await self._watch_copies(period) or REPAIR_S)
 
     async def _list_services(self) -> None:
         await self.services.list()
 
     async def _list_slices(self) -> None:
-        await self._slices.read()
+        self._returned_to |= bridge_rules.targets_with(self._own.pod, await self._slices.read())
 
     async def _clean_up(self, period: _Period) -> Result:
         if period.age_s < bridge_rules.LIMIT_S:
@@ -161,28 +162,29 @@ class BridgeController(Reconciler):
         self._returned_to = frozenset()
         if not await self._slices.update(partial(self._decide, period)):
             return Result(requeue=True)
-        copied = {pod.name for each in (await self._slices.read()).values() for pod in each.pods}
-        self._is_watching_copies = bool(copied - {period.leader})  # a leader looks after its own copy
-        if self._is_watching_copies:
-            return Result(requeue_after=self._poll_s(period))
-        return Result(requeue_after=bridge_rules.LIMIT_S if period.leader is None else None)
+        without_copies_s = bridge_rules.LIMIT_S if period.leader is None else None
+        return Result(requeue_after=await self._watch_copies(period) or without_copies_s)
 
     def _concerns_copies(self, slices: Slices) -> bool:
         return bool(self._returned_to) or any(each.endpoints for each in slices.values())
 
-    def _poll_s(self, period: _Period) -> float:
-        """Return the seconds until the next poll. Kubernetes is most likely to act just after a change of a pod."""
-        quiet_s = loop_time() - max(period.began_at, self._pods_changed_at)
-        poll_s = min(max(FIRST_POLL_S, quiet_s / 2), LONGEST_POLL_S)
+    async def _watch_copies(self, period: _Period) -> float | None:
+        """Return the seconds until the next poll, or `None` if there is no copy to look after."""
+        slices = await self._slices.read()
+        self._is_watching_copies = self._concerns_copies(slices)
+        if not self._is_watching_copies:
+            return None
+        has_other_pod = any(pod.name != period.leader for each in slices.values() for pod in each.pods)
+        quiet_s = loop_time() - max(period.began_at, self._pods_changed_at)  # Kubernetes acts just after a pod changes
+        poll_s = min(max(FIRST_POLL_S, quiet_s / 2), LONGEST_POLL_S if has_other_pod else REPAIR_S)
         left_s = bridge_rules.LIMIT_S - period.age_s
         return min(poll_s, left_s) if left_s > 0 else poll_s
 
     async def _decide(self, period: _Period, slices: Slices) -> list[RouteDecision]:
-        is_preparing = period.own_term is not None and not period.is_assigned
-        if is_preparing or self._concerns_copies(slices):
-            situation = await self._read_situation(period, slices)
-        else:
-            situation = self._situation(period)
+        # The round after a successful write only confirms it, and must not delay the label with another request.
+        if period.situation is None or period.situation[0] is not slices or self._returned_to:
+            period.situation = slices, await self._read_situation(period, slices)
+        _, situation = period.situation
         self.look_for_changes()
         if period is not self._period:
             return []  # the next reconciliation is already queued
@@ -201,14 +203,13 @@ class BridgeController(Reconciler):
         return decisions
 
     async def _read_situation(self, period: _Period, slices: Slices) -> Situation:
-        services = await self.services.list(max_age_s=LONGEST_POLL_S)
+        """Read the Services and Kubernetes' slices, unless the bridge is empty and needs no further preparation."""
+        services: Sequence[Service] = ()
+        if self._concerns_copies(slices) or (period.own_term is not None and not period.is_assigned):
+            services = await self.services.list(max_age_s=LONGEST_POLL_S)
         names = {each.metadata.name for each in services[: bridge_rules.MAX_SERVICES]}
         names |= {each.service for each in slices.values() if each.endpoints and each.service}
-        return self._situation(period, services, await self.services.list_slices(names))
-
-    def _situation(
-        self, period: _Period, services: Sequence[Service] = (), kubernetes_slices: Sequence[EndpointSlice] = ()
-    ) -> Situation:
+        kubernetes_slices = await self.services.list_slices(names)
         return Situation(
             services=services,
             kubernetes_slices=kubernetes_slices,

@@ -143,6 +143,11 @@ def wanted_copy(
     return next((each for each in candidates if situation.may_stand_in(each, target)), None)
 
 
+def targets_with(pod: PodReference, observed: Slices) -> frozenset[Target]:
+    """Return the targets for which the bridge has a copy of this pod."""
+    return frozenset(target_of(each) for each in observed.values() if any(pod.uid == it.uid for it in each.pods))
+
+
 def track_returns(
     returned_to: frozenset[Target], observed: Slices, own: PodReference, situation: Situation, *, label_may_move: bool
 ) -> frozenset[Target]:
@@ -159,8 +164,7 @@ def track_returns(
         for target in returned_to
         if target[0] in selecting and (may_have_label or any(each.is_of(own) for each in situation.published(target)))
     )
-    seen = (target_of(each) for each in observed.values() if any(pod.uid == own.uid for pod in each.pods))
-    return frozenset((*remembered, *seen))
+    return targets_with(own, observed).union(remembered)
 
 
 def decide_leader_writes(

@@ -13,7 +13,7 @@ but a further label change cuts it short. The leader takes two measures:
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from raftq_k8s.controllers import object_names
@@ -51,6 +51,7 @@ class EndpointCheck:
         services: LabelServices,
         interval_s: float,
         *,
+        has_bridge: bool,
         is_needed: Callable[[Term], bool],
         write_label_again: Callable[[], Awaitable[bool]],
     ) -> None:
@@ -65,6 +66,7 @@ class EndpointCheck:
         self._statefulset = statefulset
         self._services = services
         self._interval_s = interval_s
+        self._has_bridge = has_bridge
         self._is_needed = is_needed
         self._write_label_again = write_label_again
         self._loop = ControlLoop(log)
@@ -123,7 +125,7 @@ class EndpointCheck:
             if not self._is_needed(term):
                 return
             try:
-                wrong = {service: pods for service, pods in (await self._routed_pods()).items() if pods != {uid}}
+                wrong = self._stuck_services(await self._routed_pods(), uid)
                 if not wrong:
                     return
                 if not wrong.items() <= seen.items():
@@ -138,6 +140,17 @@ class EndpointCheck:
                 return
             except KubeError as error:
                 requested_s = error.retry_after_s
+
+    def _stuck_services(self, routed: Mapping[str | None, set[Uid]], leader: Uid) -> dict[str | None, set[Uid]]:
+        """Return the Services for which it is worth reapplying the label, with their pods.
+
+        The bridge has spared a working Service any gap, so that Service must not pay for another one that is merely
+        empty. Kubernetes may be unable to publish the pod there at all.
+        """
+        wrong = {service: pods for service, pods in routed.items() if pods != {leader}}
+        if self._has_bridge and len(wrong) < len(routed):
+            return {service: pods for service, pods in wrong.items() if pods}
+        return wrong
 
     async def _routed_pods(self) -> dict[str | None, set[Uid]]:
         """Return the agents' pods that Kubernetes has published for each Service that selects the label."""

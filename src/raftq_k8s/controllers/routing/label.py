@@ -178,6 +178,7 @@ class LabelController(Reconciler):
             self._pod_set.statefulset,
             services,
             timings.endpoints,
+            has_bridge=bridge is not None,
             is_needed=self._needs_endpoint_check,
             write_label_again=self._write_label_again,
         )
@@ -332,11 +333,21 @@ class LabelController(Reconciler):
             if not decision.writes or self._holds_label():
                 return _Outcome.SETTLED
             await self._wait_for_bridge(role)
-            unlabels_predecessor = any(map(self._unlabels_another_pod, decision.writes))
-            await self._send(decision.writes, role)
-            if unlabels_predecessor and self.labelled_leaders == 0:
-                await self._endpoint_check.wait_for_removal(self._timings.removal)
+            if any(map(self._unlabels_another_pod, decision.writes)):
+                await self._fence_predecessor(decision.writes, role)
+            else:
+                await self._send(decision.writes, role)
         return _Outcome.CONTENDED
+
+    async def _fence_predecessor(self, writes: tuple[label_rules.LabelWrite, ...], role: Leading | NotLeading) -> None:
+        """Send the fences, and give Kubernetes time to notice them. The wait begins early to keep the gap short."""
+        removal = asyncio.create_task(self._endpoint_check.wait_for_removal(self._timings.removal))
+        try:
+            await self._send(writes, role)
+            if self.labelled_leaders == 0:
+                await removal
+        finally:
+            removal.cancel()
 
     def _unlabels_another_pod(self, write: label_rules.LabelWrite) -> bool:
         pod = self.state.pods.get(write.name)

@@ -174,6 +174,44 @@ async def test_leader_whose_copy_is_left_when_it_takes_the_label_keeps_and_resto
     await api.until(lambda: published(api, "web") == FORMER)
 
 
+async def test_returning_leader_remembers_its_copy_even_if_its_next_request_fails(api, members):
+    former, leader = await in_the_gap(api, members)
+    await leader.node.follow(7, "raftq-0")
+    api.refuse = lambda request: 500 if request.path.endswith("services") else None
+    await former.take_the_label(7)
+    api.publish("web", "raftq-0")
+    api.slices[SLICE]["endpoints"] = []  # a late withdrawal by the previous leader
+    api.refuse = lambda request: None
+    await api.until(lambda: published(api, "web") == FORMER)
+
+
+async def test_follower_withdraws_the_leaders_copy_when_that_pod_becomes_unready(api, members, monkeypatch):
+    former, follower = await in_the_gap(api, members)
+    await follower.node.follow(7, "raftq-0")
+    await former.take_the_label(7)
+    api.publish("web", "raftq-0")
+    former.operator.manager.remove(former.operator.bridge)
+    monkeypatch.setattr(bridge_rules, "LIMIT_S", 0.0)
+    await reconciled(api, follower)
+    api.publish("web")
+    api.set_ready("raftq-0", False)
+    await api.until(lambda: not published(api, "web"))
+
+
+async def test_label_is_not_reapplied_for_an_empty_service_while_another_one_has_the_leader(api, members):
+    api.create_service("other-family", ipFamilies=["IPv6"])
+    api.publish("other-family")
+    api.publish("web", "raftq-0")
+    member = await members(0)
+    set_timings(member, endpoints=600)
+    await member.take_the_label(5)
+    written = len(api.history)
+    check = member.operator.label._endpoint_check
+    check._interval_s = 0.0
+    await check._check_endpoints(5, api.pods["raftq-0"]["metadata"]["uid"])
+    assert all(each == {"raftq-0"} for each in api.history[written:])
+
+
 async def test_settled_leader_reads_only_its_own_slices_at_the_interval_of_repairs(api, members):
     """Its address in the direct route is not mistaken for one in the bridge."""
     member = await published_leader(api, members)
