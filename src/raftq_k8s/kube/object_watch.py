@@ -13,6 +13,8 @@ thread and an event loop for each object, because a kopf operator has only one s
     error, because some proxies close all watches immediately.
  4. *Start gradually.* Each watch needs a connection of its own, and a hundred TLS handshakes at once would time out and
     delay the event loop. Only a few watches of a client therefore list or connect at the same time.
+ 5. *An optional watch is quiet.* Its listener has another way to read the object, so failures are not logged. After
+    status 403, the watch starts again with a list, and only after the longest delay.
 """
 
 import asyncio
@@ -25,7 +27,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeError, KubeRejected, KubeUnreachable
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected, KubeUnreachable
 from raftq_k8s.kube.heap import trim_heap
 from raftq_k8s.kube.objects import ResourceVersion
 from raftq_k8s.kube.resources import Resource
@@ -64,12 +66,17 @@ class ObjectWatch(Generic[_Model]):
         name: str,
         on_event: Callable[[_Model, bool], None],
         timings: ObjectWatchTimings = ObjectWatchTimings(),  # noqa: B008 (it is frozen)
+        *,
+        is_optional: bool = False,
     ) -> None:
         """Prepare a watch of the object `name` in the namespace of `client`. The object need not exist.
 
         `on_event` receives the object and whether it was deleted. It is also called for the object's initial state.
         """
         self.name = name
+        self.is_open = False
+        """Whether the API server has accepted the current watch, so that changes are reported as they happen."""
+        self._is_optional = is_optional
         self._client = client
         self._resource = resource
         self._on_event = on_event
@@ -93,6 +100,8 @@ class ObjectWatch(Generic[_Model]):
                 await self._watch(await self._list() if self._since is None else self._since)
             except KubeError as failure:
                 error = failure
+            finally:
+                self.is_open = False
             await asyncio.sleep(self._after_end(error))
 
     async def _list(self) -> ResourceVersion:
@@ -115,6 +124,7 @@ class ObjectWatch(Generic[_Model]):
             connecting.callback(loop.call_later(CONNECT_LIMIT_S, connecting.close).cancel)
 
             def on_start() -> None:
+                self.is_open = True
                 connecting.close()
                 streaming.callback(loop.call_later(self._timings.stable, self._on_stable).cancel)
 
@@ -146,10 +156,13 @@ class ObjectWatch(Generic[_Model]):
 
     def _after_end(self, error: KubeError | None) -> float:
         """Decide whether the next attempt must list the object, and return the seconds until that attempt."""
+        if self._is_optional and isinstance(error, KubeForbidden):
+            self._since = None
+            return self._timings.delays.rejected_cap
         self._ends += 1
         if self._ends > 1 if error is None else error.status not in _RESUMABLE:
             self._since = None
-        if self._ends >= _ENDS_BEFORE_WARNING:
+        if self._ends >= _ENDS_BEFORE_WARNING and not self._is_optional:
             self._loop.report(
                 f"cannot watch the {self._described} (will retry), so changes may take about 30 s to be noticed",
                 error or "the Kubernetes API, or a proxy in front of it, closed the watch early",

@@ -418,6 +418,7 @@ class ServicePort(msgspec.Struct, frozen=True, rename="camel"):
     port: int = 0
     target_port: int | str = 0
     """The number or name of the port on the pods. The Kubernetes API defaults it to `port`."""
+    app_protocol: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class ServiceSpec(msgspec.Struct, frozen=True, rename="camel"):

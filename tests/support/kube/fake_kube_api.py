@@ -1,6 +1,7 @@
 """Extends the demo's in-memory Kubernetes API with the other kinds of objects that agents use, and with faults.
 
-Pods and Leases can be watched. Tests can make the API fail, hang or lose responses, and end watches in all ways.
+Pods, Services and Leases can be watched. Tests can make the API fail, hang or lose responses, and end watches in all
+ways.
 """
 
 import asyncio
@@ -65,6 +66,7 @@ class FakeKubeApi(InMemoryKubeApi):
         self.closes_watches = False
         """Accept each new watch, but close it immediately, as some proxies do."""
         self._changes["leases"] = []
+        self._changes["services"] = []
         self._oldest = 0
         """Watches from an earlier resourceVersion get status 410."""
         self._end_of_watches: asyncio.Future[dict[str, Any] | None] = asyncio.Future()
@@ -81,7 +83,7 @@ class FakeKubeApi(InMemoryKubeApi):
         router.add_get(slices, self._handler(self._list_slices))
         router.add_patch(slices + "/{name}", self._handler(self._patch_slice))
         services = f"/api/v1/namespaces/{self._workloads}/services"
-        router.add_get(services, self._handler(partial(self._list_from, self.services)))
+        router.add_get(services, partial(self._list_or_watch, "services", partial(self._list_from, self.services)))
         leases = f"/apis/coordination.k8s.io/v1/namespaces/{self._workloads}/leases"
         list_leases = partial(self._list_from, self.leases)
         router.add_get(leases, partial(self._list_or_watch, "leases", list_leases))
@@ -157,7 +159,7 @@ class FakeKubeApi(InMemoryKubeApi):
         self._remember("DELETED", last)
 
     def announce(self, plural: str, found: dict[str, Any], change: str = "MODIFIED") -> None:
-        """Send a watch event for a pod or a Lease that a test has changed directly."""
+        """Send a watch event for a pod, a Service or a Lease that a test has changed directly."""
         self._version += 1
         found["metadata"]["resourceVersion"] = str(self._version)
         self._changes[plural].append((self._version, change, copy.deepcopy(found)))

@@ -214,3 +214,13 @@ async def test_frozen_server_does_not_keep_other_watches_from_connecting(api, mo
         api.freeze()
         api.end_watches()
         await api.until(lambda: len(api.accepts) == before + 10)
+
+
+@pytest.mark.parametrize(("status", "waits_longest"), [(403, True), (503, False)])
+async def test_optional_watch_logs_nothing_and_rarely_repeats_a_forbidden_request(api, caplog, status, waits_longest):
+    client = KubeClient(KubeClientConfig(api.url, "test"))
+    watch = ObjectWatch(client, PODS, POD, lambda *_: None, is_optional=True)
+    delays = [watch._after_end(error_for_status(status, "refused")) for _ in range(5)]
+    await client.close()
+    assert (min(delays) == ObjectWatchTimings().delays.rejected_cap) is waits_longest
+    assert caplog.records == []
