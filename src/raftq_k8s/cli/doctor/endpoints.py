@@ -55,7 +55,7 @@ class ServiceEndpoints(NamedTuple):
     name: str
     slices: Sequence[EndpointSlice]
     ports: Mapping[str, int | str] = {}
-    """The Service's target ports, keyed by port name. Empty for the direct route."""
+    """The Service's target ports, keyed by port name."""
     mismatch: Mismatch | None = None
     """A probable typo in the Service's selector, or `None`. The typo keeps the Service from selecting the leader."""
     is_direct: bool = False
@@ -76,10 +76,14 @@ class ServiceEndpoints(NamedTuple):
         }
 
     @property
+    def published_ports(self) -> set[str]:
+        """Names of the ports in the EndpointSlices that have an endpoint."""
+        return {port.name for each in self.slices if each.endpoints for port in each.ports or ()}
+
+    @property
     def unresolved_ports(self) -> list[int | str]:
-        """The Service's target ports that Kubernetes could not resolve to a container port of the pod."""
-        resolved = {port.name for each in self.slices if each.endpoints for port in each.ports or ()}
-        return [target for name, target in self.ports.items() if name not in resolved]
+        """The Service's target ports that were not resolved to a port of the pod."""
+        return [target for name, target in self.ports.items() if name not in self.published_ports]
 
 
 async def read_in_pod(pod: str, label_key: str, direct_route: str) -> list[ServiceEndpoints]:
@@ -125,10 +129,10 @@ async def read_selecting_services(
             continue
         name, selector = service.metadata.name, service.spec.selector or {}
         own_slices = [each for each in slices if each.service == name]
+        ports = {port.name: port.target_port for port in service.spec.ports or ()}
         if name == direct_route:
-            found.append(ServiceEndpoints(name, own_slices, is_direct=True))
+            found.append(ServiceEndpoints(name, own_slices, ports, is_direct=True))
         elif any(selects_leader(selector, label_key, labels) for labels in pod_labels):
-            ports = {port.name: port.target_port for port in service.spec.ports or ()}
             found.append(
                 ServiceEndpoints(
                     name, own_slices, ports, is_beyond_pool=service in beyond_pool, ingresses=ingresses[name]
@@ -220,6 +224,8 @@ def check_endpoints(
             )
             found = f"the Service {name} routes to {', '.join(others)}, but the leader is {leader}"
             yield Finding.error(CHECK, found, with_commands(advice, [describe, list_slices]))
+        elif service.is_direct and service.ports.keys() != service.published_ports:
+            yield _describe_direct_ports(service, place)
         elif missing := service.unresolved_ports:
             found = f"the Service {name} has a targetPort that the pod does not declare: {', '.join(map(str, missing))}"
             yield Finding.error(CHECK, found, "set targetPort to the name or the number of a container port")
@@ -227,3 +233,24 @@ def check_endpoints(
             working.append(name)
     if working:
         yield Finding.ok(CHECK, f"{', '.join(working)} {'routes' if len(working) == 1 else 'route'} to {leader}")
+
+
+def _describe_direct_ports(service: ServiceEndpoints, place: KubeContext) -> Finding:
+    """Return the finding for a direct route whose EndpointSlices have other port names than its Service."""
+    commands = [
+        place.kubectl(f"describe service {service.name}"),
+        place.kubectl(f"describe endpointslices --selector {SERVICE_LABEL}={service.name}"),
+    ]
+    requirement = "the agents have version 0.6.0 or later and the permission to list Services"
+    if missing := sorted(service.ports.keys() - service.published_ports):
+        names = ", ".join(name or "(unnamed)" for name in missing)
+        found = f"the direct route {service.name} has no endpoint for these ports: {names}"
+        advice = (
+            "if an upgrade has changed the ports, finish its rollout, or transfer the leadership to an updated pod. "
+            f"Otherwise, check that the setting direct_route_ports has these ports, and that {requirement}:"
+        )
+        return Finding.error(CHECK, found, with_commands(advice, commands))
+    names = ", ".join(name or "(unnamed)" for name in sorted(service.published_ports - service.ports.keys()))
+    found = f"the EndpointSlices of the direct route {service.name} have ports that the Service lacks: {names}"
+    advice = f"OpenShift's router may send clients to these ports. If this persists, check that {requirement}:"
+    return Finding.warning(CHECK, found, with_commands(advice, commands))

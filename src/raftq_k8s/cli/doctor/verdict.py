@@ -34,7 +34,8 @@ def judge_services(view: ClusterView, services: Sequence[ServiceEndpoints]) -> T
         cause = f"{'it has' if len(empty) == 1 else 'they have'} no endpoint"
         return TrafficVerdict(TrafficState.DOWN, f"{REACHES_NO_LEADER} through {_name(empty)}", cause)
     if portless := [each for each in services if each.unresolved_ports]:
-        cause = "the pod does not declare the targetPort"
+        is_only_direct = all(each.is_direct for each in portless)
+        cause = "a port has no endpoint" if is_only_direct else "the pod does not declare the targetPort"
         return TrafficVerdict(TrafficState.DOWN, f"{REACHES_NO_LEADER} through {_name(portless)}", cause)
     if verdict.state is TrafficState.OK and (astray := [each for each in services if each.targets != {view.leader}]):
         others = ", ".join(sorted({pod for each in astray for pod in each.targets if pod != view.leader}))

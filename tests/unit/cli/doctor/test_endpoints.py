@@ -92,6 +92,23 @@ async def test_direct_route_is_found_by_its_name(setting, names):
     assert [(each.name, each.is_direct) for each in found] == [(name, True) for name in names]
 
 
+@pytest.mark.parametrize(
+    ("names", "state", "named"),
+    [
+        pytest.param(["web"], Severity.OK, "raftq-0", id="same ports"),
+        pytest.param(["site"], Severity.ERROR, "site", id="renamed"),
+        pytest.param(["web", "added"], Severity.ERROR, "added", id="missing in the slice"),
+        pytest.param([], Severity.WARNING, "web", id="only in the slice"),
+    ],
+)
+async def test_ports_of_the_direct_route_are_compared_with_its_slices(names, state, named):
+    direct = service("raftq-leader-direct", LABELS | DIRECT)
+    direct["spec"]["ports"] = [{"name": name, "targetPort": 8080} for name in names]
+    api = ListedRoutes(services=[direct], endpointslices=[endpoint_slice("raftq-leader-direct", "raftq-0")])
+    _, finding = check(*await read_selecting_services(api, "role", [POD_LABELS]))
+    assert (finding.state, named in finding.found) == (state, True)
+
+
 def test_direct_route_does_not_hide_that_no_service_selects_the_label():
     found = check(routed("direct", "raftq-0")._replace(is_direct=True))
     assert [each.state for each in found] == [Severity.WARNING, Severity.OK]
@@ -140,6 +157,7 @@ async def test_selector_with_one_wrong_value_is_a_warning(key, value):
     [
         pytest.param(Namespace(LABELS | {"role": "follower"}), id="followers of a single member"),
         pytest.param(Namespace({"raftq.io/direct": "written-by-the-leader"}), id="direct route"),
+        pytest.param(Namespace(LABELS | DIRECT), id="direct route with the pods' labels"),
         pytest.param(Namespace(SELECTOR | {INSTANCE: "mail"}), id="another release"),
         pytest.param(Namespace({"app": "mail", "role": "leader"}), id="podLabels of another release"),
         pytest.param(Namespace(SELECTOR | {INSTANCE: "idle"}), id="release without pods"),
