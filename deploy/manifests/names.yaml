@@ -22,12 +22,15 @@ nameReference:
         kind: StatefulSet
       - path: rules/resourceNames
         kind: Role
-  # RAFTQ_SERVICE contains the name of the Service through which the members discover each other.
+  # RAFTQ_SERVICE contains the name of the Service through which the members discover each other. The Role of
+  # the direct route names the Service that the agents may watch.
   - kind: Service
     version: v1
     fieldSpecs:
       - path: spec/template/spec/containers/env/value
         kind: StatefulSet
+      - path: rules/resourceNames
+        kind: Role
   # The pods that the agents may label.
   - kind: Pod
     version: v1

@@ -27,6 +27,7 @@ def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> Ope
         leaderless_ms=LEADERLESS_ELECTION_TIMEOUTS * resolved.timings.maximum_election,
         recovered=read_recovery_record(Path(config.data)),
         new_cluster_if_empty=config.new_cluster_if_empty == "on",
+        http_port=config.http_port,
         direct_route=resolved.direct_route,
         bridge=None if has_application else resolved.bridge,
         label_hold_s=0.0 if has_application else hold_s,

@@ -454,7 +454,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "comma-separated ports of the direct_route Service, each in the form NAME=PORT or NAME=PORT/UDP, where "
-            "PORT is the port in the pod. The default is one port named http, for the HTTP API"
+            "PORT is the port in the pod. The leader publishes only the ports that the Service has, under the "
+            "Service's names. The default is one port named http, for the HTTP API"
         ),
     ] = ""
     bridge: Annotated[

@@ -37,6 +37,7 @@ class OperatorSettings:
     """How long a member must have had no leader before it may join a recovered cluster."""
     recovered: RecoveryRecord | None
     new_cluster_if_empty: bool
+    http_port: int
     direct_route: OwnRoute | None
     bridge: OwnRoute | None
     """This pod's addresses for the bridge, or `None` if the bridge is off."""

@@ -64,9 +64,9 @@ CORE_CONTROLLERS: Final = (
     ),
     ControllerInfo(
         direct_route.setup,
-        watches="The Raft role, and a timer: 12 seconds on the leader, and 10 minutes on the other members",
+        watches="The Raft role, the Service, and a timer: 12 seconds on the leader, and 10 minutes on other members",
         writes="The EndpointSlices of the Service `NAME-leader-direct`",
-        permissions="list, create, patch, delete endpointslices; get pods",
+        permissions="list, create, patch, delete endpointslices; get pods; list, watch services",
     ),
     ControllerInfo(
         bridge.setup,

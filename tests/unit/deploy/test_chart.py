@@ -551,16 +551,33 @@ def test_leader_writes_the_ports_in_the_pod_into_its_slice(deployment: Deploymen
     assert given["RAFTQ_DIRECT_ROUTE_PORTS"] == "http=7480,postgres=5432/TCP,dns=53/UDP,same=3/TCP,again=7480/TCP"
 
 
+def test_only_the_direct_service_gets_numbers_for_named_target_ports(deployment: Deployment) -> None:
+    application = {"name": "application", "image": "x", "ports": [{"name": "sql", "containerPort": 5432}]}
+    port = {"name": "postgres", "port": 1, "targetPort": "sql", "appProtocol": "tcp"}
+    chart = deployment.template(service={"extraPorts": [port]}, extraContainers=[application])
+    api, named = chart.one("Service", "raftq-leader")["spec"]["ports"]
+    assert named == port
+    numbered = [api | {"targetPort": 7480}, port | {"targetPort": 5432}]
+    assert chart.one("Service", "raftq-leader-direct")["spec"]["ports"] == numbered
+
+
 def test_no_pod_has_the_labels_of_the_direct_service(deployment: Deployment) -> None:
     """This holds even if Kustomize adds labels to all selectors and pods."""
     chart = deployment.template()
     selector = chart.one("Service", "raftq-leader-direct")["spec"]["selector"]
-    assert selector
-    assert not selector.items() & chart.pod()["metadata"]["labels"].items()
+    assert selector.keys() - chart.pod()["metadata"]["labels"].keys()
+
+
+def test_direct_service_has_the_labels_by_which_policies_select_the_pods(deployment: Deployment) -> None:
+    chart = deployment.template()
+    selector = chart.one("Service", "raftq-leader-direct")["spec"]["selector"]
+    assert selector.items() > chart.one("StatefulSet")["spec"]["selector"]["matchLabels"].items()
 
 
 def test_leader_may_write_its_own_endpoint_slices_only(deployment: Deployment) -> None:
-    [rule] = deployment.template().one("Role", "raftq-leader-direct")["rules"]
+    rule, watch = deployment.template().one("Role", "raftq-leader-direct")["rules"]
+    assert (watch["resources"], watch["verbs"]) == (["services"], ["watch"])
+    assert watch["resourceNames"] == ["raftq-leader-direct"]
     assert rule["resourceNames"] == ["raftq-leader-direct-ipv4", "raftq-leader-direct-ipv6"]
     assert rule["verbs"] == ["create", "patch", "delete"]
 

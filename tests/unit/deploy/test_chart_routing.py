@@ -105,7 +105,7 @@ def test_invalid_bridge_is_rejected(deployment: Deployment, bridge: Any) -> None
         deployment.template(bridge=bridge)
 
 
-def ports_of(chart: Objects, service: str) -> dict[int, str]:
+def ports_of(chart: Objects, service: str) -> dict[int, int | str]:
     return {each["port"]: each["targetPort"] for each in chart.one("Service", service)["spec"]["ports"]}
 
 
@@ -113,7 +113,7 @@ def test_values_of_the_routing_guide_give_a_direct_route_that_leads_only_to_the_
     deployment: Deployment, chart_with_notes: Path
 ) -> None:
     chart = deployment.template(chart=chart_with_notes, **values_of_routing_guide())
-    assert ports_of(chart, "raftq-leader-direct") == {80: "web-proxy"}
+    assert ports_of(chart, "raftq-leader-direct") == {80: 8081}
     assert values_of(chart, "RAFTQ_DIRECT_ROUTE_PORTS") == ["http=7480,web=8081/TCP"]
     assert ports_of(chart, "raftq-leader") == {7480: "http", 80: "web-proxy"}, "helm test and the CLI need the API"
     assert re.findall(r"raftq-leader-direct\.here:(\d+)", chart.notes()) == ["80"]
@@ -126,7 +126,7 @@ def test_direct_route_has_the_api_by_default_and_the_same_pods(deployment: Deplo
     without_api = deployment.template(**values)
     values["service"]["directHttpApi"] = value
     chart = deployment.template(**values)
-    assert ports_of(chart, "raftq-leader-direct") == {7480: "http", 80: "web-proxy"}
+    assert ports_of(chart, "raftq-leader-direct") == {7480: 7480, 80: 8081}
     assert chart.one("StatefulSet") == without_api.one("StatefulSet")
 
 

@@ -186,10 +186,10 @@ def test_filter_agrees_with_the_component_except_for_the_credentials(tmp_path: P
 def test_filter_grants_the_permissions_of_the_chart(chart: Objects) -> None:
     result = filtered(parse(STORE.replace("store", "raftq")), "raftq:1")
     for name in ("raftq-leader-direct", "raftq-bridge"):
-        [ours], [theirs] = (each.one("Role", name)["rules"] for each in (result, chart))
-        assert {key: set(each) for key, each in ours.items()} == {key: set(each) for key, each in theirs.items()}
+        for ours, theirs in zip(result.one("Role", name)["rules"], chart.one("Role", name)["rules"], strict=True):
+            assert {key: set(each) for key, each in ours.items()} == {key: set(each) for key, each in theirs.items()}
     ours, theirs = (each.one("Service", "raftq-leader-direct")["spec"]["selector"] for each in (result, chart))
-    assert ours == theirs
+    assert ours["raftq.io/direct"] == theirs["raftq.io/direct"]
 
 
 def test_filter_replaces_the_sidecar_of_the_component(store: Objects) -> None:

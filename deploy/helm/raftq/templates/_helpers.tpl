@@ -239,12 +239,8 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/*
-Return the ports that the leader writes into the EndpointSlices of the direct route, as a comma-separated list of
-NAME=PORT/PROTOCOL. PORT is the container port. The list has `http` even if the Service does not, so that a change of
-service.directHttpApi restarts no pod. Only the ports of the Service get traffic.
-*/}}
-{{- define "raftq.directPorts" -}}
+{{/* Render service.extraPorts with the number of the container port in place of each named targetPort. */}}
+{{- define "raftq.numberedExtraPorts" -}}
 {{- $named := dict "http" 7480 "raft" 7400 -}}
 {{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
 {{- range .ports -}}
@@ -252,16 +248,29 @@ service.directHttpApi restarts no pod. Only the ports of the Service get traffic
 {{- end -}}
 {{- end -}}
 {{- range .Values.proxy.ports }}{{ $_ := set $named .name .port }}{{ end -}}
-{{- $ports := list "http=7480" -}}
+{{- $ports := list -}}
 {{- range .Values.service.extraPorts -}}
-{{- $target := .targetPort | default .port -}}
-{{- if kindIs "string" $target -}}
-{{- if not (hasKey $named $target) -}}
-{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers or proxy.ports, or a port number" $target .name) -}}
+{{- $port := deepCopy . -}}
+{{- if and .targetPort (kindIs "string" .targetPort) -}}
+{{- if not (hasKey $named .targetPort) -}}
+{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers or proxy.ports, or a port number" .targetPort .name) -}}
 {{- end -}}
-{{- $target = get $named $target -}}
+{{- $_ := set $port "targetPort" (get $named .targetPort | int) -}}
 {{- end -}}
-{{- $ports = append $ports (printf "%s=%d/%s" .name (int $target) (.protocol | default "TCP")) -}}
+{{- $ports = append $ports $port -}}
+{{- end -}}
+{{- toYaml $ports -}}
+{{- end -}}
+
+{{/*
+Return the pod's ports for the direct route, as a comma-separated list of NAME=PORT/PROTOCOL. PORT is the container
+port. The list has `http` even if the Service does not, so that a change of service.directHttpApi restarts no pod. The
+leader publishes only the ports of the Service.
+*/}}
+{{- define "raftq.directPorts" -}}
+{{- $ports := list "http=7480" -}}
+{{- range include "raftq.numberedExtraPorts" . | fromYamlArray -}}
+{{- $ports = append $ports (printf "%s=%d/%s" .name (.targetPort | default .port | int) (.protocol | default "TCP")) -}}
 {{- end -}}
 {{- join "," $ports -}}
 {{- end -}}

@@ -104,6 +104,14 @@ rules:
       - {{ printf "%s-ipv4" . | quote }}
       - {{ printf "%s-ipv6" . | quote }}
       {{- end }}
+  {{- if eq $role (printf "%s-leader-direct" $name) }}
+  # To follow a change of the Service's ports immediately, instead of within 12 seconds.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [watch]
+    resourceNames:
+      - {{ $role | quote }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

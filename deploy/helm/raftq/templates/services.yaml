@@ -84,7 +84,8 @@ spec:
 {{- if .Values.directRoute.enabled }}
 ---
 # The direct route to the leader's pod. The selector deliberately matches no pod, because the leader writes its own
-# address into an EndpointSlice of this Service.
+# address into an EndpointSlice of this Service. It also has the pods' labels, which the NetworkPolicies of Amazon EKS
+# look for. The target ports are numbers, because some Ingress controllers resolve a name through the selected pods.
 apiVersion: v1
 kind: Service
 metadata:
@@ -95,13 +96,18 @@ spec:
   publishNotReadyAddresses: false
   {{- include "raftq.ipFamilies" . }}
   selector:
+    {{- include "raftq.selector" . | nindent 4 }}
     raftq.io/direct: written-by-the-leader
   ports:
     {{- if $service.directHttpApi }}
-    {{- include "raftq.ports" . | nindent 4 }}
-    {{- else if $service.extraPorts }}
-    {{- toYaml $service.extraPorts | nindent 4 }}
-    {{- else }}
+    - name: http
+      port: {{ $service.port }}
+      targetPort: 7480
+      appProtocol: {{ include "raftq.appProtocol" . }}
+    {{- end }}
+    {{- if $service.extraPorts }}
+    {{- include "raftq.numberedExtraPorts" . | nindent 4 }}
+    {{- else if not $service.directHttpApi }}
     {{- fail (printf "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is empty; add your application's port to service.extraPorts, or set service.directHttpApi=true and service.directType=ClusterIP" $name) }}
     {{- end }}
 {{- end }}

@@ -148,6 +148,8 @@ def state_and_permissions(workload: Workload, settings: Mapping[str, str], pods:
     for role, names in slices.items():
         resources = "endpointslices endpointslices/restricted"
         roles[role] = [_rule("discovery.k8s.io", resources, "create patch delete", *names)]
+    if route:
+        roles[route].append(_rule("", "services", "watch", route))
     # The agents' own account is always bound, because pods that a rollout has not replaced yet may still use it.
     accounts = dict.fromkeys((own, workload.pod["serviceAccountName"]))
     subjects = [{"kind": "ServiceAccount", "name": each} for each in accounts]

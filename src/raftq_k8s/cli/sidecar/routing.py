@@ -168,20 +168,34 @@ def prepare_discovery(workload: Workload) -> None:
 def leader_services(workload: Workload, routes: Sequence[Route], label_key: str, *, direct: bool) -> Iterator[Manifest]:
     """Yield the Service that selects the leader label, unless the user has written it, and the direct route."""
     name = object_names.leader_service(workload.name)
-    selectors = {name: {SIDECAR_LABEL: workload.name, label_key: LEADER}}
+    services = []
     own = workload.find("Service", name)
     if own and selector_of(own).get(label_key) == LEADER:
         _check_targets(workload, own, routes)
         workload.notes.append(f"Your own Service {name} is unchanged. Remove it from the input to get the filter's.")
-        del selectors[name]
+    else:
+        ports = [each.fields | {"targetPort": each.entry_name} for each in routes]
+        selector = {SIDECAR_LABEL: workload.name, label_key: LEADER}
+        services.append(workload.new("v1", "Service", name, spec={"selector": selector, "ports": ports}))
     if direct:
-        selectors[object_names.direct_leader_service(workload.name)] = {"raftq.io/direct": "written-by-the-leader"}
-    ports = [each.fields | {"targetPort": each.entry_name} for each in routes]
-    for name, selector in selectors.items():
-        yield workload.new("v1", "Service", name, spec={"selector": selector, "ports": ports})
-    if selectors:
+        services.append(_direct_service(workload, routes))
+    yield from services
+    if services:
         numbers = ", ".join(dict.fromkeys(str(each.fields["port"]) for each in routes))
-        workload.notes.append(f"Clients reach the leader at {' or '.join(selectors)}, port {numbers}.")
+        workload.notes.append(f"Clients reach the leader at {' or '.join(map(name_of, services))}, port {numbers}.")
+
+
+def _direct_service(workload: Workload, routes: Sequence[Route]) -> Manifest:
+    """Return the Service of the direct route, which selects no pod.
+
+    Its target ports are numbers, because some readers resolve a name through the selected pods. Its selector also has
+    the pods' labels, because the NetworkPolicies of Amazon EKS compare them with the selector of an egress rule.
+    """
+    labels = (workload.spec.get("selector") or {}).get("matchLabels") or {}
+    selector = {**labels, SIDECAR_LABEL: workload.name, "raftq.io/direct": "written-by-the-leader"}
+    ports = [each.fields | {"targetPort": each.entry} for each in routes]
+    name = object_names.direct_leader_service(workload.name)
+    return workload.new("v1", "Service", name, spec={"selector": selector, "ports": ports})
 
 
 def _check_targets(workload: Workload, service: Manifest, routes: Sequence[Route]) -> None:

@@ -1,13 +1,13 @@
 """The direct route: the Service `NAME-leader-direct`, whose endpoints the leader writes itself.
 
-No pod has the labels that this Service selects, so Kubernetes adds no endpoints. A new leader replaces the address in
+No pod has all labels that this Service selects, so Kubernetes adds no endpoints. A new leader replaces the address in
 an EndpointSlice with its own. That is a single change to a single object, and traffic moves within 0.1 seconds. Routing
 by label takes over a second: the old label is removed before the new one is added, and kube-proxy applies the second
 change one second after the first.
 
 There is one EndpointSlice for each IP family of the pods. `slice_rules.py` has the rules for writing them, and proves
 that a former leader never overwrites a newer one. The leader reads the slices every 12 seconds, and repairs them if
-somebody has changed or deleted them.
+somebody has changed or deleted them. `direct_ports.py` keeps their ports in step with the Service.
 
 *Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
 meantime, and an empty slice would delay the switch by another second. It removes the address if no leader has been
@@ -20,10 +20,15 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.own_address import OwnRoute
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
+from raftq_k8s.controllers.pods.readiness import PodReadiness
+from raftq_k8s.controllers.routing.direct_ports import DirectPorts
 from raftq_k8s.controllers.routing.hold import LabelHold
+from raftq_k8s.controllers.routing.port_rules import PodPorts
 from raftq_k8s.controllers.routing.slice_rules import (
     Following,
     RouteDecision,
@@ -69,10 +74,22 @@ class RouteTimings(RetryDelays, frozen=True):
 
 
 def setup(context: Context) -> None:
-    if (route := context.settings.direct_route) is not None:
-        hold = context.manager.get(LabelHold)
-        controller = DirectRouteController(context.client, context.node, route, hold, application=context.application)
-        context.manager.add("direct-route", controller)
+    if (route := context.settings.direct_route) is None:
+        return
+    client, manager = context.client, context.manager
+    ports = DirectPorts(client, route.service, PodPorts(route.endpoints[0].ports, context.settings.http_port))
+    readiness = manager.get(PodReadiness)
+
+    def pods_changed() -> None:
+        if (pod := readiness.pod(route.pod.name)) is not None:
+            ports.set_declared(pod.ports)
+
+    readiness.subscribe(pods_changed)
+    hold = manager.get(LabelHold)
+    controller = DirectRouteController(client, context.node, route, hold, ports, application=context.application)
+    ports.subscribe(controller.ports_changed)
+    manager.add("direct-route", controller)
+    manager.add("direct-ports", ports)
 
 
 class DirectRouteController(Reconciler):
@@ -84,6 +101,7 @@ class DirectRouteController(Reconciler):
         node: Raftq,
         own: OwnRoute,
         hold: LabelHold,
+        ports: DirectPorts,
         *,
         application: PromotedApplication | None = None,
         timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
@@ -93,6 +111,7 @@ class DirectRouteController(Reconciler):
         self._node = node
         self._own = own
         self._hold = hold
+        self._ports = ports
         self._application = application
         self._timings = timings
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
@@ -134,12 +153,18 @@ class DirectRouteController(Reconciler):
                 str(error) or "the Kubernetes API did not respond in time",
             )
 
+    def ports_changed(self) -> None:
+        """Update the EndpointSlices if this member leads, because they may need other ports."""
+        if not isinstance(self._role(), Following):
+            self.enqueue()
+
     def _leadership_changed(self) -> None:
         leadership = (self._role(), self._node.leadership().leader)
         if leadership != self._leadership:
             self._leadership = leadership
             self.pending = True
             self._addresses = None
+            self._ports.expire()
             self._client.time_limits.start_again()
             self._loop.enqueue()
 
@@ -174,6 +199,7 @@ class DirectRouteController(Reconciler):
         delay_s = self._timings.recheck if soon else self._timings.check
         if not isinstance(self._role(), Following):
             delay_s = min(delay_s, self._timings.repair)
+            self._ports.enqueue()  # after the write, which would otherwise have to open another connection
         return Result(delay_s, is_unfinished=self.pending)
 
     def describe_failure(self, error: KubeError) -> str:
@@ -196,7 +222,11 @@ class DirectRouteController(Reconciler):
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
         self._addresses = min(len((each and each.endpoints) or ()) for each in observed)
         role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
-        return [decide_route_write(each, own, role) for each, own in zip(observed, self._own.endpoints, strict=True)]
+        ports = self._ports.for_slice(next((each.ports for each in observed if each and each.ports), ()))
+        return [
+            decide_route_write(each, replace(own, ports=ports), role)
+            for each, own in zip(observed, self._own.endpoints, strict=True)
+        ]
 
     async def _absent_pods(self, slices: Iterable[EndpointSlice]) -> list[Uid]:
         """Return the pods that have an address in these EndpointSlices but no longer exist."""

@@ -81,6 +81,7 @@ def paths(objects, name="store-leader"):
     numbers = [int(each.rpartition("=")[2].lstrip(":")) for each in words if each.startswith(("--listen", "--port"))]
     forwarded = dict(zip(numbers[::2], numbers[1::2], strict=True))
     ports = objects.one("Service", name)["spec"]["ports"]
+    declared |= {port["containerPort"]: port for port in declared.values()}
     entries = {(each["port"], each["protocol"]): declared[each["targetPort"]]["containerPort"] for each in ports}
     return {port: (entry, forwarded.get(entry, entry)) for port, entry in entries.items()}
 
@@ -183,6 +184,13 @@ def test_leader_service_reaches_old_and_new_pods_while_the_proxy_is_added():
     without, proxied = filtered(store(), proxy=False), filtered(store())
     assert without.one("Service", "store-leader") == proxied.one("Service", "store-leader")
     assert (paths(without), paths(proxied)) == ({(7000, "TCP"): (7000, 7000)}, {(7000, "TCP"): (17000, 7000)})
+
+
+@pytest.mark.parametrize(("proxy", "target"), [(True, 17000), (False, 7000)])
+def test_direct_service_has_numbers_as_target_ports_and_the_labels_of_the_pods(proxy, target):
+    spec = filtered(store(), proxy=proxy).one("Service", "store-leader-direct")["spec"]
+    assert [each["targetPort"] for each in spec["ports"]] == [target]
+    assert spec["selector"] == SELECTOR | {"raftq.io/sidecar": "store", "raftq.io/direct": "written-by-the-leader"}
 
 
 @pytest.mark.parametrize("target", [7000, "http", 17000])

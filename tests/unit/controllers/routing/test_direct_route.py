@@ -8,7 +8,9 @@ import pytest
 
 from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
+from raftq_k8s.controllers.routing.direct_ports import DirectPorts
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController, RouteTimings
+from raftq_k8s.controllers.routing.port_rules import PodPorts
 from raftq_k8s.controllers.routing.slice_rules import HigherTerm, Serving, decide_route_write
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
@@ -34,8 +36,9 @@ class Member:
         self.client = KubeClient(KubeClientConfig(api.url, "test"), first_limit_s=1)
         pod = PodReference(self.name, api.pods[self.name]["metadata"]["uid"], "test")
         own = own_route(SERVICE, pod, "worker-1", self.addresses, PORTS)
+        ports = DirectPorts(self.client, SERVICE, PodPorts(PORTS, api=7481))  # test_direct_ports.py also runs it
         self.controller = DirectRouteController(
-            self.client, self.node, own, NoHold(self.node), application=application, timings=timings
+            self.client, self.node, own, NoHold(self.node), ports, application=application, timings=timings
         )
         self.task = asyncio.create_task(self.controller.run())
 
