@@ -299,6 +299,12 @@ rules:
     resourceNames:
       - "raftq-leader-direct-ipv4"
       - "raftq-leader-direct-ipv6"
+  # To follow a change of the Service's ports immediately, instead of within 12 seconds.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [watch]
+    resourceNames:
+      - "raftq-leader-direct"
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -455,7 +461,8 @@ spec:
       appProtocol: http
 ---
 # The direct route to the leader's pod. The selector deliberately matches no pod, because the leader writes its own
-# address into an EndpointSlice of this Service.
+# address into an EndpointSlice of this Service. It also has the pods' labels, which the NetworkPolicies of Amazon EKS
+# look for. The target ports are numbers, because some Ingress controllers resolve a name through the selected pods.
 apiVersion: v1
 kind: Service
 metadata:
@@ -470,11 +477,13 @@ spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
   selector:
+    app.kubernetes.io/name: raftq
+    app.kubernetes.io/instance: "raftq"
     raftq.io/direct: written-by-the-leader
   ports:
     - name: http
       port: 7480
-      targetPort: http
+      targetPort: 7480
       appProtocol: http
 
 ---
