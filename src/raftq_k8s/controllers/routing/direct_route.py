@@ -116,6 +116,8 @@ class DirectRouteController(Reconciler):
         self._timings = timings
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
         """This member's role and the leader's name as last observed, used to detect changes."""
+        self._reconciled_under: tuple[RouteRole, MemberId | None] | None = None
+        """The same when the last reconciliation began."""
         self._releasing = False
         self._lock = asyncio.Lock()
         names = [each.slice_name for each in own.endpoints]
@@ -188,9 +190,12 @@ class DirectRouteController(Reconciler):
         return self._node.status().leaderless_ms >= self._timings.leaderless * 1000 and not self._hold.is_holding
 
     def is_urgent(self) -> bool:
-        return self._slices.may_route_here and isinstance(self._role(), Following)
+        """Return whether the leadership has changed, or whether a slice may route here without this member leading."""
+        must_withdraw = self._slices.may_route_here and isinstance(self._role(), Following)
+        return must_withdraw or self._leadership != self._reconciled_under
 
     async def reconcile(self) -> Result:
+        self._reconciled_under = self._leadership
         if not self._was_enqueued:
             self._slices.forget()
         async with self._lock:

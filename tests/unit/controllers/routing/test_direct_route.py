@@ -383,3 +383,15 @@ def test_write_is_conditional_and_a_late_creation_undoes_nothing_of_it():
     assert creation.keys() & write.keys() == {"metadata"}
     assert creation["metadata"].keys() & write["metadata"].keys() == {"labels"}
     assert creation["metadata"]["labels"] == write["metadata"]["labels"]
+
+
+async def test_new_leader_does_not_wait_for_a_retry_after_that_it_got_as_a_follower(api, members, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.kube.timeouts.LONGEST_RETRY_AFTER_S", 3600.0)
+    member = members(0, QUICK)
+    await member.node.follow(4, "raftq-1")
+    await api.until(lambda: member.controller.metrics.count and not member.controller.pending)
+    api.refuse, api.retry_after = lambda request: 429, "3600"
+    await api.until(lambda: member.controller.metrics.errors)
+    api.refuse = lambda request: None
+    await member.lead(5)
+    await api.until(lambda: addresses(api) == member.addresses)
