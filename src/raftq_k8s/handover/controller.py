@@ -13,6 +13,7 @@ import logging
 import math
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from raftq_k8s.handover.decision import (
@@ -177,8 +178,14 @@ class HandoverController:
         decision = self._decide(answers)
         if not isinstance(decision, HandOver):
             return decision
+        may_lack_answers = self._finds_holder(leader, answers)
         await self._confirm(decision.cause)
+        if may_lack_answers and not self._finds_holder(self._leader_health(), answers):
+            return await self._ask_and_decide(self._leader_health())
         return self._decide(answers)
+
+    def _finds_holder(self, leader: LeaderHealth, answers: Answers) -> bool:
+        return holder_to_return_to(leader, self._successors.peers(answers)) is not None
 
     async def _ask(self, leader: LeaderHealth) -> Answers:
         if leader.drained:
@@ -186,9 +193,7 @@ class HandoverController:
         needs_answers = self._health_check is not None or leader.has_lost_api
         timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
         return await self._successors.ask(
-            timeout_s,
-            check_api=leader.has_lost_api,
-            is_enough=lambda answers: holder_to_return_to(leader, self._successors.peers(answers)) is not None,
+            timeout_s, check_api=leader.has_lost_api, is_enough=partial(self._finds_holder, leader)
         )
 
     async def _confirm(self, cause: TransferCause) -> None:

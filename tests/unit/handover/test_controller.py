@@ -423,3 +423,17 @@ async def test_winner_waits_for_the_other_members_if_the_holder_cannot_take_over
     leader.answer_allowed["raftq-1"].set()
     assert await reconciling == (["raftq-1"], None)
     assert leader.asked == 2
+
+
+async def test_winner_asks_all_members_again_if_the_holder_has_just_let_go():
+    leader = Leader()
+    leader.label_holder, leader.answer_allowed["raftq-1"] = "raftq-2", asyncio.Event()
+    leader.answers["raftq-1"] = PeerHealth(may_lead=False)
+
+    async def let_go():
+        leader.label_holder, leader.pods.watched["raftq-2"] = None, False
+        leader.answer_allowed["raftq-1"].set()
+
+    leader.pods.refresh = let_go
+    await leader.reconcile()
+    assert (leader.asked, leader.transfers) == (4, [])
