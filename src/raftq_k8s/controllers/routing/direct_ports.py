@@ -101,6 +101,14 @@ class DirectPorts(Reconciler):
 
     def _match(self) -> None:
         matched = match_service(self._wanted or (), self._pod, self._matched)
+        if lacking := [each.port for each in self._wanted or () if (each.port, each.protocol) not in matched]:
+            self._loop.report(
+                f"this pod has no port for these ports of the Service {self._name}, so they refuse connections while "
+                f"it leads: {', '.join(map(str, lacking))}. This is normal until a rollout has replaced the pod",
+                source="ports",
+            )
+        else:
+            self._loop.resolved(source="ports")
         if matched != self._matched:
             self._matched = matched
             self._notify()

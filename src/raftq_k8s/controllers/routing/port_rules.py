@@ -65,13 +65,15 @@ def keep_names(
     """Return the slice's entries if this agent's copy of the Service is missing or may be out of date.
 
     `published` are the ports in the slice, whose writer may have seen a later Service. `last_known` are the entries for
-    this agent's copy. If neither has ports, the result has the configured ports, except that of the HTTP API.
+    this agent's copy. If neither has ports, the result has the configured ports. It omits the port of the HTTP
+    API, which the Service may lack, unless there is no other.
     """
     if last_known and _without_numbers(last_known) == _without_numbers(published):
         return last_known
     wanted = (ServicePort(each.name, each.protocol, 0, each.port or 0, each.app_protocol) for each in published)
     kept = tuple(found for each in wanted if (found := match_port(each, pod)))
-    return kept or last_known or tuple(each for each in pod.configured if not pod.is_api(each))
+    application = tuple(each for each in pod.configured if not pod.is_api(each))
+    return kept or last_known or application or pod.configured
 
 
 def _without_numbers(ports: Iterable[EndpointPort]) -> set[tuple[object, ...]]:

@@ -185,3 +185,11 @@ async def test_deleted_service_changes_no_port(api, members):
     await api.until(lambda: member.operator.manager.get(DirectPorts)._watch._known is None)
     await check_slices(api, member)
     assert writes(api) == [{"site": 8081}]
+
+
+async def test_port_that_the_pod_lacks_is_logged(api, members, caplog):
+    await start(api, members, 0)
+    change_ports(api, WEB, {"name": "new", "port": 4711, "targetPort": 9999})
+    await api.until(lambda: logged(caplog, "controllers.routing.direct_ports"))
+    (warning,) = logged(caplog, "controllers.routing.direct_ports")
+    assert "4711" in warning

@@ -93,3 +93,7 @@ SITE = EndpointPort("site", 8080, "TCP", "http")
 def test_leader_without_a_current_copy_keeps_the_names_of_the_slice(published, last_known, written):
     assert keep_names(published, POD, last_known) == written
     assert keep_names(written, POD, last_known) == written, "a second write would follow"
+
+
+def test_api_is_published_before_the_service_is_known_if_it_is_the_only_port():
+    assert keep_names((), PodPorts((API,), api=7480), None) == (API,)
