@@ -357,7 +357,7 @@ async def check_bridge(api: KubeClient, route: OwnRoute, statefulset: str) -> Fi
     )
     needed: list[_Right] = [("list", SERVICES, ""), ("list", ENDPOINT_SLICES, ""), *_slice_writes(names)]
     denied = await _check_optional_rights(api, "bridge", needed, advice)
-    return denied or Finding.ok("bridge", f"this member is allowed to write the EndpointSlices {route.service}-*")
+    return denied or Finding.ok("bridge", f"RBAC allows this member to write the EndpointSlices {route.service}-*")
 
 
 def _slice_writes(names: Sequence[str]) -> list[_Right]:

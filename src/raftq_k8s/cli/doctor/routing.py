@@ -66,11 +66,11 @@ def _check_bridge_rejection(cluster: ClusterView, place: KubeContext) -> Iterato
             f"may refuse connections when the leader changes: {cluster.label.bridge_rejection}"
         )
         advice = (
-            "if the message names a raftq admission policy, ask a cluster administrator to apply the policies of this "
-            "version, because Helm does not update them. This warning stays until the next change of leader"
+            "if the message names a raftq admission policy, that policy is outdated. A cluster administrator must "
+            "apply deploy/manifests/admission.yaml of the agents' version with kubectl. This warning stays until the "
+            "leader changes, so check the result with a transfer:"
         )
-        commands = [place.kubectl("apply --filename deploy/manifests/admission.yaml")]
-        yield Finding.warning("bridge", found, with_commands(f"{advice}:", commands))
+        yield Finding.warning("bridge", found, with_commands(advice, [place.raftq("transfer")]))
 
 
 def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> Iterator[Finding]:

@@ -359,7 +359,11 @@ class LabelController(Reconciler):
                 async with asyncio.timeout_at(self._elected_at + self._timings.bridge):
                     await self._bridge.wait_until_prepared(role.term)
             except TimeoutError:
-                self._loop.report("moving the leader label without waiting longer for the bridge", source="bridge")
+                self._loop.report(
+                    "moving the leader label without waiting longer for the bridge, so Services that select the label "
+                    "may be empty for a moment. The Kubernetes API or this agent is slow",
+                    source="bridge",
+                )
             else:
                 self._loop.resolved(source="bridge")
 
