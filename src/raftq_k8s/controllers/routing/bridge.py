@@ -19,7 +19,7 @@ from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.bridge_rules import Situation, Target
 from raftq_k8s.controllers.routing.hold import LabelHold
-from raftq_k8s.controllers.routing.services import LabelServices
+from raftq_k8s.controllers.routing.services import RECENT_S, LabelServices
 from raftq_k8s.controllers.routing.slice_rules import RouteDecision
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid
@@ -206,7 +206,7 @@ class BridgeController(Reconciler):
         """Read the Services and Kubernetes' slices, unless the bridge is empty and needs no further preparation."""
         services: Sequence[Service] = ()
         if self._concerns_copies(slices) or (period.own_term is not None and not period.is_assigned):
-            services = await self.services.list(max_age_s=LONGEST_POLL_S)
+            services = await self.services.list(max_age_s=RECENT_S)
         names = {each.metadata.name for each in services[: bridge_rules.MAX_SERVICES]}
         names |= {each.service for each in slices.values() if each.endpoints and each.service}
         kubernetes_slices = await self.services.list_slices(names)

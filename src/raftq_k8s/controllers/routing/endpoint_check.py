@@ -18,7 +18,7 @@ from typing import Final
 
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import pod_ordinal
-from raftq_k8s.controllers.routing.services import LabelServices
+from raftq_k8s.controllers.routing.services import RECENT_S, LabelServices
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
 from raftq_k8s.kube.events import create_event
@@ -38,7 +38,6 @@ The checks span about 2 minutes, because Kubernetes may need over a minute to re
 outage.
 """
 _REMOVAL_POLL_S: Final = 0.01
-_SERVICES_MAX_AGE_S: Final = 2.0
 
 
 class EndpointCheck:
@@ -155,7 +154,7 @@ class EndpointCheck:
     async def _routed_pods(self) -> dict[str | None, set[Uid]]:
         """Return the agents' pods that Kubernetes has published for each Service that selects the label."""
         try:
-            names = [each.metadata.name for each in await self._services.list(_SERVICES_MAX_AGE_S)]
+            names = [each.metadata.name for each in await self._services.list(max_age_s=RECENT_S)]
         except KubeRejected:  # a Role that was written for version 0.4.0 or earlier does not allow this
             names = [object_names.leader_service(self._statefulset)]
         routed: dict[str | None, set[Uid]] = {}

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final
 
 from raftq_k8s.controllers.pod_model import LEADER, PodSet
 from raftq_k8s.controllers.pods.readiness import PodReadiness
@@ -11,6 +12,9 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, of_services
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import loop_time
+
+RECENT_S: Final = 2.0
+"""Seconds for which the steps of a change of leader share one list of the Services."""
 
 
 def selecting_services(services: Iterable[Service], pod_labels: Mapping[str, str], label_key: str) -> list[Service]:

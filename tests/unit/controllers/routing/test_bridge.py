@@ -22,6 +22,7 @@ def web(api, monkeypatch):
     monkeypatch.setattr(bridge_rules, "LIMIT_S", 600.0)
     monkeypatch.setattr(bridge, "FIRST_POLL_S", 0.01)
     monkeypatch.setattr(bridge, "LONGEST_POLL_S", 0.02)
+    monkeypatch.setattr(bridge, "RECENT_S", 0.02)
     api.create_service("web")
 
 
