@@ -2,45 +2,36 @@
 
 Run `python -m benchmarks.proxy_speed`. It takes about five minutes, and needs user namespaces and Debian's packages
 haproxy, iproute2, redis-server and redis-tools. The proxy has the options of the sidecar, and follows three agents.
-Everything runs in a new network namespace, on addresses outside of 127.0.0.0/8, because Linux reuses the ports of
-loopback addresses sooner than those of a pod.
+Everything runs in a new network namespace.
 
 Goals: 60% of the rate of HAProxy on one thread with a new connection for each request, and 85% otherwise. No failure
 among 1,500 new connections a second. At most 45 MiB when idle, and less than the chart's 512 MiB with stalled clients.
 """
 
 import argparse
-import asyncio
 import csv
 import os
-import shutil
 import socket
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from itertools import cycle, islice
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
 
 import msgspec
 import uvloop
 
+from benchmarks import proxy_setup
 from benchmarks.proxy_limits import ShortConnections, StalledMemory, open_short_connections, rss_mib, stall_clients
-from raftq_k8s.cli.demo.local_cluster import LocalCluster, free_ports
+from benchmarks.proxy_setup import DIRECT, ENTRY_HOSTS, HAPROXY, HOST, RAFTQ, REDIS_PING, Listener, output
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.proxy.server import MAX_CONNECTIONS
-from raftq_k8s.util.open_files import raise_open_file_limit
 
-HOST = "192.0.2.1"
-ENTRY_HOSTS = [f"192.0.2.{number}" for number in range(2, 255)]
-"""The addresses to which the clients connect. Each has its own supply of the clients' ports."""
 PARTS = "speed", "short", "stalled"
 SHORT_PER_SECOND, SHORT_SECONDS = 1500, 150
 CLIENTS = 50
-TIMEOUT_S = 120
 SETTLE_S = 3.0
 WORKLOADS = {
     "GET": (200_000, ["GET", "small"]),
@@ -49,30 +40,6 @@ WORKLOADS = {
     "GET on a new connection": (10_000, ["-k", "0", "GET", "small"]),
 }
 """The number of requests in each round, and the arguments of redis-benchmark."""
-
-_PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin"
-_IN_NAMESPACE = "RAFTQ_BENCHMARK_NAMESPACE"
-_PREPARE_NAMESPACE = f'ip link set lo up && ip address add {HOST}/24 dev lo && exec "$@"'
-_HAPROXY_CONFIG = """\
-global
-    nbthread 1
-    maxconn 1000
-listen redis
-    mode tcp
-    timeout connect 10s
-    timeout client 1m
-    timeout server 1m
-    bind :{port}
-    balance roundrobin
-{servers}
-"""
-_HAPROXY_SERVERS = 16
-"""Number of addresses at which HAProxy reaches Redis. With only one, it would run out of local ports."""
-
-
-class Listener(NamedTuple):
-    port: int
-    pid: int
 
 
 class RouteSpeed(msgspec.Struct):
@@ -99,29 +66,21 @@ class ProxyResults(msgspec.Struct):
 def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float) -> ProxyResults:
     redis, haproxy, proxy, metrics, bulk, bulk_entry = free_ports(6)
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder, ExitStack() as stack:
-        config = Path(folder, "haproxy.cfg")
-        servers = "\n".join(f"    server {host} {host}:{redis}" for host in ENTRY_HOSTS[-_HAPROXY_SERVERS:])
-        config.write_text(_HAPROXY_CONFIG.format(port=haproxy, servers=servers))
-        sidecar = [sys.executable, "-m", "raftq_k8s.cli.main", "proxy", f"--server={agent_url}", "--close-after=1"]
-        sidecar += [f"--listen=:{proxy}", f"--port={redis}", f"--listen=:{bulk_entry}", f"--port={bulk}"]
-        server = ["redis-server", "--port", str(redis), "--protected-mode", "no", "--save", "", "--dir", folder]
         commands = {
-            "direct": (redis, server),
-            "HAProxy": (haproxy, ["haproxy", "-db", "-f", str(config)]),
-            "raftq": (proxy, [*sidecar, f"--metrics-listen=:{metrics}"]),
+            DIRECT: (proxy_setup.redis_command(Path(folder), redis), redis),
+            HAPROXY: (proxy_setup.haproxy_command(Path(folder), {haproxy: redis}), haproxy),
+            RAFTQ: (proxy_setup.sidecar_command(agent_url, {proxy: redis, bulk_entry: bulk}, metrics), proxy),
         }
-        routes = {name: stack.enter_context(_serving(*command)) for name, command in commands.items()}
+        routes = {name: stack.enter_context(proxy_setup.serving(*each, REDIS_PING)) for name, each in commands.items()}
         for key, size in ("small", 3), ("large", 100_000):
-            _output("redis-cli", "-h", HOST, "-p", redis, "SET", key, "x" * size)
+            output("redis-cli", "-h", HOST, "-p", redis, "SET", key, "x" * size)
         time.sleep(SETTLE_S)
-        pid = routes["raftq"].pid
+        pid = routes[RAFTQ].pid
         results = ProxyResults(rss_mib(pid))
         if "speed" in parts:
             results.speeds = [each for workload in WORKLOADS for each in _compare(workload, routes, rounds, scale)]
             rates = {(each.workload, each.route): each.per_second for each in results.speeds}
-            results.share_of_haproxy = {
-                each: round(rates[each, "raftq"] / rates[each, "HAProxy"], 2) for each in WORKLOADS
-            }
+            results.share_of_haproxy = {each: round(rates[each, RAFTQ] / rates[each, HAPROXY], 2) for each in WORKLOADS}
         if "short" in parts:
             before, seconds = _cpu_s(pid), round(SHORT_SECONDS * scale)
             results.short = uvloop.run(open_short_connections(ENTRY_HOSTS, proxy, SHORT_PER_SECOND, seconds))
@@ -140,9 +99,7 @@ def _compare(workload: str, routes: dict[str, Listener], rounds: int, scale: flo
     for host in islice(cycle(ENTRY_HOSTS), rounds):
         for name, (port, pid) in routes.items():
             before = _cpu_s(pid)
-            text = _output(
-                "redis-benchmark", "-h", host, "-p", port, "-c", CLIENTS, "-n", requests, "--csv", *arguments
-            )
+            text = output("redis-benchmark", "-h", host, "-p", port, "-c", CLIENTS, "-n", requests, "--csv", *arguments)
             (row,) = csv.DictReader(text.splitlines()[-2:])
             figures = [float(row[column]) for column in ("rps", "p50_latency_ms", "p99_latency_ms")]
             samples[name].append([*figures, 1e6 * (_cpu_s(pid) - before) / requests])
@@ -151,63 +108,16 @@ def _compare(workload: str, routes: dict[str, Listener], rounds: int, scale: flo
         yield RouteSpeed(workload, name, rate, p50, p99, cpu, [each[0] for each in rows])
 
 
-@contextmanager
-def _connected(port: int) -> Iterator[socket.socket]:
-    """Yield a connection on which Redis has responded."""
-    with socket.create_connection((HOST, port), TIMEOUT_S) as client:
-        client.sendall(b"PING\r\n")
-        if client.recv(16) != b"+PONG\r\n":
-            raise ConnectionError(f"Redis did not respond through port {port}")
-        yield client
-
-
-@contextmanager
-def _serving(port: int, command: list[str]) -> Iterator[Listener]:
-    """Run a program, and yield when Redis responds on its port."""
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, env={"PATH": _PATH}) as process:
-        try:
-            deadline = time.monotonic() + TIMEOUT_S
-            while process.poll() is None and time.monotonic() < deadline:
-                with suppress(ConnectionError), _connected(port):
-                    break
-                time.sleep(0.1)
-            else:
-                raise RuntimeError(f"this command did not start to serve: {' '.join(command)}")
-            yield Listener(port, process.pid)
-        finally:
-            process.kill()
-
-
-def _output(*command: object) -> str:
-    return subprocess.run([*map(str, command)], capture_output=True, text=True, check=True, timeout=TIMEOUT_S).stdout
-
-
 def _cpu_s(pid: int) -> float:
     user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
-
-
-async def _measure_with_agents(parts: Sequence[str], rounds: int, scale: float) -> ProxyResults:
-    with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        cluster = LocalCluster(Path(folder), arguments=("--profile", "steady", "--http-host", "0.0.0.0"))
-        for agent in cluster.agents:
-            agent.arguments += ["--advertise-http", f"{HOST}:{agent.http_port}"]
-        async with cluster:
-            await cluster.all_ready()
-            return await asyncio.to_thread(measure, cluster.agents[0].url, parts, rounds, scale)
-
-
-def _restart_in_namespace() -> None:
-    command = ["unshare", "--map-root-user", "--net", "sh", "-c", _PREPARE_NAMESPACE, "sh", sys.executable]
-    command += sys.orig_argv[1:]
-    os.execvpe(command[0], command, {**os.environ, "PATH": _PATH, _IN_NAMESPACE: "1"})
 
 
 def _print_tables(results: ProxyResults) -> None:
     if results.speeds:
         print(f"{'workload':26}{'route':9}{'requests/s':>11}{'p50 ms':>9}{'p99 ms':>9}{'CPU us':>9}{'of HAProxy':>12}")
     for each in results.speeds:
-        share = f"{results.share_of_haproxy[each.workload]:12.0%}" if each.route == "raftq" else ""
+        share = f"{results.share_of_haproxy[each.workload]:12.0%}" if each.route == RAFTQ else ""
         figures = f"{each.per_second:11,.0f}{each.p50_ms:9.2f}{each.p99_ms:9.2f}{each.cpu_us:9.1f}"
         print(f"{each.workload:26}{each.route:9}{figures}{share}")
     if short := results.short:
@@ -229,13 +139,9 @@ def main() -> None:
     options = parser.parse_args()
     if options.rounds < 1 or not 0.01 <= options.scale <= 10:
         parser.error("--rounds must be at least 1, and --scale must be from 0.01 to 10")
-    for program in ("haproxy", "ip", "ss", "redis-server", "redis-benchmark", "redis-cli"):
-        if shutil.which(program, path=_PATH) is None:
-            parser.error(f"{program} is missing: run apt-get install haproxy iproute2 redis-server redis-tools")
-    if _IN_NAMESPACE not in os.environ:
-        _restart_in_namespace()
-    raise_open_file_limit()
-    results = asyncio.run(_measure_with_agents(options.only or PARTS, options.rounds, options.scale))
+    programs = "haproxy", "ip", "ss", "redis-server", "redis-benchmark", "redis-cli"
+    proxy_setup.require_programs(parser, programs, "haproxy iproute2 redis-server redis-tools")
+    results = proxy_setup.run_in_pod(lambda url: measure(url, options.only or PARTS, options.rounds, options.scale))
     if options.json:
         print(msgspec.json.encode(results).decode())
     else:
