@@ -567,8 +567,8 @@ groups:
       severity: warning
   - alert: RaftqProxyDroppingClients
     annotations:
-      description: In at least 5 of the last 15 minutes, a proxy closed new connections for the application's port
-        {{ $labels.port }} without forwarding them. The reason is {{ $labels.reason }}.
+      description: In at least 5 of the last 15 minutes, a proxy dropped connections for the application's port
+        {{ $labels.port }}. The reason is {{ $labels.reason }}.
       runbook_url: docs/runbooks/RaftqProxyDroppingClients.md
       summary: The proxy of raftq cluster {{ $labels.namespace }}/raftq drops clients
     expr: |

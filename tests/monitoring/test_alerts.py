@@ -232,7 +232,7 @@ AFTER_A_RESTART_OF_PROMETHEUS = [
 CASES = [
     *(
         fires(DROPPING, f"for the reason {reason}", "5m", dropped("0+100x20", reason))
-        for reason in ("limit", "no-ports", "unreachable", "no-leader")
+        for reason in ("limit", "no-ports", "unreachable", "no-leader", "memory")
     ),
     fires(DROPPING, "for one client in three minutes", "16m", dropped(" ".join(f"{n}x11" for n in range(6)))),
     fires(DROPPING, "with one scrape a minute", "5m", dropped(" ".join(f"{n} _x3" for n in range(6)))),

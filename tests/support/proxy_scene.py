@@ -9,7 +9,10 @@ from functools import partial
 import pytest
 
 from raftq_k8s.proxy.forwarder import Destination, Forwarder
+from raftq_k8s.proxy.memory import SharedMemory
+from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, Budget
 from raftq_k8s.proxy.poller import GroupedSelector, LoopPoller, SystemPoller, new_event_loop
+from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from raftq_k8s.proxy.slots import ConnectionSlots
 from raftq_k8s.transport.dialer import HostPort
 from tests.support import timeouts
@@ -17,6 +20,7 @@ from tests.support.waiting import until
 
 A, B, DOWN = (Destination(name, (f"127.0.0.{number}",)) for number, name in enumerate("abc", start=11))
 NEVER_S = 3600
+BUDGET = Budget.within(DEFAULT_LIMIT_BYTES, MAX_CONNECTIONS)
 SYSTEMS = {
     "linux": (new_event_loop, SystemPoller),
     "other": (lambda: asyncio.SelectorEventLoop(GroupedSelector()), LoopPoller),
@@ -33,11 +37,13 @@ class Scene(ExitStack):
         for host in hosts:
             await self.start_application(host)
         self.slots = ConnectionSlots(limit)
+        self.memory = SharedMemory(BUDGET)
         self.forwarder = Forwarder(
             self.port,
             wait_s=wait_s,
             close_after_s=close_after_s,
             slots=self.slots,
+            memory=self.memory,
             poller=poller,
             own_ports=own_ports,
             report=self.events.append,

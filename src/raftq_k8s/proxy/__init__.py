@@ -8,7 +8,7 @@
 - `dialer.py`: chooses the local ports of these connections.
 - `relay.py`: copies bytes between two sockets, and passes on the ends of the streams.
 - `idle_rules.py`: decides when to give up on a silent connection. `slots.py` applies it, and the connection limit.
-- `buffers.py`: bounds the memory of each connection.
+- `memory_rules.py`: decides how the connections share the memory. `memory.py` applies it through `buffers.py`.
 - `poller.py`, `sockets.py`: wait for sockets, and open and close them, on each operating system.
 - `events.py`, `metrics.py`: the output, the metrics and the probes.
 """

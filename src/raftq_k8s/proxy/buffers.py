@@ -1,12 +1,8 @@
-"""Bounds the memory of a connection, so that the connection limit fits the chart's memory limit.
+"""Reads and changes the buffers of a socket. `memory_rules.py` decides their sizes, and only on Linux.
 
-A container's memory limit includes its socket buffers, which Linux lets grow to several MiB each. Each direction of a
-connection therefore holds at most its receive buffer, one chunk in the process, and one unsent chunk in the kernel.
-Bytes in flight are not limited, so a distant client downloads at full speed. A receiver that stops reading has none.
-
-Buffers that fit 4,096 times are too small for fast transfers. Each direction starts with small buffers, and busy ones
-get more from a shared supply. They keep that until they close, because TCP cannot retract a receive window. A distant
-sender needs a larger receive buffer than a near one, because TCP carries at most one window in each round trip.
+Setting a receive buffer's size also locks it. A locked buffer drops data that its window has invited if the segments
+are small, and the sender then retransmits only after a timeout that doubles for as long as the reader pauses. The
+buffers are therefore unlocked again, which needs Linux 5.14. On an older kernel, the proxy does not size them at all.
 """
 
 import socket
@@ -15,43 +11,45 @@ import sys
 from contextlib import suppress
 from typing import NamedTuple
 
-
-class BufferSizes(NamedTuple):
-    receive_bytes: int
-    chunk_bytes: int
-
-    @property
-    def total_bytes(self) -> int:
-        return self.receive_bytes + 2 * self.chunk_bytes
-
-    @property
-    def extra_bytes(self) -> int:
-        return self.total_bytes - SMALL.total_bytes
+from raftq_k8s.proxy.memory_rules import BASE_BYTES
 
 
-SMALL = BufferSizes(receive_bytes=24 << 10, chunk_bytes=8 << 10)
-LARGE = BufferSizes(receive_bytes=128 << 10, chunk_bytes=32 << 10)
-BUSY_BYTES = 32 << 10
-"""A direction is busy once it has carried this much between two sweeps of `slots.py`."""
-SUPPLY_BYTES = 76 << 20
-_MAX_RECEIVE_BYTES = 2 << 20
-_RECEIVE_BYTES_PER_US = 128
-"""The receive buffer for each microsecond of the round-trip time. The kernel uses up to half of it for its own data."""
+class Usage(NamedTuple):
+    size_bytes: int
+    """The size of the receive buffer."""
+    received_bytes: int
+    """The memory of the data in the receive buffer."""
+    total_bytes: int
+    """All memory that the kernel charges for the socket's data, in both directions."""
+
 
 if sys.platform == "linux":
     import fcntl
 
     _SIOCOUTQNSD = 0x894B
+    _SO_MEMINFO = 55
     _SO_BUF_LOCK = 72
-    _RTT = struct.Struct("68xI")
-    """The field `tcpi_rtt` of `struct tcp_info`, in microseconds."""
-    _SMALL_BUFFER = (socket.SOL_SOCKET, socket.SO_RCVBUF, SMALL.receive_bytes // 2)  # Linux doubles the value
-    HANDSHAKE_OPTIONS = [
-        _SMALL_BUFFER,
-        # A buffer of a fixed size would rule out window scaling, and so any window above 64 KiB. Needs Linux 5.14.
-        (socket.SOL_SOCKET, _SO_BUF_LOCK, 0),
-        (socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 1),  # writable only when nothing is left to send
-    ]
+    _RECEIVE_LOCK = 2
+    _MEMINFO = struct.Struct("6I")
+    _MIN_RTT = struct.Struct("148xI")
+    """The field `tcpi_min_rtt` of `struct tcp_info`, in microseconds."""
+
+    def _can_unlock() -> bool:
+        with suppress(OSError), socket.socket() as trial:
+            trial.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, 0)
+            return True
+        return False
+
+    ARE_RESIZABLE = _can_unlock()
+    HANDSHAKE_OPTIONS = [(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 1)]  # writable only when all has been sent
+    if ARE_RESIZABLE:
+        HANDSHAKE_OPTIONS += [
+            (socket.SOL_SOCKET, socket.SO_RCVBUF, BASE_BYTES // 2),  # Linux doubles the value
+            (socket.SOL_SOCKET, _SO_BUF_LOCK, 0),
+        ]
+    LEADER_OPTIONS = [(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1460)]
+    """Linux sizes a send buffer in segments, and those within a pod have 64 KiB. The application could then queue
+    several MiB for a slow client, and would time out while it waits for that queue to drain."""
     SEND_FLAGS = int(socket.MSG_EOR)
     """Keeps Linux from appending to an unsent chunk, which it does regardless of TCP_NOTSENT_LOWAT."""
 
@@ -63,56 +61,51 @@ if sys.platform == "linux":
             return False
         return any(count)
 
-    def keep_small(connection: socket.SocketType) -> None:
-        """Keep Linux from enlarging the receive buffer. Call this once the handshake has begun."""
-        connection.setsockopt(*_SMALL_BUFFER)
+    def usage(connection: socket.SocketType) -> Usage:
+        """Return the memory of a socket, or zeros if the kernel does not report it."""
+        try:
+            fields = connection.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size)
+        except OSError:
+            return Usage(0, 0, 0)
+        received, size, _, _, reserved, queued = _MEMINFO.unpack(fields)
+        return Usage(size, received, received + reserved + queued)
 
-    def _round_trip_us(connection: socket.SocketType) -> int:
-        return int(_RTT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RTT.size))[0])
+    def round_trip_us(connection: socket.SocketType) -> int:
+        """Return the shortest round trip to the peer. The average would include its delayed acknowledgements."""
+        return int(_MIN_RTT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size))[0])
 
-    def _enlarge(connection: socket.SocketType, receive_bytes: int) -> None:
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes // 2)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, receive_bytes)
+    def resize(connection: socket.SocketType, size_bytes: int) -> int:
+        """Give the receive buffer about `size_bytes`, unlock it, and return its actual size."""
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes // 2)
+        set_locked(connection, False)
+        if usage(connection).size_bytes < size_bytes - 1:
+            # The sysctl net.core.rmem_max limits SO_RCVBUF, but not the space that Linux makes for a low-water mark.
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes // 2)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+        size_bytes = usage(connection).size_bytes
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, size_bytes)
+        return size_bytes
+
+    def set_locked(connection: socket.SocketType, is_locked: bool) -> None:
+        connection.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCK if is_locked else 0)
 
 else:
+    ARE_RESIZABLE = False
     HANDSHAKE_OPTIONS: list[tuple[int, int, int]] = []
+    LEADER_OPTIONS: list[tuple[int, int, int]] = []
     SEND_FLAGS = 0
 
     def has_unsent_bytes(connection: socket.SocketType) -> bool:
         return False
 
-    def keep_small(connection: socket.SocketType) -> None:
-        pass
+    def usage(connection: socket.SocketType) -> Usage:
+        return Usage(0, 0, 0)
 
-    def _round_trip_us(connection: socket.SocketType) -> int:
+    def round_trip_us(connection: socket.SocketType) -> int:
         return 0
 
-    def _enlarge(connection: socket.SocketType, receive_bytes: int) -> None:
+    def resize(connection: socket.SocketType, size_bytes: int) -> int:
+        return 0
+
+    def set_locked(connection: socket.SocketType, is_locked: bool) -> None:
         pass
-
-
-def large_buffers_for(round_trip_us: int, available_bytes: int) -> BufferSizes:
-    """Return the buffers for a busy direction. Half of the supply is kept for `LARGE`, so that many can have that."""
-    wanted_bytes = min(round_trip_us * _RECEIVE_BYTES_PER_US, _MAX_RECEIVE_BYTES, available_bytes - SUPPLY_BYTES // 2)
-    sizes = LARGE._replace(receive_bytes=max(LARGE.receive_bytes, wanted_bytes))
-    return sizes if sizes.extra_bytes <= available_bytes else SMALL
-
-
-class LargeBuffers:
-    """The supply of large buffers, for all ports together."""
-
-    def __init__(self) -> None:
-        self.available_bytes = SUPPLY_BYTES
-
-    def grant(self, source: socket.SocketType) -> BufferSizes:
-        """Enlarge the receive buffer of `source` if the supply allows it, and return the sizes that it now has."""
-        sizes = SMALL
-        with suppress(OSError):
-            sizes = large_buffers_for(_round_trip_us(source), self.available_bytes)
-            if sizes is not SMALL:
-                _enlarge(source, sizes.receive_bytes)
-        self.available_bytes -= sizes.extra_bytes
-        return sizes
-
-    def release(self, sizes: BufferSizes) -> None:
-        self.available_bytes += sizes.extra_bytes

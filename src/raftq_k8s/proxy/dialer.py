@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from raftq_k8s.proxy import buffers, sockets
+from raftq_k8s.proxy import sockets
 
 _SYSCTLS = Path("/proc/sys/net/ipv4")
 _OWN_PORT_TRIES = 8
@@ -58,12 +58,11 @@ def _dial_from(port: int | None, address: tuple[str, int]) -> socket.SocketType:
         if port is not None:
             leader.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             leader.bind(("", port))
-        sockets.configure(leader)
+        sockets.configure(leader, sockets.LEADER_OPTIONS)
         try:  # noqa: SIM105 - `suppress` would cost more than the call
             leader.connect(address)
         except BlockingIOError:
             pass
-        buffers.keep_small(leader)
     except OSError as error:
         leader.close()
         if error.errno in _PORT_ERRORS:

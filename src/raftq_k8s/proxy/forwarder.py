@@ -16,6 +16,7 @@ from typing import NamedTuple
 from raftq_k8s.proxy import sockets
 from raftq_k8s.proxy.dialer import NoLocalPort, dial, is_connected
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
+from raftq_k8s.proxy.memory import SharedMemory
 from raftq_k8s.proxy.poller import READABLE, Poller
 from raftq_k8s.proxy.relay import Relay
 from raftq_k8s.proxy.slots import ConnectionSlots
@@ -40,14 +41,17 @@ class Destination(NamedTuple):
 
 
 class DropReason(StrEnum):
-    """Why a client was disconnected without having reached a leader."""
+    """Why a client was disconnected. Except with `MEMORY`, it had not reached a leader."""
 
     NO_LEADER = "no-leader"
     UNREACHABLE = "unreachable"
     LIMIT = "limit"
     NO_PORTS = "no-ports"
+    LOOP = "loop"
+    MEMORY = "memory"
 
 
+_MORE_MEMORY = "raise the container's memory limit above {memory} MiB (in the chart value proxy.resources)"
 _ADVICE = {
     DropReason.NO_LEADER: "no leader is known; run {doctor}",
     DropReason.UNREACHABLE: "the leader did not accept it in time; check that the application listens on the leader's "
@@ -55,13 +59,16 @@ _ADVICE = {
     DropReason.LIMIT: "the proxy has reached its limit of {limit} connections; make the clients open fewer connections",
     DropReason.NO_PORTS: "the proxy has run out of local ports; make the clients reuse their connections, or check the "
     "sysctls net.ipv4.ip_local_port_range and net.ipv4.tcp_timestamps",
+    DropReason.LOOP: "the leader's address and port are those on which this proxy listens; give --listen another port",
+    DropReason.MEMORY: "the proxy is short of memory, and the client or the application did not read its data; make "
+    "the application close stalled connections, or " + _MORE_MEMORY,
 }
 
 
 class _WaitingClient:
     """A client that has not reached a leader yet."""
 
-    __slots__ = ("expiry", "handshake", "lacks_port", "socket")
+    __slots__ = ("expiry", "handshake", "lacks_port", "meets_listener", "socket")
 
     def __init__(self, client: socket.SocketType) -> None:
         self.socket = client
@@ -70,6 +77,8 @@ class _WaitingClient:
         """The socket that is connecting to the leader, and its timeout."""
         self.lacks_port = False
         """Whether the last attempt found no local port for any of the addresses."""
+        self.meets_listener = False
+        """Whether one of the addresses in the last attempt was the proxy's own."""
 
 
 class Forwarder:
@@ -80,6 +89,7 @@ class Forwarder:
         wait_s: float,
         close_after_s: float,
         slots: ConnectionSlots,
+        memory: SharedMemory,
         poller: Poller,
         own_ports: Sequence[int],
         report: Report,
@@ -95,10 +105,12 @@ class Forwarder:
         self.destination: Destination | None = None
         self.accepted = 0
         self.closed_by_change = 0
+        self.slowed = 0
         self.dropped: Counter[DropReason] = Counter()
         self._wait_s = wait_s
         self._close_after_s = close_after_s
         self._slots = slots
+        self._memory = memory
         self._poller = poller
         self._own_ports = own_ports
         self._report = report
@@ -106,6 +118,7 @@ class Forwarder:
         self._locate = locate
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
+        self._listening_ports: set[int] = set()
         self._waiting: dict[_WaitingClient, None] = {}
         """The waiting clients, oldest first."""
         self._queue: OrderedDict[_WaitingClient, None] = OrderedDict()
@@ -114,7 +127,7 @@ class Forwarder:
         self._hosts: dict[Relay, str] = {}
         self._closing: dict[str, asyncio.TimerHandle] = {}
         """For each former leader's host, the timer that closes its connections."""
-        self._next_warning: dict[DropReason, float] = {}
+        self._next_warning: dict[str, float] = {}
 
     @property
     def connections(self) -> int:
@@ -125,6 +138,7 @@ class Forwarder:
         listeners = sockets.listen(address)
         self._listeners += listeners
         for listener in listeners:
+            self._listening_ports.add(listener.getsockname()[1])
             self._watch_listener(listener)
         return HostPort(*listeners[0].getsockname()[:2])
 
@@ -162,6 +176,19 @@ class Forwarder:
             self._dismiss(client)
         for relay in [*self._hosts]:
             relay.cut(resets_client=relay.has_more_response)
+
+    def relay_changed(self, relay: Relay) -> None:
+        self._slots.update(relay)
+        if relay.is_closed:
+            del self._hosts[relay]
+            self._report(ClientDisconnected(len(self._slots.relays)))
+
+    def count_slowed(self) -> None:
+        self.slowed += 1
+        self._warn("slowed down", self.slowed, "the proxy is short of memory for buffers; " + _MORE_MEMORY)
+
+    def count_closed_for_memory(self) -> None:
+        self._count_drop(DropReason.MEMORY)
 
     def _watch_listener(self, listener: socket.socket) -> None:
         if listener in self._listeners:
@@ -201,10 +228,16 @@ class Forwarder:
         """Try the destination's addresses, or the remaining `addresses`. If all fail, queue the client for a retry."""
         if addresses is None:
             known = self.destination.addresses if self.destination else ()
-            addresses, client.lacks_port = iter(known), bool(known)
+            addresses = iter(known)
+            client.lacks_port = bool(known)
+            client.meets_listener = False
         for address in addresses:
             try:
-                leader = dial(self._locate(address, self.port), self._own_ports)
+                target = self._locate(address, self.port)
+                if self._is_own_listener(target):
+                    client.meets_listener = True
+                    continue
+                leader = dial(target, self._own_ports)
             except OSError as error:
                 client.lacks_port &= isinstance(error, NoLocalPort)  # an unusable IPv6 address gives the same error
                 continue
@@ -216,8 +249,15 @@ class Forwarder:
                 client.handshake = leader, timeout
                 self._loop.add_writer(leader.fileno(), self._check_handshake, client, addresses, True)
             return
-        self._queue[client] = None
-        self._retry_later()
+        if client.meets_listener:
+            self._dismiss(client)
+            self._count_drop(DropReason.LOOP)
+        else:
+            self._queue[client] = None
+            self._retry_later()
+
+    def _is_own_listener(self, target: tuple[str, int]) -> bool:
+        return target[1] in self._listening_ports and any(sockets.leads_to(target, each) for each in self._listeners)
 
     def _check_handshake(self, client: _WaitingClient, addresses: Iterator[str], is_writable: bool) -> None:
         if (leader := self._end_handshake(client)) is None:
@@ -256,18 +296,12 @@ class Forwarder:
     def _forward(self, client: _WaitingClient, leader: socket.SocketType) -> None:
         assert self.destination is not None  # a change of the destination ends all handshakes
         self._stop_waiting(client)
-        relay = Relay(client.socket, leader, self._poller, self._slots.large_buffers, self._relay_changed)
+        relay = Relay(client.socket, leader, self._poller, self._memory, self)
         self._hosts[relay] = self.destination.host
         self._slots.relays.add(relay)
         self._report(ClientConnected(len(self._slots.relays)))
         if self._queue:  # the leader accepts connections, so the next client need not wait for the timer
             self._loop.call_soon(self._retry_next)
-
-    def _relay_changed(self, relay: Relay) -> None:
-        self._slots.update(relay)
-        if relay.is_closed:
-            del self._hosts[relay]
-            self._report(ClientDisconnected(len(self._slots.relays)))
 
     def _stop_waiting(self, client: _WaitingClient) -> None:
         del self._waiting[client]
@@ -302,7 +336,11 @@ class Forwarder:
 
     def _count_drop(self, reason: DropReason) -> None:
         self.dropped[reason] += 1
-        if self._loop.time() >= self._next_warning.get(reason, -math.inf):
-            self._next_warning[reason] = self._loop.time() + _WARNING_INTERVAL_S
-            advice = _ADVICE[reason].format(limit=self._slots.limit, doctor=self._doctor)
-            log.warning("dropped a connection for port %d (%d so far): %s", self.port, self.dropped[reason], advice)
+        self._warn("dropped", self.dropped[reason], _ADVICE[reason])
+
+    def _warn(self, action: str, count: int, advice: str) -> None:
+        if self._loop.time() >= self._next_warning.get(advice, -math.inf):
+            self._next_warning[advice] = self._loop.time() + _WARNING_INTERVAL_S
+            memory_mib = self._memory.budget.limit_bytes >> 20
+            advice = advice.format(limit=self._slots.limit, doctor=self._doctor, memory=memory_mib)
+            log.warning("%s a connection for port %d (%d so far): %s", action, self.port, count, advice)

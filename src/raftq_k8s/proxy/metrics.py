@@ -28,7 +28,10 @@ def render_metrics(forwarders: Sequence[Forwarder]) -> str:
         ("leader_change_closes_total", "Connections closed because their leader changed or was not confirmed"): [
             (labels, each.closed_by_change) for labels, each in ports
         ],
-        ("failures_total", "Client connections that were dropped without reaching a leader"): [
+        ("memory_slowdowns_total", "Connections that got smaller buffers than they could use, for lack of memory"): [
+            (labels, each.slowed) for labels, each in ports
+        ],
+        ("failures_total", "Client connections that were dropped without reaching a leader, or for lack of memory"): [
             (f'{{port="{each.port}",reason="{reason}"}}', each.dropped[reason])
             for each in forwarders
             for reason in DropReason

@@ -2,8 +2,8 @@
 
 1. A socket is read only while the other accepts everything, so a slow receiver slows down its sender.
 2. The end of a stream, whether a half-close or a reset, is passed on after all bytes before it have been sent. Only a
-   client's reset does not wait for bytes that the application has yet to take, because
-   the application is working for nobody.
+   client's reset does not wait for bytes that the application has yet to take, because the application is working for
+   nobody.
 3. If a socket fails, what it has already received is still forwarded. Bytes for it are discarded.
 """
 
@@ -12,27 +12,43 @@ import errno
 import socket
 import sys
 from collections.abc import Callable
+from typing import Protocol
 
 from raftq_k8s.proxy import sockets
-from raftq_k8s.proxy.buffers import BUSY_BYTES, LARGE, SEND_FLAGS, SMALL, LargeBuffers, has_unsent_bytes
+from raftq_k8s.proxy.buffers import ARE_RESIZABLE, SEND_FLAGS, has_unsent_bytes, set_locked, usage
 from raftq_k8s.proxy.idle_rules import Phase
+from raftq_k8s.proxy.memory import ReceiveBuffer, SharedMemory
+from raftq_k8s.proxy.memory_rules import ACTIVE_BYTES, MAX_CHUNK_BYTES, MIN_CHUNK_BYTES
 from raftq_k8s.proxy.poller import FAILED, READABLE, WRITABLE, Poller
 
 RESET_DELAY_S = 0.1
 """Time for a client to read an early response. Most clients give up when a write fails, even if a response waits."""
 CHUNKS_PER_EVENT = 4
 
-_BUFFER = memoryview(bytearray(LARGE.chunk_bytes))
+_SMALL_MESSAGE_BYTES = 1024
+"""After sending more than this, the relay asks whether the bytes have left, so that it does not hold a second chunk."""
+_BUFFER = memoryview(bytearray(MAX_CHUNK_BYTES))
 """The receive buffer of all connections. Its content is sent or copied before the next read."""
+_UNWATCHED = 0x100
+"""A value that is no combination of events, and contains none."""
 _ORDERLY = (0, errno.EPIPE) if sys.platform == "linux" else (0,)
 """The errors with which a received stream is complete. Linux reports EPIPE for a reset that follows a half-close."""
+
+
+class Owner(Protocol):
+    def relay_changed(self, relay: "Relay") -> None:
+        """Learn that the leader's half-close was passed on, or that the relay has closed."""
+
+    def count_slowed(self) -> None: ...
+
+    def count_closed_for_memory(self) -> None: ...
 
 
 class _End:
     """The state of one of the two sockets."""
 
     __slots__ = (
-        "buffers",
+        "buffer",
         "carried_bytes",
         "error",
         "events",
@@ -41,17 +57,18 @@ class _End:
         "is_drained",
         "is_full",
         "is_shut_down",
+        "is_transferring",
         "socket",
     )
 
     def __init__(self, connection: socket.SocketType) -> None:
         self.socket = connection
-        self.buffers = SMALL
+        self.buffer: ReceiveBuffer | None = None
         self.carried_bytes = 0
-        """The bytes that were received with small buffers since the last sweep."""
+        """The bytes that were received, and not yet counted for the buffer."""
         self.held = b""
         """The bytes that the socket has not accepted yet."""
-        self.events = -1
+        self.events = _UNWATCHED
         """The events for which the poller watches the socket."""
         self.error = 0
         """The first error. The kernel reports it only once, and then pretends that the stream has ended normally."""
@@ -62,13 +79,19 @@ class _End:
         self.is_full = False
         """Whether bytes, or the end of the stream, wait for the socket to become writable."""
         self.is_shut_down = False
+        self.is_transferring = False
+        """Whether the socket has just received more than a short message."""
 
     def fail(self, error: int | None) -> None:
         self.error = self.error or error or errno.ECONNRESET
         self.held, self.is_full = b"", False
 
+    def end_stream(self) -> None:
+        self.is_drained = True
+        self.is_complete = self.error in _ORDERLY
+
     def send(self, data: bytes | memoryview) -> bool:
-        """Send `data`, and hold what the socket does not accept. Return whether it has accepted everything."""
+        """Send `data`, and hold what the socket does not accept. Return whether it is ready for more."""
         try:
             sent = self.socket.send(data, SEND_FLAGS)
         except BlockingIOError:
@@ -76,7 +99,7 @@ class _End:
         except OSError as error:
             self.fail(error.errno)
             return False
-        if sent == len(data):
+        if sent == len(data) and (sent <= _SMALL_MESSAGE_BYTES or not has_unsent_bytes(self.socket)):
             return True
         self.held, self.is_full = bytes(data[sent:]), True
         return False
@@ -87,28 +110,24 @@ class Relay:
 
     __slots__ = (
         "_client",
-        "_large_buffers",
         "_leader",
-        "_on_change",
+        "_memory",
+        "_owner",
         "_poller",
         "_reset_timer",
+        "_was_slowed",
         "is_closed",
         "silent_s",
     )
 
     def __init__(
-        self,
-        client: socket.SocketType,
-        leader: socket.SocketType,
-        poller: Poller,
-        large_buffers: LargeBuffers,
-        on_change: Callable[["Relay"], None],
+        self, client: socket.SocketType, leader: socket.SocketType, poller: Poller, memory: SharedMemory, owner: Owner
     ) -> None:
-        """Start copying. `on_change` is called when the leader's half-close is passed on, and when the relay closes."""
         self._client, self._leader = _End(client), _End(leader)
         self._poller = poller
-        self._large_buffers = large_buffers
-        self._on_change = on_change
+        self._memory = memory
+        self._owner = owner
+        self._was_slowed = False
         self._reset_timer: asyncio.TimerHandle | None = None
         self.is_closed = False
         self.silent_s: float | None = None
@@ -137,8 +156,18 @@ class Relay:
         except OSError:
             return not self._leader.is_complete
 
-    def forget_carried_bytes(self) -> None:
-        self._client.carried_bytes = self._leader.carried_bytes = 0
+    def held_bytes(self) -> int:
+        """Return the memory that the connection's data takes, in the kernel and in the process."""
+        return sum(usage(end.socket).total_bytes + len(end.held) for end in (self._client, self._leader))
+
+    def report_slowed(self) -> None:
+        if not self._was_slowed:
+            self._was_slowed = True
+            self._owner.count_slowed()
+
+    def close_for_memory(self) -> None:
+        self._owner.count_closed_for_memory()
+        self.cut(resets_client=True)
 
     def cut(self, *, resets_client: bool) -> None:
         """Close both sockets now. The leader gets a reset, so that it cannot take a truncated request as complete."""
@@ -161,39 +190,60 @@ class Relay:
             end.fail(error)
         if events & WRITABLE:
             held, end.held, end.is_full, self.silent_s = end.held, b"", False, None
-            if held and end.send(held):
+            if not held or end.send(held):
                 self._copy(other, end)
         if events & READABLE:
             self._copy(end, other)
         self._settle()
 
     def _copy(self, source: _End, sink: _End) -> bool:
-        """Forward a few chunks. Return `False` if the state of a socket has changed."""
+        """Forward a message, or a few chunks of a transfer. Return `False` if the state of a socket has changed."""
         if source.is_drained or sink.is_full:
             return False
+        is_unchanged = source.is_transferring or self._forward(source, sink, MIN_CHUNK_BYTES)
+        if is_unchanged and source.is_transferring:
+            is_unchanged = self._transfer(source, sink)
+        if source.carried_bytes >= ACTIVE_BYTES:
+            source.buffer = source.buffer or ReceiveBuffer(self, source.socket)
+            self._memory.count(source.buffer, source.carried_bytes)
+            source.carried_bytes = 0
+        return is_unchanged
+
+    def _transfer(self, source: _End, sink: _End) -> bool:
+        """Forward a few chunks. Linux enlarges a buffer during a read, unless the buffer is locked."""
+        needs_lock = ARE_RESIZABLE if source.buffer is None else source.buffer.needs_lock_for_reading
+        if needs_lock:
+            set_locked(source.socket, True)
+        carried_before = source.carried_bytes
         for _ in range(CHUNKS_PER_EVENT):
-            chunk_bytes = source.buffers.chunk_bytes
-            try:
-                size = source.socket.recv_into(_BUFFER, chunk_bytes)
-            except BlockingIOError:
+            is_unchanged = self._forward(source, sink, self._memory.chunk_bytes)
+            if not (is_unchanged and source.is_transferring):
                 break
-            except OSError as error:
-                source.fail(error.errno)
-                size = 0
-            if not size:
-                source.is_drained, source.is_complete, self.silent_s = True, source.error in _ORDERLY, None
-                return False
-            if source.buffers is SMALL:
-                source.carried_bytes += size
-                if source.carried_bytes >= BUSY_BYTES:
-                    source.buffers, source.carried_bytes = self._large_buffers.grant(source.socket), 0
-            if not sink.error:
-                self.silent_s = None
-                if not sink.send(_BUFFER[:size]):
-                    return False
-            if size < chunk_bytes:
-                break
-        return True
+        source.is_transferring = source.carried_bytes - carried_before >= MIN_CHUNK_BYTES
+        if needs_lock:
+            set_locked(source.socket, False)
+        return is_unchanged
+
+    def _forward(self, source: _End, sink: _End, chunk_bytes: int) -> bool:
+        """Forward one chunk. Return `False` if the state of a socket has changed."""
+        try:
+            size = source.socket.recv_into(_BUFFER, chunk_bytes)
+        except BlockingIOError:
+            source.is_transferring = False
+            return True
+        except OSError as error:
+            source.fail(error.errno)
+            size = 0
+        if not size:
+            source.end_stream()
+            self.silent_s = None
+            return False
+        source.carried_bytes += size
+        source.is_transferring = size >= MIN_CHUNK_BYTES
+        if sink.error:
+            return True
+        self.silent_s = None
+        return sink.send(_BUFFER[:size])
 
     def _settle(self) -> None:
         """Pass on the ends of streams, and then close the relay or wait for the next event."""
@@ -212,13 +262,15 @@ class Relay:
                 )
             self._watch()
             if client.is_shut_down and not was_shut_down:
-                self._on_change(self)
+                self._owner.relay_changed(self)
 
     def _watch(self) -> None:
         client, leader = self._client, self._leader
         for end, other, handler in (client, leader, self._client_ready), (leader, client, self._leader_ready):
             events = (0 if end.is_drained or other.is_full else READABLE) | (WRITABLE if end.is_full else 0)
             if events != end.events:
+                if (events ^ end.events) & WRITABLE:
+                    self._memory.set_blocked(self, end.socket, end.is_full)
                 end.events = events
                 self._poller.watch(end.socket.fileno(), events, handler)
 
@@ -231,9 +283,12 @@ class Relay:
         for end, close in (self._leader, close_leader), (self._client, close_client):
             self._poller.forget(end.socket.fileno())
             close(end.socket)
-            if end.buffers is not SMALL:
-                self._large_buffers.release(end.buffers)
-        self._on_change(self)
+            if end.events & WRITABLE:
+                self._memory.set_blocked(self, end.socket, False)
+            if end.buffer is not None:
+                self._memory.release(end.buffer)
+                end.buffer = None  # it refers to this relay, which could otherwise be freed only by the collector
+        self._owner.relay_changed(self)
 
 
 def _pass_on_end(source: _End, sink: _End) -> bool:

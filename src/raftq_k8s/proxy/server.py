@@ -20,6 +20,8 @@ from raftq_k8s.proxy.dialer import source_ports
 from raftq_k8s.proxy.events import Listening, log_event, print_event
 from raftq_k8s.proxy.forwarder import Destination, Forwarder
 from raftq_k8s.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
+from raftq_k8s.proxy.memory import SharedMemory, container_limit_bytes
+from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, Budget
 from raftq_k8s.proxy.poller import SystemPoller
 from raftq_k8s.proxy.slots import ConnectionSlots
 from raftq_k8s.transport.dialer import HostPort
@@ -78,6 +80,7 @@ async def serve(
     raise_open_file_limit()
     limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
     slots, close_after_s = ConnectionSlots(limit), options.close_after_s or 0.0
+    memory = SharedMemory(Budget.within(container_limit_bytes() or DEFAULT_LIMIT_BYTES, limit))
     report = print_event if options.json else log_event
     token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
     trust = ServerTrust(
@@ -90,6 +93,7 @@ async def serve(
             wait_s=options.wait_s,
             close_after_s=close_after_s,
             slots=slots,
+            memory=memory,
             poller=poller,
             own_ports=own_ports,
             report=report,
@@ -131,7 +135,9 @@ async def serve(
                 follows_held_label=options.follows_held_label,
                 by_name=resolver is not None,
             )
-            await run_until_first_ends(watch.run(publish), slots.keep_sweeping(), drain_after_signal(), unread.wait())
+            await run_until_first_ends(
+                watch.run(publish), slots.keep_sweeping(), memory.keep_checking(), drain_after_signal(), unread.wait()
+            )
     if unread.is_set():
         raise BrokenPipeError
 

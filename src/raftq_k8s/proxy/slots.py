@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections import OrderedDict
 
-from raftq_k8s.proxy.buffers import LargeBuffers
 from raftq_k8s.proxy.idle_rules import Phase, is_abandoned, is_replaceable
 from raftq_k8s.proxy.relay import Relay
 
@@ -16,7 +15,6 @@ log = logging.getLogger(__name__)
 class ConnectionSlots:
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self.large_buffers = LargeBuffers()
         self.waiting = 0
         """Number of clients that have not reached a leader yet."""
         self.relays: set[Relay] = set()
@@ -51,7 +49,6 @@ class ConnectionSlots:
         """Count `elapsed_s` as silence for the relays that have been silent since the last call. Apply the rules."""
         replaceable = []
         for relay in [*self.relays]:
-            relay.forget_carried_bytes()
             silent_s = relay.silent_s = 0.0 if relay.silent_s is None else relay.silent_s + elapsed_s
             if is_abandoned(phase := relay.phase, silent_s):
                 _give_up(relay)

@@ -4,28 +4,33 @@ Connections are of the type `socket.SocketType`, because its subclass `socket.so
 """
 
 import errno
+import ipaddress
 import socket
 import struct
 import sys
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 
 from raftq_k8s.proxy import buffers
 from raftq_k8s.transport.dialer import HostPort
 
 _BACKLOG = 4096
+_DISCARDED_BYTES = 128 << 10
 _NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+# Keep-alive ends an idle connection after 9 unanswered probes in a row, so it survives a network gap of 80 seconds.
 _OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
     (socket.IPPROTO_TCP, getattr(socket, name), value)
-    for name, value in (("TCP_NODELAY", 1), ("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+    for name, value in (("TCP_NODELAY", 1), ("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 9))
     if hasattr(socket, name)
 ]
 _OPTIONS += buffers.HANDSHAKE_OPTIONS
+LEADER_OPTIONS = _OPTIONS + buffers.LEADER_OPTIONS
 
 
-def configure(connection: socket.SocketType) -> None:
+def configure(connection: socket.SocketType, options: Sequence[tuple[int, int, int]] = _OPTIONS) -> None:
     """Make a socket non-blocking, and set the options that this system has. Call this before the TCP handshake."""
     connection.setblocking(False)
-    for option in _OPTIONS:
+    for option in options:
         try:  # noqa: SIM105 - `suppress` would cost more than the call
             connection.setsockopt(*option)
         except OSError:
@@ -60,13 +65,27 @@ def listen(address: HostPort) -> list[socket.socket]:
     return listeners
 
 
+def leads_to(address: tuple[str, int], listener: socket.socket) -> bool:
+    """Return whether a connection to an IP address and port would arrive at `listener`."""
+    host, port = listener.getsockname()[:2]
+    if address[1] != port:
+        return False
+    try:
+        with socket.socket(listener.family, socket.SOCK_DGRAM) as route:
+            route.connect(address)  # only looks up the route, and sends nothing
+            source, target = route.getsockname()[0], route.getpeername()[0]
+    except OSError:  # as for an address of the other IP version
+        return False
+    is_local = source == target or ipaddress.ip_address(target).is_loopback
+    return bool(host == target or (is_local and ipaddress.ip_address(host).is_unspecified))
+
+
 def accept(listener: socket.socket) -> socket.SocketType:
     """Return the next client of a socket from `listen`. Raises `BlockingIOError` if there is none."""
     descriptor, _ = listener._accept()  # type: ignore[attr-defined]  # `accept` would create a `socket.socket`
     client = socket.SocketType(listener.family, socket.SOCK_STREAM, 0, descriptor)
     if sys.platform == "linux":
         client.setblocking(False)  # it has inherited the listener's options
-        buffers.keep_small(client)
     else:
         configure(client)
     return client
@@ -75,7 +94,7 @@ def accept(listener: socket.socket) -> socket.SocketType:
 def close_orderly(connection: socket.SocketType) -> None:
     """Close a connection so that the peer sees the end of the stream. Unread bytes would cause a reset instead."""
     with suppress(OSError):
-        connection.recv(buffers.LARGE.receive_bytes)
+        connection.recv(_DISCARDED_BYTES)
     connection.close()
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.proxy import forwarder, sockets
 from raftq_k8s.proxy.dialer import NoLocalPort, source_ports
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged
@@ -186,7 +187,7 @@ async def test_clients_that_wait_in_vain_are_counted_by_reason(scene):
         each for family in text_string_to_metric_families(render_metrics([scene.forwarder])) for each in family.samples
     ]
     failures = {each.labels["reason"]: each.value for each in samples if each.name == "raftq_proxy_failures_total"}
-    assert failures == {"no-leader": 1, "unreachable": 2, "limit": 0, "no-ports": 0}
+    assert failures == {"no-leader": 1, "unreachable": 2, "limit": 0, "no-ports": 0, "loop": 0, "memory": 0}
 
 
 @scenario(wait_s=0)
@@ -218,6 +219,31 @@ def test_clients_and_leaders_may_use_ipv6():
         await scene.connect_to(leader)
 
     play(steps, hosts=[leader], own_ports=source_ports())
+
+
+@pytest.mark.parametrize(
+    ("listen", "leader"), [("127.0.0.13", "127.0.0.13"), ("0.0.0.0", "127.0.0.13"), ("", "127.0.0.1")]
+)
+def test_proxy_does_not_forward_to_its_own_listener(listen, leader):
+    async def steps(scene):
+        scene.forwarder.port = free_ports(1)[0]
+        scene.forwarder.listen(HostPort(listen, scene.forwarder.port))
+        scene.lead(Destination("self", (leader,)))
+        reader, _ = await scene.connect()
+        assert await rest(reader) == b""
+        assert (scene.forwarder.accepted, scene.forwarder.dropped) == (1, {DropReason.LOOP: 1})
+
+    play(steps)
+
+
+@scenario()
+async def test_leader_may_have_the_port_of_the_proxy_on_another_address(scene):
+    scene.forwarder.listen(HostPort(DOWN.addresses[0], scene.port))
+    scene.lead(Destination("both", DOWN.addresses + A.addresses))
+    reader, _ = await scene.connect()
+    _, application = await scene.arrivals[A].get()
+    application.write(b"a")
+    assert (await reader.read(1), scene.forwarder.accepted) == (b"a", 1)
 
 
 def test_manual_lists_every_metric():

@@ -127,3 +127,12 @@ async def test_both_sockets_use_keep_alive_and_send_without_delay(scene):
     for end in connection._client, connection._leader:
         assert end.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert end.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+@scenario(["linux"])
+async def test_keep_alive_probes_for_more_than_a_minute_before_it_gives_up(scene):
+    await scene.connect_sockets()
+    (connection,) = scene.slots.relays
+    for end in connection._client, connection._leader:
+        probes = end.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
+        assert (probes - 1) * end.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL) > 60

@@ -26,6 +26,6 @@ labels:
   severity: critical
 annotations:
   summary: The proxy of raftq cluster {{ $labels.namespace }}/$name drops clients
-  description: In at least 5 of the last 15 minutes, a proxy closed new connections for the application's port
-    {{ $labels.port }} without forwarding them. The reason is {{ $labels.reason }}.
+  description: In at least 5 of the last 15 minutes, a proxy dropped connections for the application's port
+    {{ $labels.port }}. The reason is {{ $labels.reason }}.
   runbook_url: docs/runbooks/RaftqProxyDroppingClients.md

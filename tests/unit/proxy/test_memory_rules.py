@@ -1,0 +1,105 @@
+"""The budget, and who gets or loses a part of it."""
+
+import pytest
+import yaml
+
+from raftq_k8s.proxy.memory import container_limit_bytes
+from raftq_k8s.proxy.memory_rules import (
+    BASE_BYTES,
+    DEFAULT_LIMIT_BYTES,
+    MAX_CHUNK_BYTES,
+    Budget,
+    Holding,
+    Rate,
+    affordable_size,
+    connections_to_close,
+    is_held_back,
+    usable_size,
+)
+from raftq_k8s.proxy.server import MAX_CONNECTIONS
+from tests.support.paths import REPOSITORY
+
+MIB = 1 << 20
+HEADERS_BYTES = 2 << 10
+SLOW = Rate(300_000, 0)
+
+
+def test_proxy_without_a_limit_has_the_budget_of_the_chart():
+    limit = yaml.safe_load((REPOSITORY / "deploy/helm/raftq/values.yaml").read_text())["resources"]["limits"]["memory"]
+    assert int(limit.removesuffix("Mi")) * MIB == DEFAULT_LIMIT_BYTES
+
+
+@pytest.mark.parametrize("limit_mib", [512, 600, 1024, 8192])
+def test_all_connections_can_stall_with_the_whole_supply_and_none_must_close(limit_mib):
+    budget = Budget.within(limit_mib * MIB, MAX_CONNECTIONS)
+    directions = range(2 * MAX_CONNECTIONS)
+    held = budget.supply_bytes + sum(BASE_BYTES + budget.chunk_bytes(each) + HEADERS_BYTES for each in directions)
+    assert held <= budget.total_bytes <= (limit_mib - 96) * MIB
+
+
+def test_small_container_still_has_a_supply_and_large_chunks():
+    budget = Budget.within(128 * MIB, MAX_CONNECTIONS)
+    assert 4 * MIB < budget.supply_bytes < budget.total_bytes <= 32 * MIB
+    assert budget.chunk_bytes(10) == MAX_CHUNK_BYTES
+
+
+def test_slow_sender_can_use_a_larger_buffer_only_from_another_node():
+    assert usable_size(BASE_BYTES, SLOW, round_trip_us=30) == BASE_BYTES
+    assert usable_size(BASE_BYTES, SLOW, round_trip_us=200) > 256 << 10
+    assert usable_size(BASE_BYTES, SLOW, round_trip_us=50_000) > 32 * MIB
+
+
+def test_fast_sender_on_the_same_node_can_use_a_moderate_buffer():
+    assert BASE_BYTES < usable_size(BASE_BYTES, Rate(100 * MIB, 0), round_trip_us=30) < MIB
+
+
+def test_rate_follows_the_last_second():
+    rate = Rate(0, 0)
+    for step in range(500):
+        rate = rate.after(1000, step / 100)
+    assert rate.bytes_per_s == pytest.approx(100_000, rel=0.05)
+    assert rate.after(1000, 60).bytes_per_s == pytest.approx(1000)
+
+
+def test_buffer_holds_back_only_a_sender_that_uses_its_window():
+    assert is_held_back(BASE_BYTES, SLOW, round_trip_us=50_000)
+    assert not is_held_back(BASE_BYTES, SLOW, round_trip_us=1000)
+    assert not is_held_back(MIB, SLOW, round_trip_us=50_000)
+
+
+def test_senders_that_want_everything_leave_room_for_the_next_ones():
+    available, sizes = 80 * MIB, []
+    for _ in range(10):
+        sizes.append(affordable_size(BASE_BYTES, 32 * MIB, available))
+        available -= sizes[-1] - BASE_BYTES
+        assert affordable_size(sizes[-1], 32 * MIB, available) == sizes[-1]
+    assert min(sizes) > MIB
+
+
+def test_overdrawn_supply_shrinks_no_buffer():
+    assert affordable_size(MIB, 2 * MIB, -10 * MIB) == MIB
+
+
+@pytest.mark.parametrize(
+    ("total_bytes", "closed"),
+    [(17, []), (16, ["stalled"]), (12, ["stalled", "small"]), (10, ["stalled", "small", "moving"])],
+)
+def test_connections_without_progress_are_closed_first_and_only_as_needed(total_bytes, closed):
+    blocked = {"moving": Holding(8, 0), "small": Holding(2, 60), "stalled": Holding(4, 2), "slow": Holding(3, 0)}
+    assert connections_to_close(blocked, Budget(0, total_bytes, 0, 0)) == closed
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "limit"),
+    [
+        ("memory.max", "268435456\n", 256 * MIB),
+        ("memory.max", "max\n", None),
+        ("memory/memory.limit_in_bytes", "268435456\n", 256 * MIB),
+        ("memory/memory.limit_in_bytes", "9223372036854771712\n", None),
+        ("cpu.max", "1\n", None),
+    ],
+)
+def test_limit_is_read_from_both_versions_of_cgroups(tmp_path, name, text, limit):
+    (tmp_path / "memory").mkdir()
+    (tmp_path / name).write_text(text)
+    assert container_limit_bytes(tmp_path) == limit
