@@ -23,9 +23,9 @@ import msgspec
 import raftq_k8s
 from benchmarks import proxy_setup
 from benchmarks.progress import say
+from benchmarks.proxy_network import ClientHost, client_host
 from benchmarks.proxy_setup import ROUTES
 from benchmarks.proxy_traffic import pod, results, subscribers, web_clients
-from benchmarks.proxy_traffic.network import ClientHost, client_host
 from benchmarks.proxy_traffic.results import CatchUpRow, RateRow, Situation, SlowReaderRow, TrafficResults
 
 TRANSFERS: dict[str, Callable[[socket], web_clients.Transfer]] = {

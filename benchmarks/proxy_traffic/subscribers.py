@@ -13,9 +13,9 @@ from contextlib import ExitStack, suppress
 from itertools import product
 from typing import NamedTuple
 
+from benchmarks.proxy_network import ClientHost
 from benchmarks.proxy_setup import DIRECT, HOST, ROUTES, TIMEOUT_S, greet, receive_exactly
 from benchmarks.proxy_traffic.brokers import MOSQUITTO, REDIS, Broker
-from benchmarks.proxy_traffic.network import ClientHost
 from benchmarks.proxy_traffic.pod import Ports
 
 BROKERS = REDIS, MOSQUITTO

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
+from benchmarks.proxy_network import ClientHost
 from benchmarks.proxy_setup import TIMEOUT_S, receive_exactly
-from benchmarks.proxy_traffic.network import ClientHost
 from benchmarks.proxy_traffic.pod import FILE_BYTES, SLOW_PREFIX, Ports
 
 SLOW_BYTES_PER_SECOND = 60_000, 120_000, 200_000, 280_000

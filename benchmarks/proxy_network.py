@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
+from benchmarks import delay_line
 from benchmarks.proxy_setup import HOST, TIMEOUT_S, output, running
-from benchmarks.proxy_traffic import delay_line
 
 _CLONE_NEWNET = 0x40000000
 _TUNSETIFF = 0x400454CA
