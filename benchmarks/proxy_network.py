@@ -31,6 +31,10 @@ class ClientHost(NamedTuple):
     namespace: int
     """File descriptor of the network namespace."""
 
+    def new_socket(self) -> socket.socket:
+        with _entered(self.namespace):
+            return socket.socket()
+
     def connect(self, port: int) -> socket.socket:
         """Open a connection from this host to a port of the pod."""
         with _entered(self.namespace):

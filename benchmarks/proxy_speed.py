@@ -1,17 +1,16 @@
 """Measures the request rate of `raftq proxy` beside HAProxy, and how the proxy behaves at its limits.
 
-Run `python -m benchmarks.proxy_speed`. It takes about five minutes, and needs user namespaces and Debian's packages
-haproxy, iproute2, redis-server and redis-tools. The proxy has the options of the sidecar, and follows three agents.
-Everything runs in a new network namespace.
+Run `python -m benchmarks.proxy_speed`. It takes about ten minutes, and needs user namespaces, /dev/net/tun, and
+Debian's packages haproxy, iproute2, redis-server and redis-tools. The proxy has the options of the sidecar, and follows
+three agents. Everything runs in new network namespaces.
 
 Goals: 60% of the rate of HAProxy on one thread with a new connection for each request, and 85% otherwise. No failure
-among 1,500 new connections a second. At most 45 MiB when idle, and less than the chart's 512 MiB with stalled clients.
+among 1,500 new connections a second. At most 45 MiB when idle. With stalled clients, less than the chart's 512 MiB at
+any time, and a further client is still served. No connection is closed while the proxy has only 10% of a core.
 """
 
 import argparse
 import csv
-import os
-import socket
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -23,14 +22,16 @@ from statistics import median
 import msgspec
 import uvloop
 
-from benchmarks import proxy_setup
-from benchmarks.proxy_limits import ShortConnections, StalledMemory, open_short_connections, rss_mib, stall_clients
+from benchmarks import proxy_pressure, proxy_setup
+from benchmarks.proxy_limits import ShortConnections, open_short_connections
+from benchmarks.proxy_pressure import PHASES, Stall, StalledMemory, StarvedProxy
 from benchmarks.proxy_setup import DIRECT, ENTRY_HOSTS, HAPROXY, HOST, RAFTQ, REDIS_PING, Listener, output
+from benchmarks.proxy_usage import cpu_s, rss_mib
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.proxy.server import MAX_CONNECTIONS
 
-PARTS = "speed", "short", "stalled"
+PARTS = "speed", "short", "stalled", "starved"
 SHORT_PER_SECOND, SHORT_SECONDS = 1500, 150
+STARVED_SECONDS = 120
 CLIENTS = 50
 SETTLE_S = 3.0
 WORKLOADS = {
@@ -61,15 +62,16 @@ class ProxyResults(msgspec.Struct):
     share_of_haproxy: dict[str, float] = {}
     short: ShortConnections | None = None
     stalled: list[StalledMemory] = []
+    starved: StarvedProxy | None = None
 
 
-def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float) -> ProxyResults:
-    redis, haproxy, proxy, metrics, bulk, bulk_entry = free_ports(6)
+def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float, stalls: Sequence[Stall]) -> ProxyResults:
+    redis, haproxy, proxy, metrics = free_ports(4)
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder, ExitStack() as stack:
         commands = {
             DIRECT: (proxy_setup.redis_command(Path(folder), redis), redis),
             HAPROXY: (proxy_setup.haproxy_command(Path(folder), {haproxy: redis}), haproxy),
-            RAFTQ: (proxy_setup.sidecar_command(agent_url, {proxy: redis, bulk_entry: bulk}, metrics), proxy),
+            RAFTQ: (proxy_setup.sidecar_command(agent_url, {proxy: redis}, metrics), proxy),
         }
         routes = {name: stack.enter_context(proxy_setup.serving(*each, REDIS_PING)) for name, each in commands.items()}
         for key, size in ("small", 3), ("large", 100_000):
@@ -82,12 +84,13 @@ def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float) -> 
             rates = {(each.workload, each.route): each.per_second for each in results.speeds}
             results.share_of_haproxy = {each: round(rates[each, RAFTQ] / rates[each, HAPROXY], 2) for each in WORKLOADS}
         if "short" in parts:
-            before, seconds = _cpu_s(pid), round(SHORT_SECONDS * scale)
+            before, seconds = cpu_s(pid), round(SHORT_SECONDS * scale)
             results.short = uvloop.run(open_short_connections(ENTRY_HOSTS, proxy, SHORT_PER_SECOND, seconds))
-            results.short.cpu_us = round(1e6 * (_cpu_s(pid) - before) / (SHORT_PER_SECOND * seconds), 1)
-        if "stalled" in parts:
-            with socket.create_server((HOST, bulk)) as application:
-                results.stalled = stall_clients(application, (HOST, bulk_entry), pid, MAX_CONNECTIONS)
+            results.short.cpu_us = round(1e6 * (cpu_s(pid) - before) / (SHORT_PER_SECOND * seconds), 1)
+    if "stalled" in parts:
+        results.stalled = list(proxy_pressure.stall_clients(agent_url, stalls))
+    if "starved" in parts:
+        results.starved = proxy_pressure.starve_proxy(agent_url, STARVED_SECONDS * scale)
     return results
 
 
@@ -98,19 +101,14 @@ def _compare(workload: str, routes: dict[str, Listener], rounds: int, scale: flo
     samples: dict[str, list[list[float]]] = {name: [] for name in routes}
     for host in islice(cycle(ENTRY_HOSTS), rounds):
         for name, (port, pid) in routes.items():
-            before = _cpu_s(pid)
+            before = cpu_s(pid)
             text = output("redis-benchmark", "-h", host, "-p", port, "-c", CLIENTS, "-n", requests, "--csv", *arguments)
             (row,) = csv.DictReader(text.splitlines()[-2:])
             figures = [float(row[column]) for column in ("rps", "p50_latency_ms", "p99_latency_ms")]
-            samples[name].append([*figures, 1e6 * (_cpu_s(pid) - before) / requests])
+            samples[name].append([*figures, 1e6 * (cpu_s(pid) - before) / requests])
     for name, rows in samples.items():
         rate, p50, p99, cpu = (round(median(column), 2) for column in zip(*rows, strict=True))
         yield RouteSpeed(workload, name, rate, p50, p99, cpu, [each[0] for each in rows])
-
-
-def _cpu_s(pid: int) -> float:
-    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
 def _print_tables(results: ProxyResults) -> None:
@@ -125,23 +123,53 @@ def _print_tables(results: ProxyResults) -> None:
             f"\n{short.per_second:,} new connections a second for {short.seconds} s: {short.served:,} served, ", end=""
         )
         print(f"{short.failed:,} failed, slowest {short.slowest_ms} ms, {short.cpu_us} us of CPU time each")
-    print(f"\n{'memory of the proxy in MiB':48}{'process':>9}{'sockets':>9}\n{'idle':48}{results.idle_rss_mib:9.1f}")
-    for memory in results.stalled:
-        print(f"{memory.situation:48}{memory.process_mib:9.1f}{memory.sockets_mib:9.1f}")
+    print(f"\nThe idle proxy has an RSS of {results.idle_rss_mib} MiB.")
+    if results.stalled:
+        _print_stalls(results.stalled)
+    if starved := results.starved:
+        print(
+            f"\n{starved.clients} clients for {starved.seconds:g} s with {starved.share_of_core:.0%} of a core: "
+            f"{starved.closed} closed, {starved.mb_per_second} MB/s, at least {starved.least_mb} MB in each direction"
+        )
+        _print_metrics(starved.metrics)
+
+
+def _print_stalls(stalls: Sequence[StalledMemory]) -> None:
+    print(f"\n{'':34}{'peak MiB in each phase':>27}{'MiB at the highest peak':>27}{'':9}{'further MB/s':>18}")
+    headings = *PHASES, "process", "sockets", "all TCP", "closed", "down", "up"
+    print(f"{'stalled clients':34}" + "".join(f"{each:>9}" for each in headings))
+    for stall in stalls:
+        cells = [f"{stall.peaks[each].total_mib:.0f}" if each in stall.peaks else "" for each in PHASES]
+        cells += [f"{each:.0f}" for each in msgspec.structs.astuple(stall.peak)]
+        cells += [f"{stall.closed:,}", *(f"{each:.2f}" for each in stall.further_mb_per_second.values())]
+        verdict = "" if stall.meets_goal else "  MISSED"
+        print(f"{stall.situation:34}" + "".join(f"{each:>9}" for each in cells) + verdict)
+        _print_metrics(stall.metrics)
+
+
+def _print_metrics(samples: Sequence[str]) -> None:
+    for sample in samples:
+        if not sample.endswith(" 0"):
+            print(f"    {sample}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.proxy_speed", description=__doc__)
     parser.add_argument("--only", choices=PARTS, action="append", help="run only this part (repeatable)")
     parser.add_argument("--rounds", type=int, default=5, help="rounds of each workload on each route (default: 5)")
-    parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests (default: 1)")
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for requests and durations (default: 1)")
+    parser.add_argument(
+        "--stalled", type=int, choices=proxy_pressure.CLIENT_COUNTS, help="stall only this number of clients"
+    )
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     options = parser.parse_args()
     if options.rounds < 1 or not 0.01 <= options.scale <= 10:
         parser.error("--rounds must be at least 1, and --scale must be from 0.01 to 10")
     programs = "haproxy", "ip", "ss", "redis-server", "redis-benchmark", "redis-cli"
     proxy_setup.require_programs(parser, programs, "haproxy iproute2 redis-server redis-tools")
-    results = proxy_setup.run_in_pod(lambda url: measure(url, options.only or PARTS, options.rounds, options.scale))
+    stalls = [each for each in proxy_pressure.STALLS if options.stalled in (None, each.clients)]
+    parts = options.only or PARTS
+    results = proxy_setup.run_in_pod(lambda url: measure(url, parts, options.rounds, options.scale, stalls))
     if options.json:
         print(msgspec.json.encode(results).decode())
     else:

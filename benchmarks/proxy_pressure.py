@@ -1,0 +1,183 @@
+"""The parts of `proxy_speed` in which the proxy runs short of memory or of CPU time.
+
+Each situation gets a new proxy, so that its memory and its metrics do not depend on an earlier one. The proxy runs
+without a memory limit, so a peak above the chart's limit is measured instead of killing it.
+"""
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import NamedTuple
+
+import msgspec
+
+from benchmarks import proxy_crowd
+from benchmarks.progress import say
+from benchmarks.proxy_crowd import Crowd, Flow
+from benchmarks.proxy_network import ClientHost, client_host
+from benchmarks.proxy_setup import Greeting, serving, sidecar_command
+from benchmarks.proxy_usage import Memory, ObservedProxy, cpu_s
+from raftq_k8s.cli.demo.local_cluster import free_ports
+from raftq_k8s.proxy.server import MAX_CONNECTIONS
+
+MEMORY_LIMIT_MIB = 512
+CLIENT_COUNTS = MAX_CONNECTIONS - 1, 500, 50
+"""The largest count leaves room for the one client that makes progress."""
+PHASES = BEFORE, PAUSED, STALLED = "before", "paused", "stalled"
+STARVED_CLIENTS = 200
+
+_DISTANT_MS = 50
+_DOWNLOAD_BYTES = 256 << 10
+_FULL_SPEED_S = 4.0
+_PROGRESS_S = 1.5
+_OWN_BUFFERS_BYTES = 512 << 20
+"""Divided among the benchmark's own sockets. If the machine ran short, Linux would shrink the proxy's buffers too."""
+_PERIOD_S, _QUOTA_S = 0.1, 0.01
+"""The period and the quota of a container with a CPU limit of 100m."""
+_READY = Greeting(b"GET /readyz HTTP/1.0\r\n\r\n", b"HTTP/1.1 200")
+
+
+class Stall(NamedTuple):
+    clients: int
+    flow: Flow
+    rtt_ms: int = 0
+    pauses_proxy: bool = True
+    """If so, all clients first run at full speed together. Otherwise, one after the other downloads a little."""
+
+    def __str__(self) -> str:
+        start = "full speed" if self.pauses_proxy else "in turns"
+        return f"{self.clients:,} {start}, {self.flow}, {self.rtt_ms} ms"
+
+
+STALLS = (
+    *(Stall(CLIENT_COUNTS[0], flow, pauses_proxy=False) for flow in (Flow.DOWNLOAD, Flow.BOTH)),
+    *(Stall(clients, flow) for clients in CLIENT_COUNTS for flow in Flow),
+    *(Stall(clients, Flow.BOTH, _DISTANT_MS) for clients in CLIENT_COUNTS),
+)
+
+
+class StalledMemory(msgspec.Struct):
+    situation: str
+    peaks: dict[str, Memory]
+    """The largest sample of each phase."""
+    closed: int
+    further_mb_per_second: dict[Flow, float]
+    """The rates of one further client, while the others are stalled. They are 0 if the proxy did not serve it."""
+    metrics: list[str]
+
+    @property
+    def peak(self) -> Memory:
+        return max(self.peaks.values(), key=lambda each: each.total_mib)
+
+    @property
+    def meets_goal(self) -> bool:
+        return self.peak.total_mib < MEMORY_LIMIT_MIB and all(self.further_mb_per_second.values())
+
+
+class StarvedProxy(msgspec.Struct):
+    clients: int
+    seconds: float
+    share_of_core: float
+    mb_per_second: float
+    least_mb: float
+    """What the slowest direction of any connection carried."""
+    closed: int
+    metrics: list[str]
+
+
+def stall_clients(agent_url: str, stalls: Sequence[Stall]) -> Iterator[StalledMemory]:
+    with client_host(1, 0) as near, client_host(2, _DISTANT_MS) as distant:
+        for stall in stalls:
+            say(f"stalling clients: {stall}")
+            host = distant if stall.rtt_ms else near
+            with _new_proxy(agent_url) as proxy, _crowd(proxy, host, stall.clients) as crowd:
+                yield _measure_stall(stall, proxy, host, crowd)
+
+
+def starve_proxy(agent_url: str, seconds: float) -> StarvedProxy:
+    """Let the proxy run for only a tenth of the time, while its clients upload and download at full speed."""
+    say(f"starving the proxy for {seconds:g} s")
+    with client_host(3, 0) as host, _new_proxy(agent_url) as proxy, _crowd(proxy, host, STARVED_CLIENTS) as crowd:
+        before_s = cpu_s(proxy.pid)
+        with _throttled(proxy.pid):
+            received = crowd.transfer(Flow.BOTH, seconds)
+            used_s = cpu_s(proxy.pid) - before_s
+        return StarvedProxy(
+            STARVED_CLIENTS,
+            seconds,
+            share_of_core=round(used_s / seconds, 3),
+            mb_per_second=round(sum(received) / seconds / 1e6, 1),
+            least_mb=round(min(received) / 1e6, 2),
+            closed=STARVED_CLIENTS - proxy.open_connections(),
+            metrics=proxy.memory_metrics(),
+        )
+
+
+def _measure_stall(stall: Stall, proxy: ObservedProxy, host: ClientHost, crowd: Crowd) -> StalledMemory:
+    peaks: dict[str, Memory] = {}
+    with proxy.recording_peak(peaks, BEFORE):  # Linux enlarges the buffers of a busy socket, if it may
+        if stall.pauses_proxy:
+            crowd.transfer(stall.flow, _FULL_SPEED_S)
+        else:
+            crowd.download_in_turns(_DOWNLOAD_BYTES)
+    if stall.pauses_proxy:
+        with _paused(proxy.pid), proxy.recording_peak(peaks, PAUSED):
+            crowd.fill(stall.flow)
+    with proxy.recording_peak(peaks, STALLED):
+        crowd.fill(stall.flow)
+        further = _further_rates(proxy, host)
+    closed = stall.clients - proxy.open_connections()
+    return StalledMemory(str(stall), peaks, closed, further, proxy.memory_metrics())
+
+
+def _further_rates(proxy: ObservedProxy, host: ClientHost) -> dict[Flow, float]:
+    """Return the MB/s of a new client with the kernel's default buffers, which downloads and then uploads."""
+    rates = dict.fromkeys((Flow.DOWNLOAD, Flow.UPLOAD), 0.0)
+    with suppress(OSError), proxy_crowd.connected(host, proxy.entry_port, proxy.application_port, 1) as client:
+        for flow in rates:
+            rates[flow] = round(sum(client.transfer(flow, _PROGRESS_S)) / _PROGRESS_S / 1e6, 2)
+    return rates
+
+
+@contextmanager
+def _new_proxy(agent_url: str) -> Iterator[ObservedProxy]:
+    entry, application, metrics = free_ports(3)
+    with serving(sidecar_command(agent_url, {entry: application}, metrics), metrics, _READY) as listener:
+        yield ObservedProxy(listener.pid, entry, application, metrics)
+
+
+def _crowd(proxy: ObservedProxy, host: ClientHost, count: int) -> AbstractContextManager[Crowd]:
+    buffer_bytes = _OWN_BUFFERS_BYTES // (4 * count)  # a connection has two ends, each with two buffers
+    return proxy_crowd.connected(host, proxy.entry_port, proxy.application_port, count, buffer_bytes)
+
+
+@contextmanager
+def _paused(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+@contextmanager
+def _throttled(pid: int) -> Iterator[None]:
+    """Pause a process for most of each period, as a CPU limit does. Unlike a cgroup, this needs no privilege."""
+    has_ended = threading.Event()
+
+    def throttle() -> None:
+        while not has_ended.is_set():
+            with _paused(pid):
+                time.sleep(_PERIOD_S - _QUOTA_S)
+            time.sleep(_QUOTA_S)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
