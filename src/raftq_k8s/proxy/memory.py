@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Protocol
 
 from raftq_k8s.proxy import buffers, memory_rules
-from raftq_k8s.proxy.memory_rules import BASE_BYTES, USUAL_BYTES, Budget, Holding, Rate
+from raftq_k8s.proxy.memory_rules import BASE_BYTES, Budget, Holding, Rate
 
 _CHECK_INTERVAL_S = 0.5
 _CANDIDATES_PER_REVIEW = 32
@@ -44,7 +44,7 @@ class ReceiveBuffer:
         self.connection = connection
         self.socket = source
         self.size_bytes = BASE_BYTES
-        self.chosen_bytes = USUAL_BYTES
+        self.chosen_bytes = BASE_BYTES
         """The largest size that the kernel has chosen. It chooses again only for a rate that it has not seen yet."""
         self.promised_bytes = 0
         """What the sender may still send on the window that it had when the buffer returned its growth."""
@@ -116,13 +116,13 @@ class SharedMemory:
             self.check()
 
     def _review(self, buffer: ReceiveBuffer) -> None:
-        """Accept the size that the kernel has chosen, or as much of it as the buffer can use and can get."""
+        """Accept the size that the kernel has chosen, or as much of it as the supply allows."""
         usage, round_trip_us = buffers.usage(buffer.socket), buffers.round_trip_us(buffer.socket)
-        buffer.chosen_bytes = max(buffer.chosen_bytes, usage.size_bytes)
-        usable = memory_rules.usable_size(buffer.size_bytes, buffer.rate, round_trip_us)
-        wanted = max(min(buffer.chosen_bytes, usable), buffer.promised_bytes)
+        if buffer.may_grow:  # otherwise only small messages have enlarged it, and it gets its size back
+            buffer.chosen_bytes = max(buffer.chosen_bytes, usage.size_bytes)
+        wanted = max(memory_rules.wanted_size(buffer.chosen_bytes, buffer.rate, round_trip_us), buffer.promised_bytes)
         size = self._make_room(buffer, wanted, round_trip_us) if wanted > buffer.size_bytes else buffer.size_bytes
-        buffer.may_grow = wanted <= size < usable
+        buffer.may_grow = size >= wanted and memory_rules.can_use_more(size, round_trip_us)
         if usage.received_bytes > size:
             size = usage.size_bytes  # a buffer that holds data must not shrink below it
         elif size != usage.size_bytes:

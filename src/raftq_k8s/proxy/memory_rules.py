@@ -26,9 +26,9 @@ BASE_BYTES = 30 << 10
 ACTIVE_BYTES = 8 << 10
 """A direction is active once it has carried this much. The kernel does not enlarge a buffer for less."""
 USUAL_BYTES = 128 << 10
-"""The size with which Linux starts a buffer. A direction gets it as soon as it is active."""
+"""The size with which Linux starts a buffer. A sender on another node gets it as soon as it is active."""
 MIN_CHUNK_BYTES = 4 << 10
-MAX_CHUNK_BYTES = 64 << 10
+MAX_CHUNK_BYTES = 128 << 10
 QUIET_S = 1.0
 """A direction is quiet once it has needed this long for half of its buffer. Its window is then not what limits it."""
 STALLED_S = 10.0
@@ -40,8 +40,8 @@ _DIRECTION_BYTES = BASE_BYTES + MIN_CHUNK_BYTES + (2 << 10)
 _USABLE_BYTES_PER_US = 2048
 """Twice the rate at which one core can forward."""
 _FAST_BYTES_PER_S = 1 << 20
-_FAST_SENDER_BYTES = 512 << 10
-"""The buffer with which a fast sender on the same node keeps sending while the proxy waits for a processor."""
+_FAST_SENDER_BYTES = 256 << 10
+"""The buffer with which a fast sender keeps sending while the proxy waits for a processor."""
 _WAKE_UP_US = 1000
 _EFFICIENT_CHUNK_BYTES = 16 << 10
 
@@ -55,13 +55,13 @@ class Budget(NamedTuple):
     supply_bytes: int
     """What all receive buffers together may have beyond `BASE_BYTES`."""
     chunks_bytes: int
-    """Divided among the blocked directions. Those that blocked earlier keep larger chunks: at most 3 times this."""
+    """Divided among the blocked directions. Those that blocked earlier keep larger chunks: at most 4 times this."""
 
     @classmethod
     def within(cls, limit_bytes: int, max_connections: int) -> Self:
         total = max(limit_bytes - _PROCESS_BYTES, limit_bytes // 4)
         shared = max(total - 2 * max_connections * _DIRECTION_BYTES, total * 3 // 10)
-        return cls(limit_bytes, total, supply_bytes=shared * 5 // 8, chunks_bytes=shared // 8)
+        return cls(limit_bytes, total, supply_bytes=shared * 5 // 8, chunks_bytes=shared // 10)
 
     def chunk_bytes(self, blocked_directions: int) -> int:
         """Return how much to read at once."""
@@ -78,15 +78,20 @@ class Rate(NamedTuple):
         return Rate(self.bytes_per_s * math.exp(self.measured_at - now) + carried_bytes, now)
 
 
-def usable_size(size_bytes: int, rate: Rate, round_trip_us: int) -> int:
-    """Return the largest size that is of use to a buffer of `size_bytes`, if its sender is `round_trip_us` away.
+def can_use_more(size_bytes: int, round_trip_us: int) -> bool:
+    """Return whether the kernel may enlarge a buffer whose sender is `round_trip_us` away.
 
     Linux would give several MiB even to an application in the same pod. The application is no faster for it, and may
     time out because it sees the pace of a slow client too late.
     """
-    is_fast = rate.bytes_per_s >= _FAST_BYTES_PER_S
-    usable_bytes = max(round_trip_us * _USABLE_BYTES_PER_US, _FAST_SENDER_BYTES if is_fast else 0)
-    return usable_bytes if usable_bytes >= max(2 * size_bytes, USUAL_BYTES) else size_bytes
+    return round_trip_us * _USABLE_BYTES_PER_US >= max(2 * size_bytes, USUAL_BYTES)
+
+
+def wanted_size(chosen_bytes: int, rate: Rate, round_trip_us: int) -> int:
+    """Return the size for an active buffer. `chosen_bytes` is the largest one that the kernel has chosen for it."""
+    if rate.bytes_per_s >= _FAST_BYTES_PER_S:
+        return max(chosen_bytes, _FAST_SENDER_BYTES)
+    return max(chosen_bytes, USUAL_BYTES if can_use_more(BASE_BYTES, round_trip_us) else BASE_BYTES)
 
 
 def is_held_back(size_bytes: int, rate: Rate, round_trip_us: int) -> bool:

@@ -12,9 +12,10 @@ from raftq_k8s.proxy.memory_rules import (
     Holding,
     Rate,
     affordable_size,
+    can_use_more,
     connections_to_close,
     is_held_back,
-    usable_size,
+    wanted_size,
 )
 from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from tests.support.paths import REPOSITORY
@@ -40,17 +41,23 @@ def test_all_connections_can_stall_with_the_whole_supply_and_none_must_close(lim
 def test_small_container_still_has_a_supply_and_large_chunks():
     budget = Budget.within(128 * MIB, MAX_CONNECTIONS)
     assert 4 * MIB < budget.supply_bytes < budget.total_bytes <= 32 * MIB
-    assert budget.chunk_bytes(10) == MAX_CHUNK_BYTES
+    assert budget.chunk_bytes(5) == MAX_CHUNK_BYTES
 
 
-def test_slow_sender_can_use_a_larger_buffer_only_from_another_node():
-    assert usable_size(BASE_BYTES, SLOW, round_trip_us=30) == BASE_BYTES
-    assert usable_size(BASE_BYTES, SLOW, round_trip_us=200) > 256 << 10
-    assert usable_size(BASE_BYTES, SLOW, round_trip_us=50_000) > 32 * MIB
+def test_kernel_may_enlarge_a_buffer_only_as_far_as_the_distance_needs():
+    assert not can_use_more(BASE_BYTES, round_trip_us=30)
+    assert can_use_more(BASE_BYTES, round_trip_us=200)
+    assert not can_use_more(MIB, round_trip_us=200)
+    assert can_use_more(32 * MIB, round_trip_us=50_000)
 
 
-def test_fast_sender_on_the_same_node_can_use_a_moderate_buffer():
-    assert BASE_BYTES < usable_size(BASE_BYTES, Rate(100 * MIB, 0), round_trip_us=30) < MIB
+def test_sender_on_the_same_node_gets_a_moderate_buffer_and_only_if_it_is_fast():
+    assert wanted_size(BASE_BYTES, SLOW, round_trip_us=30) == BASE_BYTES
+    assert BASE_BYTES < wanted_size(BASE_BYTES, Rate(100 * MIB, 0), round_trip_us=30) < MIB
+
+
+def test_buffer_that_wakes_up_gets_what_the_kernel_had_chosen():
+    assert wanted_size(6 * MIB, SLOW, round_trip_us=50_000) == 6 * MIB
 
 
 def test_rate_follows_the_last_second():
