@@ -34,13 +34,16 @@ if sys.platform == "linux":
     _MIN_RTT = struct.Struct("148xI")
     """The field `tcpi_min_rtt` of `struct tcp_info`, in microseconds."""
 
-    def _can_unlock() -> bool:
-        with suppress(OSError), socket.socket() as trial:
-            trial.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, 0)
-            return True
+    def _can_resize() -> bool:
+        """Return whether the kernel has all options that this module uses. A sandbox may accept and ignore them."""
+        with suppress(OSError, struct.error), socket.socket() as trial:
+            trial.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCK)
+            _MEMINFO.unpack(trial.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))
+            _MIN_RTT.unpack(trial.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size))
+            return trial.getsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK) == _RECEIVE_LOCK
         return False
 
-    ARE_RESIZABLE = _can_unlock()
+    ARE_RESIZABLE = _can_resize()
     HANDSHAKE_OPTIONS = [(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 1)]  # writable only when all has been sent
     if ARE_RESIZABLE:
         HANDSHAKE_OPTIONS += [
@@ -64,14 +67,16 @@ if sys.platform == "linux":
     def usage(connection: socket.SocketType) -> Usage:
         """Return the memory of a socket, or zeros if the kernel does not report it."""
         try:
-            fields = connection.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size)
-        except OSError:
+            fields = _MEMINFO.unpack(connection.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))
+        except (OSError, struct.error):
             return Usage(0, 0, 0)
-        received, size, _, _, reserved, queued = _MEMINFO.unpack(fields)
+        received, size, _, _, reserved, queued = fields
         return Usage(size, received, received + reserved + queued)
 
     def round_trip_us(connection: socket.SocketType) -> int:
         """Return the shortest round trip to the peer. The average would include its delayed acknowledgements."""
+        if not ARE_RESIZABLE:
+            return 0
         return int(_MIN_RTT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size))[0])
 
     def resize(connection: socket.SocketType, size_bytes: int) -> int:
@@ -80,7 +85,11 @@ if sys.platform == "linux":
         set_locked(connection, False)
         if usage(connection).size_bytes < size_bytes - 1:
             # The sysctl net.core.rmem_max limits SO_RCVBUF, but not the space that Linux makes for a low-water mark.
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes // 2)
+            # That space includes an overhead, which the first attempt reveals.
+            mark = size_bytes // 2
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, mark)
+            mark = mark * size_bytes // usage(connection).size_bytes
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, min(mark, size_bytes))
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
         size_bytes = usage(connection).size_bytes
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, size_bytes)

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import time
-from collections import OrderedDict
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -12,7 +12,6 @@ from raftq_k8s.proxy import buffers, memory_rules
 from raftq_k8s.proxy.memory_rules import BASE_BYTES, Budget, Holding, Rate
 
 _CHECK_INTERVAL_S = 0.5
-_CANDIDATES_PER_REVIEW = 32
 _CGROUPS = Path("/sys/fs/cgroup")
 _NO_LIMIT_BYTES = 1 << 60
 """Version 1 of cgroups reports a number above this if there is no limit."""
@@ -43,21 +42,13 @@ class ReceiveBuffer:
     def __init__(self, connection: Connection, source: socket.SocketType) -> None:
         self.connection = connection
         self.socket = source
-        self.size_bytes = BASE_BYTES
-        self.chosen_bytes = BASE_BYTES
-        """The largest size that the kernel has chosen. It chooses again only for a rate that it has not seen yet."""
-        self.promised_bytes = 0
-        """What the sender may still send on the window that it had when the buffer returned its growth."""
-        self.is_locked = False
-        self.may_grow = not buffers.ARE_RESIZABLE
-        self.carried_bytes = 0
-        """The bytes that were received since the last review."""
+        self.round_trip_us = buffers.round_trip_us(source)
         self.rate = Rate(0.0, 0.0)
-        self.reviewed_at = 0.0
-
-    @property
-    def needs_lock_for_reading(self) -> bool:
-        return not (self.may_grow or self.is_locked)
+        self.size_bytes = BASE_BYTES
+        self.owed_bytes = 0
+        """A size that the buffer did not get, or lost. The kernel grows a buffer only for a rate that is new to it."""
+        self.locked_for_bytes = 0
+        """What the sender may still send on a window that exceeds the buffer, which stays locked until then."""
 
     @property
     def has_stalled(self) -> bool:
@@ -65,14 +56,18 @@ class ReceiveBuffer:
 
 
 class SharedMemory:
-    def __init__(self, budget: Budget) -> None:
+    def __init__(self, budget: Budget, free_slots: Callable[[], int]) -> None:
+        """`free_slots` returns how many more connections the proxy could open."""
         self.budget = budget
         self.available_bytes = budget.supply_bytes
         self.chunk_bytes = budget.chunk_bytes(0)
-        self._grown: OrderedDict[ReceiveBuffer, None] = OrderedDict()
-        """The buffers that have a part of the supply. The one that has been quiet for longest is first."""
+        self._free_slots = free_slots
+        self._active: dict[ReceiveBuffer, int] = {}
+        """What each buffer has taken from the supply."""
+        self._idle: dict[ReceiveBuffer, int] = {}
+        """The sizes of the buffers that have grown and take nothing, in the order in which they became idle."""
         self._stalled: list[ReceiveBuffer] = []
-        """Those of them that had stalled at the last check. The largest is last."""
+        """The active buffers whose connections had stalled at the last check. The largest is last."""
         self._blocked: dict[socket.SocketType, Connection] = {}
 
     def set_blocked(self, connection: Connection, sink: socket.SocketType, is_blocked: bool) -> None:
@@ -82,100 +77,103 @@ class SharedMemory:
             del self._blocked[sink]
         self.chunk_bytes = self.budget.chunk_bytes(len(self._blocked))
 
+    def needs_lock_for_reading(self, buffer: ReceiveBuffer | None) -> bool:
+        """Return whether the caller must lock a buffer while it reads, so that the kernel does not enlarge it."""
+        if not buffers.ARE_RESIZABLE:
+            return False
+        return buffer is None or not (buffer.locked_for_bytes or self._may_grow(buffer))
+
     def count(self, buffer: ReceiveBuffer, carried_bytes: int) -> None:
-        """Count bytes that were read from a buffer. Review its size whenever it has carried half of that size."""
-        buffer.carried_bytes += carried_bytes
-        if buffer.size_bytes > BASE_BYTES and buffer.carried_bytes < buffer.size_bytes // 2:
-            return
-        buffer.reviewed_at = time.monotonic()
-        buffer.rate = buffer.rate.after(buffer.carried_bytes, buffer.reviewed_at)
-        buffer.promised_bytes = max(0, buffer.promised_bytes - buffer.carried_bytes)
-        buffer.carried_bytes = 0
-        if buffer in self._grown:
-            self._grown.move_to_end(buffer)
+        """Count bytes that were just read from a buffer, and review its size."""
+        buffer.rate = buffer.rate.after(carried_bytes, time.monotonic())
         if buffers.ARE_RESIZABLE:
-            with suppress(OSError):
-                self._review(buffer)
+            self._accept_size(buffer)
+            self._grow(buffer)
+            if buffer.locked_for_bytes:
+                buffer.locked_for_bytes = max(0, buffer.locked_for_bytes - carried_bytes)
+                self._unlock_if_safe(buffer)
         if memory_rules.are_chunks_too_small(self.chunk_bytes, buffer.rate):
             buffer.connection.report_slowed()
 
     def release(self, buffer: ReceiveBuffer) -> None:
-        self._record(buffer, BASE_BYTES)
+        self.available_bytes += self._active.pop(buffer, 0)
+        self._idle.pop(buffer, None)
 
-    def check(self) -> None:
-        """Close blocked connections if they hold more than the budget, and find the stalled ones."""
+    def check(self, now: float) -> None:
+        """Close blocked connections if they hold more than the budget. Then find the idle and the stalled buffers."""
         blocked = {each: Holding(each.held_bytes(), each.silent_s or 0.0) for each in {*self._blocked.values()}}
         for connection in memory_rules.connections_to_close(blocked, self.budget):
             connection.close_for_memory()
-        stalled = (each for each in self._grown if each.connection in blocked and each.has_stalled)
+        for buffer in [each for each in self._active if now - each.rate.measured_at >= memory_rules.IDLE_S]:
+            if buffer.connection not in blocked and not buffers.usage(buffer.socket).received_bytes:
+                self.release(buffer)
+                self._idle[buffer] = buffer.size_bytes
+        for buffer in memory_rules.windows_to_take_back(self._idle, self.available_bytes, self._free_slots()):
+            self._take_back_window(buffer)
+        stalled = (each for each in self._active if each.connection in blocked and each.has_stalled)
         self._stalled = sorted(stalled, key=lambda each: each.size_bytes)
 
     async def keep_checking(self) -> None:
         while True:
             await asyncio.sleep(_CHECK_INTERVAL_S)
-            self.check()
+            self.check(time.monotonic())
 
-    def _review(self, buffer: ReceiveBuffer) -> None:
-        """Accept the size that the kernel has chosen, or as much of it as the supply allows."""
-        usage, round_trip_us = buffers.usage(buffer.socket), buffers.round_trip_us(buffer.socket)
-        if buffer.may_grow:  # otherwise only small messages have enlarged it, and it gets its size back
-            buffer.chosen_bytes = max(buffer.chosen_bytes, usage.size_bytes)
-        wanted = max(memory_rules.wanted_size(buffer.chosen_bytes, buffer.rate, round_trip_us), buffer.promised_bytes)
-        size = self._make_room(buffer, wanted, round_trip_us) if wanted > buffer.size_bytes else buffer.size_bytes
-        buffer.may_grow = size >= wanted and memory_rules.can_use_more(size, round_trip_us)
-        if usage.received_bytes > size:
-            size = usage.size_bytes  # a buffer that holds data must not shrink below it
-        elif size != usage.size_bytes:
-            is_complete = size == buffer.chosen_bytes
-            size = buffers.resize(buffer.socket, size)
-            buffer.is_locked = False
-            if is_complete:  # do not repeat this for the bytes by which the kernel has missed the size
-                buffer.chosen_bytes = size
-                buffer.promised_bytes = 0
-        self._record(buffer, size)
-        self._enforce(buffer)
+    def _may_grow(self, buffer: ReceiveBuffer) -> bool:
+        return memory_rules.may_grow(buffer.size_bytes, buffer.round_trip_us, self.available_bytes)
 
-    def _make_room(self, buffer: ReceiveBuffer, wanted_bytes: int, round_trip_us: int) -> int:
-        """Take growth back from other buffers until `buffer` can have `wanted_bytes`. Return what it can have."""
+    def _accept_size(self, buffer: ReceiveBuffer) -> None:
+        """Book the size that the kernel has chosen, or undo growth that short messages have caused without a lock."""
+        usage = buffers.usage(buffer.socket)
+        if usage.size_bytes != buffer.size_bytes:
+            is_welcome = self._may_grow(buffer) and not buffer.rate.is_trickle
+            must_stand = is_welcome or usage.received_bytes > buffer.size_bytes
+            buffer.size_bytes = usage.size_bytes if must_stand else buffers.resize(buffer.socket, buffer.size_bytes)
+        self._book(buffer)
 
-        def affordable() -> int:
-            return memory_rules.affordable_size(buffer.size_bytes, wanted_bytes, self.available_bytes)
-
-        for _ in range(min(len(self._grown), _CANDIDATES_PER_REVIEW)):
-            other = next(iter(self._grown))
-            if affordable() == wanted_bytes or buffer.reviewed_at - other.reviewed_at < memory_rules.QUIET_S:
-                break
-            if buffers.usage(other.socket).received_bytes:
-                other.reviewed_at = buffer.reviewed_at  # look at the others before this one again
-                self._grown.move_to_end(other)
-            else:
-                self._take_back(other)
-        while affordable() < wanted_bytes and memory_rules.is_held_back(affordable(), buffer.rate, round_trip_us):
-            if not self._stalled:
+    def _grow(self, buffer: ReceiveBuffer) -> None:
+        """Enlarge a buffer that the kernel does not. If the supply is short, close stalled connections or report it."""
+        wanted = max(memory_rules.least_size(buffer.rate, buffer.round_trip_us), buffer.owed_bytes)
+        if memory_rules.is_held_back(buffer.size_bytes, buffer.rate, buffer.round_trip_us):
+            if memory_rules.can_use_more(buffer.size_bytes, buffer.round_trip_us) and not self._may_grow(buffer):
+                wanted = buffer.owed_bytes = max(wanted, 2 * buffer.size_bytes)
+            if memory_rules.is_worth_growing(buffer.size_bytes, wanted) and not self._make_room(buffer):
                 buffer.connection.report_slowed()
-                break
+        size = memory_rules.affordable_size(buffer.size_bytes, wanted, self.available_bytes)
+        if memory_rules.is_worth_growing(buffer.size_bytes, size):
+            buffer.size_bytes = buffers.resize(buffer.socket, size)
+            if size == wanted:
+                buffer.owed_bytes = 0
+            self._book(buffer)
+
+    def _make_room(self, buffer: ReceiveBuffer) -> bool:
+        """Close stalled connections until `buffer` can double. Return whether it can."""
+        while not memory_rules.can_double(buffer.size_bytes, self.available_bytes):
+            if not self._stalled:
+                return False
             other = self._stalled.pop()
-            if other in self._grown and other.has_stalled and other.connection is not buffer.connection:
+            if other in self._active and other.has_stalled and other.connection is not buffer.connection:
                 other.connection.close_for_memory()
-        return affordable()
+        return True
 
-    def _take_back(self, buffer: ReceiveBuffer) -> None:
-        buffer.promised_bytes = max(buffer.promised_bytes, buffer.size_bytes)
-        buffers.resize(buffer.socket, BASE_BYTES)
-        buffer.is_locked = False
-        self._record(buffer, BASE_BYTES)
-        self._enforce(buffer)
+    def _book(self, buffer: ReceiveBuffer) -> None:
+        self.release(buffer)
+        if (growth_bytes := buffer.size_bytes - BASE_BYTES) > 0:
+            self._active[buffer] = growth_bytes
+            self.available_bytes -= growth_bytes
 
-    def _enforce(self, buffer: ReceiveBuffer) -> None:
-        """Lock a buffer for as long as its window exceeds it. The kernel would otherwise enlarge it for that window."""
-        if buffer.is_locked != (buffer.promised_bytes > buffer.size_bytes):
-            buffer.is_locked = not buffer.is_locked
-            buffers.set_locked(buffer.socket, buffer.is_locked)
+    def _take_back_window(self, buffer: ReceiveBuffer) -> None:
+        """Shrink and lock an idle buffer. If its next burst uses the former window, the sender must retransmit."""
+        if buffers.usage(buffer.socket).received_bytes:
+            self._book(buffer)
+            return
+        self.release(buffer)
+        buffer.owed_bytes = max(buffer.owed_bytes, buffer.size_bytes)
+        buffer.locked_for_bytes = max(buffer.locked_for_bytes, buffer.size_bytes)
+        buffer.size_bytes = buffers.resize(buffer.socket, BASE_BYTES)
+        buffers.set_locked(buffer.socket, True)
 
-    def _record(self, buffer: ReceiveBuffer, size_bytes: int) -> None:
-        self.available_bytes -= size_bytes - buffer.size_bytes
-        buffer.size_bytes = size_bytes
-        if size_bytes > BASE_BYTES:
-            self._grown[buffer] = None
-        else:
-            self._grown.pop(buffer, None)
+    def _unlock_if_safe(self, buffer: ReceiveBuffer) -> None:
+        if buffer.locked_for_bytes <= buffer.size_bytes:
+            buffer.locked_for_bytes = 0
+        buffers.set_locked(buffer.socket, bool(buffer.locked_for_bytes))
+        buffer.connection.report_slowed()

@@ -7,8 +7,9 @@ retract a window, so a receive buffer counts with its size and not with its cont
    and for the first round trip of any other.
 2. The kernel enlarges the buffer of an active direction as it does without a proxy, for as long as that can make
    the sender faster. The growth comes from a supply that all connections share.
-3. When the supply runs short, quiet directions return their growth. If that is not enough, stalled connections that
-   have some are closed. Only then does an active direction get less than the kernel has chosen.
+3. An idle direction takes nothing from the supply, and keeps its window. Only if so many do that their windows would
+   not fit beside the open connections are the oldest windows taken back.
+   When an active direction needs more than is left, stalled connections are closed before it is slowed down.
 4. A direction whose receiver does not keep up is *blocked*, and holds one more chunk. Chunks are smaller while many
    directions are blocked.
 5. Small segments can take more memory than their window, and a small container has no room for all base buffers. If
@@ -29,8 +30,7 @@ USUAL_BYTES = 128 << 10
 """The size with which Linux starts a buffer. A sender on another node gets it as soon as it is active."""
 MIN_CHUNK_BYTES = 4 << 10
 MAX_CHUNK_BYTES = 128 << 10
-QUIET_S = 1.0
-"""A direction is quiet once it has needed this long for half of its buffer. Its window is then not what limits it."""
+IDLE_S = 1.0
 STALLED_S = 10.0
 
 _PROCESS_BYTES = 96 << 20
@@ -39,13 +39,14 @@ _DIRECTION_BYTES = BASE_BYTES + MIN_CHUNK_BYTES + (2 << 10)
 """The last term allows for the kernel's headers and for a small message behind the chunk."""
 _USABLE_BYTES_PER_US = 2048
 """Twice the rate at which one core can forward."""
+_TRICKLE_BYTES_PER_S = 12 << 10
 _FAST_BYTES_PER_S = 1 << 20
 _FAST_SENDER_BYTES = 256 << 10
 """The buffer with which a fast sender keeps sending while the proxy waits for a processor."""
 _WAKE_UP_US = 1000
 _EFFICIENT_CHUNK_BYTES = 16 << 10
 
-_Connection = TypeVar("_Connection")
+_Key = TypeVar("_Key")
 
 
 class Budget(NamedTuple):
@@ -74,12 +75,17 @@ class Rate(NamedTuple):
     bytes_per_s: float
     measured_at: float
 
+    @property
+    def is_trickle(self) -> bool:
+        """Whether the sender needs more than a second for what it could send in its first round trip."""
+        return self.bytes_per_s < _TRICKLE_BYTES_PER_S
+
     def after(self, carried_bytes: int, now: float) -> "Rate":
         return Rate(self.bytes_per_s * math.exp(self.measured_at - now) + carried_bytes, now)
 
 
 def can_use_more(size_bytes: int, round_trip_us: int) -> bool:
-    """Return whether the kernel may enlarge a buffer whose sender is `round_trip_us` away.
+    """Return whether a larger buffer can be of use to a sender that is `round_trip_us` away.
 
     Linux would give several MiB even to an application in the same pod. The application is no faster for it, and may
     time out because it sees the pace of a slow client too late.
@@ -87,11 +93,34 @@ def can_use_more(size_bytes: int, round_trip_us: int) -> bool:
     return round_trip_us * _USABLE_BYTES_PER_US >= max(2 * size_bytes, USUAL_BYTES)
 
 
-def wanted_size(chosen_bytes: int, rate: Rate, round_trip_us: int) -> int:
-    """Return the size for an active buffer. `chosen_bytes` is the largest one that the kernel has chosen for it."""
+def can_double(size_bytes: int, available_bytes: int) -> bool:
+    return affordable_size(size_bytes, 2 * size_bytes, available_bytes) == 2 * size_bytes
+
+
+def may_grow(size_bytes: int, round_trip_us: int, available_bytes: int) -> bool:
+    """Return whether the kernel may enlarge a buffer."""
+    return can_use_more(size_bytes, round_trip_us) and can_double(size_bytes, available_bytes)
+
+
+def least_size(rate: Rate, round_trip_us: int) -> int:
+    """Return the size that an active buffer gets without waiting for the kernel."""
     if rate.bytes_per_s >= _FAST_BYTES_PER_S:
-        return max(chosen_bytes, _FAST_SENDER_BYTES)
-    return max(chosen_bytes, USUAL_BYTES if can_use_more(BASE_BYTES, round_trip_us) else BASE_BYTES)
+        return _FAST_SENDER_BYTES
+    return USUAL_BYTES if can_use_more(BASE_BYTES, round_trip_us) and not rate.is_trickle else BASE_BYTES
+
+
+def is_worth_growing(size_bytes: int, wanted_bytes: int) -> bool:
+    return wanted_bytes >= 1.5 * size_bytes
+
+
+def windows_to_take_back(idle_sizes: Mapping[_Key, int], available_bytes: int, free_slots: int) -> list[_Key]:
+    """Return the first idle buffers whose windows do not fit into the memory that nobody uses at present.
+
+    None counts for more than the buffer of a fast sender. Those of distant senders can be much larger, but to take them
+    back would slow down a few dozen ordinary clients, which are unlikely to fill them at the same time.
+    """
+    growths = {buffer: min(size, _FAST_SENDER_BYTES) - BASE_BYTES for buffer, size in idle_sizes.items()}
+    return _first_that_exceed(growths, available_bytes + 2 * free_slots * _DIRECTION_BYTES)
 
 
 def is_held_back(size_bytes: int, rate: Rate, round_trip_us: int) -> bool:
@@ -114,13 +143,19 @@ class Holding(NamedTuple):
     silent_s: float
 
 
-def connections_to_close(blocked: Mapping[_Connection, Holding], budget: Budget) -> list[_Connection]:
+def connections_to_close(blocked: Mapping[_Key, Holding], budget: Budget) -> list[_Key]:
     """Return the connections that must go for the rest to fit: those without progress, and the largest first."""
-    excess_bytes = sum(each.held_bytes for each in blocked.values()) - budget.total_bytes
-    closed: list[_Connection] = []
-    if excess_bytes > 0:
-        for connection in sorted(blocked, key=lambda each: (not blocked[each].silent_s, -blocked[each].held_bytes)):
-            closed.append(connection)
-            if (excess_bytes := excess_bytes - blocked[connection].held_bytes) <= 0:
-                break
-    return closed
+    order = sorted(blocked.items(), key=lambda item: (not item[1].silent_s, -item[1].held_bytes))
+    return _first_that_exceed({connection: each.held_bytes for connection, each in order}, budget.total_bytes)
+
+
+def _first_that_exceed(sizes: Mapping[_Key, int], room_bytes: int) -> list[_Key]:
+    """Return as many of the first keys as must go for the sizes of the rest to fit."""
+    excess_bytes = sum(sizes.values()) - room_bytes
+    first = []
+    for key, size in sizes.items():
+        if excess_bytes <= 0:
+            break
+        first.append(key)
+        excess_bytes -= size
+    return first

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from raftq_k8s.proxy import sockets
-from raftq_k8s.proxy.buffers import ARE_RESIZABLE, SEND_FLAGS, has_unsent_bytes, set_locked, usage
+from raftq_k8s.proxy.buffers import SEND_FLAGS, has_unsent_bytes, set_locked, usage
 from raftq_k8s.proxy.idle_rules import Phase
 from raftq_k8s.proxy.memory import ReceiveBuffer, SharedMemory
 from raftq_k8s.proxy.memory_rules import ACTIVE_BYTES, MAX_CHUNK_BYTES, MIN_CHUNK_BYTES
@@ -211,7 +211,7 @@ class Relay:
 
     def _transfer(self, source: _End, sink: _End) -> bool:
         """Forward a few chunks. Linux enlarges a buffer during a read, unless the buffer is locked."""
-        needs_lock = ARE_RESIZABLE if source.buffer is None else source.buffer.needs_lock_for_reading
+        needs_lock = self._memory.needs_lock_for_reading(source.buffer)
         if needs_lock:
             set_locked(source.socket, True)
         carried_before = source.carried_bytes

@@ -4,11 +4,12 @@ import asyncio
 import logging
 import socket
 import struct
+import time
 from contextlib import suppress
 
 import pytest
 
-from raftq_k8s.proxy import buffers, memory_rules
+from raftq_k8s.proxy import buffers
 from raftq_k8s.proxy.forwarder import DropReason
 from raftq_k8s.proxy.memory_rules import BASE_BYTES, MAX_CHUNK_BYTES, MIN_CHUNK_BYTES, STALLED_S, USUAL_BYTES
 from raftq_k8s.proxy.metrics import render_metrics
@@ -35,11 +36,6 @@ def distant(monkeypatch):
     monkeypatch.setattr(buffers, "round_trip_us", lambda _: 50_000)
 
 
-@pytest.fixture
-def quiet_at_once(monkeypatch):
-    monkeypatch.setattr(memory_rules, "QUIET_S", 1e-9)
-
-
 async def connect(scene):
     """Return a new client, its application, and the proxy's connection between them."""
     before = set(scene.slots.relays)
@@ -64,6 +60,19 @@ def size_of(end):
 
 def is_locked(end):
     return bool(end.socket.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK))
+
+
+def drops_of(end):
+    return struct.unpack("9I", end.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36))[-1]
+
+
+def let_time_pass(scene):
+    scene.memory.check(time.monotonic() + NEVER_S)
+
+
+async def grow(sender, receiver, end):
+    while size_of(end) < USUAL_BYTES:
+        await transfer(sender, receiver, 1 << 20)
 
 
 def fill_while_the_proxy_cannot_run(sender):
@@ -99,15 +108,14 @@ async def test_near_sender_takes_nothing_from_the_supply_unless_it_is_fast(scene
     fill_while_the_proxy_cannot_run(application)
     assert buffers.usage(relay._leader.socket).received_bytes <= BASE_BYTES + BOOKKEEPING_BYTES
     client, application, relay = await connect(scene)
-    while size_of(relay._leader) < USUAL_BYTES:
-        await transfer(application, client, 1 << 20)
+    await grow(application, client, relay._leader)
 
 
 @pytest.mark.usefixtures("distant")
 @scenario(["linux"])
 async def test_kernel_enlarges_the_buffer_of_a_distant_sender_until_it_closes(scene):
     client, application, relay = await connect(scene)
-    while size_of(relay._client) <= USUAL_BYTES:
+    while size_of(relay._client) <= 2 * USUAL_BYTES:
         await transfer(client, application, 1 << 20)
     assert scene.memory.available_bytes < BUDGET.supply_bytes - GROWTH_BYTES
     assert (size_of(relay._leader), is_locked(relay._client), scene.forwarder.slowed) == (BASE_BYTES, False, 0)
@@ -121,8 +129,9 @@ def test_buffer_gets_more_than_the_limit_of_the_socket_option():
             is_size = (level, option) == (socket.SOL_SOCKET, socket.SO_RCVBUF)
             super().setsockopt(level, option, min(value, 212_992) if is_size else value)
 
-    with Capped() as connection:
-        assert buffers.resize(connection, 2 << 20) >= 1 << 20
+    with socket.create_server(("127.0.0.1", 0)) as listener, Capped() as connection:
+        connection.connect(listener.getsockname())
+        assert buffers.resize(connection, 2 << 20) == pytest.approx(2 << 20, rel=0.01)
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 1
 
 
@@ -137,43 +146,55 @@ async def test_small_messages_for_a_reader_that_pauses_are_not_dropped(scene):
     with suppress(BlockingIOError):
         for _ in range(1000):
             application.send(bytes(500))
-    *_, drops = struct.unpack("9I", relay._leader.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36))
-    assert (drops, is_locked(relay._leader)) == (0, False)
-
-
-@pytest.mark.usefixtures("distant", "quiet_at_once")
-@scenario(["linux"])
-async def test_idle_connections_leave_the_supply_to_an_active_one_and_get_it_back(scene):
-    scene.memory.available_bytes = ROOM_FOR_ONE_BYTES
-    first, *others = [await connect(scene) for _ in range(4)]
-    for client, application, relay in first, *others, first:
-        await transfer(client, application, 10_000)
-        assert size_of(relay._client) >= USUAL_BYTES
-        assert not is_locked(relay._client)
-    assert {size_of(relay._client) for _, _, relay in others} == {BASE_BYTES}
-    assert (scene.forwarder.slowed, scene.forwarder.dropped) == (0, {})
-
-
-@pytest.mark.usefixtures("distant", "quiet_at_once")
-@scenario(["linux"])
-async def test_buffer_that_returned_its_growth_cannot_fill_its_former_window(scene):
-    client, application, relay = await connect(scene)
-    await transfer(client, application, 4 << 20)
-    scene.memory.available_bytes = 0
-    await transfer(*(await connect(scene))[:2], 10_000)
-    fill_while_the_proxy_cannot_run(client)
-    assert buffers.usage(relay._client.socket).received_bytes <= BASE_BYTES + MAX_CHUNK_BYTES + BOOKKEEPING_BYTES
-    assert size_of(relay._client) == BASE_BYTES
+    assert (drops_of(relay._leader), is_locked(relay._leader)) == (0, False)
 
 
 @pytest.mark.usefixtures("distant")
-def test_active_connection_keeps_its_buffer_and_the_next_one_is_counted_as_slowed(monkeypatch, caplog):
-    monkeypatch.setattr(memory_rules, "QUIET_S", NEVER_S)
+@scenario(["linux"], limit=100)
+async def test_idle_connections_leave_the_supply_to_an_active_one(scene):
+    scene.memory.available_bytes = ROOM_FOR_ONE_BYTES
+    for _ in range(4):
+        client, application, relay = await connect(scene)
+        await transfer(client, application, 14_000)
+        assert (size_of(relay._client), scene.memory.available_bytes) == (USUAL_BYTES, 3 * GROWTH_BYTES)
+        let_time_pass(scene)
+    assert (scene.memory.available_bytes, scene.forwarder.slowed) == (ROOM_FOR_ONE_BYTES, 0)
 
+
+@pytest.mark.usefixtures("near")
+@scenario(["linux"], limit=100)
+async def test_idle_connection_keeps_its_window_and_takes_its_share_again(scene):
+    client, application, relay = await connect(scene)
+    await grow(application, client, relay._leader)
+    size = size_of(relay._leader)
+    scene.memory.available_bytes = BASE_BYTES - size
+    let_time_pass(scene)
+    assert (scene.memory.available_bytes, size_of(relay._leader), is_locked(relay._leader)) == (0, size, False)
+    await transfer(application, client, 200_000)
+    assert scene.memory.available_bytes <= BASE_BYTES - size
+
+
+@pytest.mark.usefixtures("near")
+@scenario(["linux"], limit=1)
+async def test_idle_window_is_taken_back_if_the_open_connections_need_all_memory(scene):
+    client, application, relay = await connect(scene)
+    await grow(application, client, relay._leader)
+    scene.memory.available_bytes = BASE_BYTES - size_of(relay._leader)
+    let_time_pass(scene)
+    fill_while_the_proxy_cannot_run(application)
+    assert buffers.usage(relay._leader.socket).received_bytes <= BASE_BYTES + (64 << 10) + BOOKKEEPING_BYTES
+    assert size_of(relay._leader) == BASE_BYTES
+    scene.memory.available_bytes = BUDGET.supply_bytes
+    await until(lambda: not is_locked(relay._leader), "that the active buffer gets its size back")
+    assert (size_of(relay._leader) > USUAL_BYTES, scene.forwarder.slowed) == (True, 1)
+
+
+@pytest.mark.usefixtures("distant")
+def test_active_connection_keeps_its_buffer_and_the_next_one_is_counted_as_slowed(caplog):
     async def steps(scene):
-        scene.memory.available_bytes = ROOM_FOR_ONE_BYTES
         first, *others = [await connect(scene) for _ in range(3)]
-        await transfer(*first[:2], 10_000)
+        await transfer(*first[:2], 14_000)
+        scene.memory.available_bytes = 0
         for client, application, relay in others:
             slowed_before = scene.forwarder.slowed
             while scene.forwarder.slowed == slowed_before:
@@ -182,23 +203,25 @@ def test_active_connection_keeps_its_buffer_and_the_next_one_is_counted_as_slowe
             assert size_of(relay._client) < USUAL_BYTES
         assert size_of(first[2]._client) == USUAL_BYTES
         assert f'raftq_proxy_memory_slowdowns_total{{port="{scene.port}"}} 2\n' in render_metrics([scene.forwarder])
+        scene.memory.available_bytes = BUDGET.supply_bytes
+        await grow(client, application, relay._client)
 
     play(steps)
     assert [each.levelno for each in caplog.records if "memory" in each.message] == [logging.WARNING]
 
 
-@pytest.mark.usefixtures("distant", "quiet_at_once")
+@pytest.mark.usefixtures("distant")
 @pytest.mark.parametrize("has_stalled", [False, True], ids=["paused", "stalled"])
 def test_full_buffer_never_shrinks_and_is_closed_only_for_a_connection_that_needs_it(has_stalled):
     async def steps(scene):
-        scene.memory.available_bytes = ROOM_FOR_ONE_BYTES
         client, application, relay = await connect(scene)
         sent = await fill(client)
+        scene.memory.available_bytes = 0
         await until(lambda: scene.stay_silent(STALLED_S if has_stalled else 1) or relay.silent_s)
-        scene.memory.check()
+        let_time_pass(scene)
         slowed_before = scene.forwarder.slowed
         other_client, other_application, _ = await connect(scene)
-        await transfer(other_client, other_application, 10_000)
+        await transfer(other_client, other_application, 14_000)
         assert not relay.is_closed
         while not (relay.is_closed or scene.forwarder.slowed > slowed_before):
             await transfer(other_client, other_application, 1 << 20)
@@ -246,7 +269,7 @@ async def test_stalled_connection_is_closed_if_the_blocked_ones_exceed_the_budge
     idle, stalled = await connect(scene), await connect(scene)
     await fill(stalled[1])
     scene.memory.budget = BUDGET._replace(total_bytes=BASE_BYTES // 2)
-    await until(lambda: scene.memory.check() or stalled[2].is_closed)
+    await until(lambda: let_time_pass(scene) or stalled[2].is_closed)
     assert (await read_to_end(stalled[0]))[1]
     assert scene.forwarder.dropped == {DropReason.MEMORY: 1}
     await transfer(*idle[:2], 100_000)

@@ -8,6 +8,7 @@ from raftq_k8s.proxy.memory_rules import (
     BASE_BYTES,
     DEFAULT_LIMIT_BYTES,
     MAX_CHUNK_BYTES,
+    USUAL_BYTES,
     Budget,
     Holding,
     Rate,
@@ -15,7 +16,8 @@ from raftq_k8s.proxy.memory_rules import (
     can_use_more,
     connections_to_close,
     is_held_back,
-    wanted_size,
+    least_size,
+    windows_to_take_back,
 )
 from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from tests.support.paths import REPOSITORY
@@ -52,12 +54,22 @@ def test_kernel_may_enlarge_a_buffer_only_as_far_as_the_distance_needs():
 
 
 def test_sender_on_the_same_node_gets_a_moderate_buffer_and_only_if_it_is_fast():
-    assert wanted_size(BASE_BYTES, SLOW, round_trip_us=30) == BASE_BYTES
-    assert BASE_BYTES < wanted_size(BASE_BYTES, Rate(100 * MIB, 0), round_trip_us=30) < MIB
+    assert least_size(SLOW, round_trip_us=30) == BASE_BYTES
+    assert BASE_BYTES < least_size(Rate(100 * MIB, 0), round_trip_us=30) < MIB
 
 
-def test_buffer_that_wakes_up_gets_what_the_kernel_had_chosen():
-    assert wanted_size(6 * MIB, SLOW, round_trip_us=50_000) == 6 * MIB
+def test_trickle_of_messages_keeps_the_small_buffer_at_any_distance():
+    assert least_size(Rate(9000, 0), round_trip_us=50_000) == BASE_BYTES < least_size(SLOW, round_trip_us=50_000)
+
+
+@pytest.mark.parametrize(("count", "size"), [(2000, USUAL_BYTES), (1200, 6 * MIB)])
+def test_many_idle_connections_keep_their_windows(count, size):
+    assert windows_to_take_back(dict.fromkeys(range(count), size), 80 * MIB, MAX_CONNECTIONS - count) == []
+
+
+def test_oldest_idle_windows_are_taken_back_at_the_connection_limit():
+    idle = dict.fromkeys("abc", USUAL_BYTES)
+    assert windows_to_take_back(idle, available_bytes=USUAL_BYTES, free_slots=0) == ["a", "b"]
 
 
 def test_rate_follows_the_last_second():

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import closing
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.proxy import idle_rules, server, slots
+from raftq_k8s.proxy import idle_rules, memory, server, slots
 from raftq_k8s.proxy.events import ClientDisconnected
 from raftq_k8s.proxy.forwarder import Destination
 from raftq_k8s.proxy.leader_watch import LeaderWatch, run_until_first_ends
@@ -28,8 +28,10 @@ async def test_server_connects_from_its_own_ports_and_ends_abandoned_connections
         with closing(client), closing(writer):
             assert writer.get_extra_info("peername")[1] == own_port
             writer.write_eof()
-            await until(lambda: ClientDisconnected(0) in events)
+            await until(lambda: ClientDisconnected(0) in events and checks)
 
+    monkeypatch.setattr(memory.SharedMemory, "check", (checks := []).append)
+    monkeypatch.setattr(memory, "_CHECK_INTERVAL_S", 0.001)
     monkeypatch.setattr(LeaderWatch, "run", lead_here)
     monkeypatch.setattr(server, "source_ports", lambda: [own_port])
     monkeypatch.setattr(server, "log_event", (events := []).append)
