@@ -4,7 +4,7 @@
 # dependency has an alias.
 #
 # No value is required. If you pushed the image to your own registry, set image.repository (docs/install.md). To route
-# an application, set extraContainers, proxy.ports and service.extraPorts (docs/route-to-leader.md).
+# an application, set extraContainers and leaderPorts (docs/route-to-leader.md).
 #
 # `make docs` copies the comment above each value into values.schema.json and into a table in README.md.
 
@@ -32,6 +32,12 @@ replicaCount: 3
 # Containers of your application, which run in the same pod as the agent and can reach it at localhost:7480. They get no
 # service account token for the Kubernetes API unless they mount the volume `kubernetes-api`.
 extraContainers: []
+# Ports of your application to route to the leader, for example `[6379]`. Clients use the Service NAME-leader, and an
+# Ingress uses NAME-leader-direct. An entry is the number or the name of a container's port, or an object such as
+# `{port: 80, targetPort: 8080}` or `{port: 53, protocol: UDP}`, which can also have a `name` and an `appProtocol`. TCP
+# connections pass the proxy, unless the entry has `proxy: false`. With this value, your containers run as the user of
+# their image, unless they already run as raftq's user.
+leaderPorts: []
 # Init containers, which run before the agent starts. On Kubernetes 1.29 or later, an init container with
 # `restartPolicy: Always` is a native sidecar. It keeps running alongside the agent, and counts as an application for
 # `profile` and `drainSeconds`.
@@ -47,11 +53,11 @@ extraVolumeClaimTemplates: []
 # The proxy is a sidecar that forwards TCP connections to the application in the leader's pod, and closes them when the
 # leader changes, so that clients reconnect to the new leader (docs/proxy.md).
 proxy:
-  # Ports of the proxy, for example `[{name: web-proxy, port: 8081, targetPort: 8080}]`. The proxy listens on `port`,
-  # and forwards to the application's `targetPort`. To use the proxy, set the `targetPort` of your Service, or of an
-  # item in `service.extraPorts`, to `name`. If the pods already run, change the Service in a second step, after the
-  # rollout. Before you remove a port, point the Service back at the application. If the list is empty, the pods have no
-  # proxy.
+  # Ports of the proxy that you choose yourself, for example `[{name: web-proxy, port: 8081, targetPort: 8080}]`. The
+  # proxy listens on `port`, and forwards to the application's `targetPort`. `leaderPorts` uses these ports, and adds
+  # the missing ones, normally at 17000 plus the last three digits of the application's port. To use a port in your own
+  # Service or in `service.extraPorts`, set the `targetPort` there to `name`. If the pods already run, do that in a
+  # second step, after the rollout. Before you remove a port, point that Service back at the application.
   ports: []
   # Port on which the proxy serves its metrics, over plain HTTP and without a token.
   metricsPort: 7481
@@ -66,8 +72,8 @@ service:
   # Port of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers. The pods listen on 7480 (HTTP) and
   # 7400 (Raft).
   port: 7480
-  # Additional ports of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers, usually for an
-  # application in `extraContainers`. Example: `[{name: web, port: 80, targetPort: web-proxy}]`.
+  # Additional ports of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers, for example
+  # `[{name: metrics, port: 9121}]`. To route a port to the leader, prefer `leaderPorts`.
   extraPorts: []
   # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. If empty, Kubernetes uses
   # SingleStack.
@@ -81,7 +87,8 @@ service:
   annotations: {}
   # Labels for the Service NAME only.
   labels: {}
-  # Type of the Service NAME-leader: ClusterIP, NodePort or LoadBalancer.
+  # Type of the Service NAME-leader: ClusterIP, NodePort or LoadBalancer. With `leaderPorts`, only a ClusterIP Service
+  # also has the agents' HTTP API.
   leaderType: ClusterIP
   # Annotations for the Service NAME-leader only, for example a host name for external-dns.
   leaderAnnotations: {}
@@ -89,9 +96,10 @@ service:
   leaderLabels: {}
   # Type of the Service NAME-leader-direct: ClusterIP, NodePort or LoadBalancer.
   directType: ClusterIP
-  # Include the agents' HTTP API in the Service NAME-leader-direct. If false, that Service has only the `extraPorts`, so
-  # you can expose it outside the cluster without exposing the API. The other Services keep the API.
-  directHttpApi: true
+  # Include the agents' HTTP API in the Service NAME-leader-direct. If false, you can expose that Service outside the
+  # cluster without exposing the API. With `leaderPorts`, only a ClusterIP Service can have the API. Default: false with
+  # `leaderPorts`, and true otherwise.
+  directHttpApi: null
   # Annotations for the Service NAME-leader-direct only.
   directAnnotations: {}
   # Labels for the Service NAME-leader-direct only.
@@ -107,6 +115,12 @@ service:
 
 # Integration with Prometheus and Grafana (docs/monitoring.md). All of it is disabled by default.
 monitoring:
+  # Create the PodMonitor, the alerts and the dashboards. This needs the CRDs of the Prometheus Operator. To create only
+  # some of them, leave this false, and use the switches below.
+  enabled: false
+  # Labels by which your Prometheus selects PodMonitors and PrometheusRules, for example `{release:
+  # kube-prometheus-stack}`. The dashboards get them too.
+  labels: {}
   # Settings of the PodMonitor, which tells the Prometheus Operator to scrape each agent.
   podMonitor:
     # Create the PodMonitor. This needs the CRDs of the Prometheus Operator.
@@ -116,8 +130,7 @@ monitoring:
     interval: ""
     # Scrape timeout. Default: the global scrape timeout of Prometheus.
     scrapeTimeout: ""
-    # Labels of the PodMonitor. Set the labels by which your Prometheus selects PodMonitors, for example `{release:
-    # kube-prometheus-stack}`.
+    # Labels of the PodMonitor, in addition to `monitoring.labels`.
     labels: {}
     # Additional target relabelings. They run after the chart's own relabelings, which set the labels `cluster` and
     # `raftq_cluster` to NAME.
@@ -133,7 +146,7 @@ monitoring:
   prometheusRule:
     # Create the PrometheusRule. This needs the CRDs of the Prometheus Operator.
     enabled: false
-    # Labels of the PrometheusRule. Set the labels by which your Prometheus selects PrometheusRules.
+    # Labels of the PrometheusRule, in addition to `monitoring.labels`.
     labels: {}
     # Names of alerts to omit, for example `[RaftqVersionSkew]`.
     excludeRules: []
@@ -231,12 +244,14 @@ resources:
 
 # NetworkPolicies for the agents' pods (docs/network-policies.md).
 networkPolicy:
-  # Create the NetworkPolicy NAME, which lets only the agents' own pods connect to the Raft port 7400. Default: true.
+  # Create the NetworkPolicy NAME, which lets only the agents' own pods connect to the Raft port 7400. Default: true,
+  # unless you render a chart with `leaderPorts` without access to the cluster and without `allowExternal`.
   enabled: null
   # If true, the policy admits every client on all other ports, which defeats stricter policies of your own. If false,
   # it admits only the members, and your own policies must admit the clients. Default: false if the installation finds
   # other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this value yourself if
-  # you may not list NetworkPolicies, or if you render the chart without access to the cluster, as Argo CD does.
+  # you may not list NetworkPolicies, or if you render the chart without access to the cluster, as Argo CD does. With
+  # `leaderPorts`, an upgrade asks you to set it once you have added a policy for these pods.
   allowExternal: null
   # Service meshes whose tunnel, probes and control plane the policies allow: a list of `istio` and `linkerd`, or `[]`
   # for none. Default: the meshes that are installed in the cluster. Set this value yourself if you render the chart
@@ -416,6 +431,8 @@ terminationGracePeriodSeconds: null
 
 # Security context of the pods. The default satisfies the `restricted` Pod Security Standard. OpenShift assigns user and
 # group IDs itself, so there the chart omits `runAsUser`, `runAsGroup` and `fsGroup` unless you have changed them.
+# With `leaderPorts`, the default user and group and `runAsNonRoot` apply only to raftq's own containers. A container
+# of yours keeps `runAsNonRoot` if it drops all capabilities and forbids privilege escalation, as `restricted` requires.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

@@ -12,6 +12,17 @@ extraInitContainers with `restartPolicy: Always`.
 {{- toJson $containers -}}
 {{- end -}}
 
+{{/* Return the ports that the application declares, as a JSON list of maps with container, name, number and protocol. */}}
+{{- define "raftq.applicationPorts" -}}
+{{- $ports := list -}}
+{{- range $container := include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- range .ports -}}
+{{- $ports = append $ports (dict "container" $container.name "name" (.name | default "") "number" (int .containerPort) "protocol" (.protocol | default "TCP")) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
 {{/*
 Return "true" if the agent starts and stops the application, or else nothing. This mirrors `ApplicationOptions.is_enabled`
 in features/application/options.py. If the chart cannot know the value of a setting (`valueFrom` or `$(VARIABLE)`), a hook counts as
@@ -53,8 +64,8 @@ from version 1.30.
 {{- if and (include "raftq.containersToDrain" . | fromJsonArray) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
 {{- end -}}
 
-{{/* Render the user's containers, and add the preStop hook where it is needed. Arguments: context, containers. */}}
-{{- define "raftq.containersWithDrainHook" -}}
+{{/* Render the user's containers, with the preStop hook and runAsNonRoot where needed. Arguments: context, containers. */}}
+{{- define "raftq.userContainers" -}}
 {{- $root := index . 0 -}}
 {{- $containers := deepCopy (index . 1) -}}
 {{- if include "raftq.addsDrainHook" $root -}}
@@ -64,6 +75,7 @@ from version 1.30.
 {{- if has .name $names }}{{ $_ := set . "lifecycle" (set (.lifecycle | default dict) "preStop" $hook) }}{{ end -}}
 {{- end -}}
 {{- end -}}
+{{- include "raftq.keepRestricted" (list $root $containers) -}}
 {{- include "raftq.containers" $containers -}}
 {{- end -}}
 
@@ -122,9 +134,19 @@ some pods. `--reuse-values` keeps this default of earlier charts. To protect the
 podDisruptionBudget.unhealthyPodEvictionPolicy=IfHealthyBudget (docs/operations.md#maintain-nodes).
 {{- end }}
 {{- $declared := list -}}
-{{- range $containers }}{{ range .ports }}{{ $declared = append $declared (int .containerPort) }}{{ end }}{{ end -}}
+{{- range include "raftq.applicationPorts" . | fromJsonArray }}{{ $declared = append $declared (int .number) }}{{ end -}}
+{{- $routed := list -}}
+{{- range .Values.routes }}
+{{- $routed = append $routed (int .target) -}}
+{{- /* Containers need not declare their ports, so a missing one is suspicious only if they declare others. */ -}}
+{{- if and (not (has (int .target) $declared)) (or $declared (not $containers)) }}
+
+WARNING: The entry {{ .given }} of leaderPorts leads to port {{ int .target }}, which no application container declares. If nothing
+listens there, connections fail although the pods are Ready.
+{{- end }}
+{{- end }}
 {{- range .Values.proxy.ports }}
-{{- if not (has (int .targetPort) $declared) }}
+{{- if not (has (int .targetPort) (concat $declared $routed)) }}
 
 WARNING: The proxy's port {{ .name }} forwards to port {{ int .targetPort }}, which no application container declares. If nothing
 listens there, connections fail although the pods are Ready. Check its targetPort in proxy.ports.
@@ -140,4 +162,39 @@ credentials, and the agent fails if the application fills or damages it. Give th
 {{- end }}
 {{- end }}
 {{- end }}
+{{- end -}}
+
+{{/*
+Render the warning in NOTES.txt about routed containers without a readiness probe. If no container declares a routed
+port, any of them may serve it, so one probe is enough.
+*/}}
+{{- define "raftq.probeNotes" -}}
+{{- $targets := list -}}
+{{- range .Values.routes }}{{ $targets = append $targets (toString (int .target)) }}{{ end -}}
+{{- range concat .Values.proxy.ports (.Values.service.extraPorts | default list) -}}
+{{- $targets = append $targets (.targetPort | default .port | include "raftq.text") -}}
+{{- end -}}
+{{- $routed := list -}}
+{{- range include "raftq.applicationPorts" . | fromJsonArray -}}
+{{- if or (has .name $targets) (has (toString (int .number)) $targets) }}{{ $routed = append $routed .container }}{{ end -}}
+{{- end -}}
+{{- $unprobed := list -}}
+{{- $containers := include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- range $containers -}}
+{{- if and (not .readinessProbe) (or (not $routed) (has .name $routed)) }}{{ $unprobed = append $unprobed .name }}{{ end -}}
+{{- end -}}
+{{- $isRouted := or $routed (and (or $targets (include "raftq.leaderAddresses" .)) (eq (len $unprobed) (len $containers))) -}}
+{{- if and $unprobed $isRouted (include "raftq.followsReadiness" .) (not .Values.applicationHealthCheck) }}
+
+WARNING: These containers get the leader's traffic, but have no readinessProbe: {{ join ", " $unprobed }}. raftq notices when such a
+container exits, but not when it hangs, returns errors or is still starting, so it keeps the traffic. Add a probe that
+sends a real request. A TCP probe is not enough, because a frozen application still accepts connections.
+{{- end }}
+{{- end -}}
+
+{{/* Return "true" if the leadership leaves a pod that is not Ready, or else nothing. */}}
+{{- define "raftq.followsReadiness" -}}
+{{- $follows := get (dict "true" "on" "false" "off") (toString .Values.followPodReadiness) | default "auto" -}}
+{{- $follows = include "raftq.setting" (list . "follow_pod_readiness" $follows) | lower -}}
+{{- if not (or (eq $follows "off") (and (eq $follows "auto") (include "raftq.agentStartsApplication" .))) }}true{{ end -}}
 {{- end -}}

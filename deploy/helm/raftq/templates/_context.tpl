@@ -13,7 +13,19 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- if not (hasKey .Values "running") -}}
 {{- include "raftq.lookUp" . -}}
 {{- include "raftq.completeValues" . -}}
+{{- include "raftq.deriveRoutes" . -}}
+{{- include "raftq.completeMonitoring" . -}}
 {{- include "raftq.chooseIngress" . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Apply monitoring.enabled and monitoring.labels to each part of the monitoring. A part's own labels take precedence. */}}
+{{- define "raftq.completeMonitoring" -}}
+{{- $monitoring := .Values.monitoring -}}
+{{- range $name, $switch := dict "podMonitor" "enabled" "prometheusRule" "enabled" "grafanaDashboard" "create" -}}
+{{- $part := get $monitoring $name -}}
+{{- if $monitoring.enabled }}{{ $_ := set $part $switch true }}{{ end -}}
+{{- $_ := set $part "labels" (mergeOverwrite (deepCopy $monitoring.labels) ($part.labels | default dict)) -}}
 {{- end -}}
 {{- end -}}
 
@@ -26,7 +38,21 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- $_ := set $running "isEarlier" (or .Values.birth .Values.token $record | empty | not) -}}
 {{- $_ := set $running "peersSecret" (lookup "v1" "Secret" .Release.Namespace (printf "%s-peers" $name)) -}}
 {{- $_ := set $running "statefulSet" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- $_ := set $running "pod" (dig "spec" "template" "spec" dict $running.statefulSet) -}}
 {{- $_ := set .Values "running" $running -}}
+{{- end -}}
+
+{{/*
+Look up what leaderPorts keeps from the running Helm release: the ports of NAME-leader, and the spec of a pod if the
+StatefulSet has been deleted to change its volumes.
+*/}}
+{{- define "raftq.lookUpRoutes" -}}
+{{- $running := .Values.running -}}
+{{- $_ := set $running "leaderPorts" (include "raftq.lookUpLeaderService" . | fromJson | dig "spec" "ports" list) -}}
+{{- if and $running.leaderPorts (not $running.pod) -}}
+{{- $name := printf "%s-%d" (include "raftq.name" .) (int .Values.ordinalsStart) -}}
+{{- $_ := set $running "pod" (include "raftq.lookUpPod" (list . $name) | fromJson | dig "spec" dict) -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The remaining templates look up objects on demand. They return JSON: `{}` or `[]` if they find nothing. */}}
@@ -50,12 +76,12 @@ other templates expect. That holds even with the values file of an earlier versi
 
 {{/*
 A template cannot catch the error of a forbidden lookup, but Helm prints the template's name with the error. The name of
-the inner template therefore gives the remedy.
+the inner template therefore gives the remedy. The result is the whole list object, or `{}` without access to Kubernetes.
 */}}
 {{- define "raftq.lookUpPolicies" -}}
 {{- include "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" . -}}
 {{- end -}}
 
 {{- define "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" -}}
-{{- (lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace "").items | default list | toJson -}}
+{{- lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace "" | toJson -}}
 {{- end -}}

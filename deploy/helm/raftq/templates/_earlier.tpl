@@ -9,6 +9,7 @@ the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
 {{- include "raftq.earlierToken" . -}}
 {{- include "raftq.earlierPeersSecret" . -}}
 {{- $policy := .Values.networkPolicy -}}
+{{- $_ := set $policy "isRequested" (empty $policy.enabled | not) -}}
 {{- if kindIs "invalid" $policy.enabled }}{{ $_ := set $policy "enabled" (include "raftq.isEarlier" . | empty) }}{{ end -}}
 {{- if include "raftq.isEarlier" . -}}
 {{- if gt (include "raftq.name" . | len) 49 -}}
@@ -44,15 +45,18 @@ bridge: {}
 labelHoldSeconds: 15
 leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
-service: {directType: ClusterIP, directHttpApi: true}
+service: {directType: ClusterIP}
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
 tls: {enabled: false, only: false}
 limits: {}
 rbac: {cli: {create: false}}
 networkPolicy:
   egress: {enabled: false, apiServerPorts: [443, 6443, 8443]}
+leaderPorts: []
 proxy: {ports: [], metricsPort: 7481}
 monitoring:
+  enabled: false
+  labels: {}
   podMonitor: {enabled: false, scheme: http}
   prometheusRule: {enabled: false}
   grafanaDashboard: {create: false, labels: {grafana_dashboard: "1"}}

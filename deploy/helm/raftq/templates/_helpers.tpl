@@ -37,23 +37,6 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- end -}}
 
 {{/*
-Render the pod security context. OpenShift assigns user and group IDs itself and rejects pods that specify others, so
-the default IDs are omitted there. The template has to do this, because `null` in the values of a parent chart does not
-remove a default.
-*/}}
-{{- define "raftq.podSecurityContext" -}}
-{{- $context := .Values.podSecurityContext -}}
-{{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" -}}
-{{- range $name := list "runAsUser" "runAsGroup" "fsGroup" -}}
-{{- if eq (dig $name 0 $context | int64) 65532 -}}
-{{- $context = omit $context $name -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- toYaml $context -}}
-{{- end -}}
-
-{{/*
 Return the image reference. A packaged chart from `make release` pins its image by digest in a chart annotation. If the
 digest were a value, `helm upgrade --reuse-values` would keep the old image.
 */}}
@@ -200,79 +183,6 @@ omitted, because Kubernetes would default it to 1.
 
 {{- define "raftq.profile" -}}
 {{- .Values.profile | default (include "raftq.applicationContainers" . | fromJsonArray | empty | ternary "fast" "steady") -}}
-{{- end -}}
-
-{{/*
-Render the namespace, labels and annotations of a Service. Arguments: context, component, additional labels,
-annotations.
-*/}}
-{{- define "raftq.serviceMetadata" -}}
-{{- $component := dict "app.kubernetes.io/component" (index . 1) -}}
-namespace: {{ (index . 0).Release.Namespace | quote }}
-labels:
-  {{- mergeOverwrite (include "raftq.labels" (index . 0) | fromYaml) $component (index . 2 | default dict) | toYaml | nindent 2 }}
-{{- with index . 3 }}
-annotations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- end -}}
-
-{{/* Render the IP family fields of a Service's spec, if they are set. */}}
-{{- define "raftq.ipFamilies" -}}
-{{- with .Values.service.ipFamilyPolicy }}
-  ipFamilyPolicy: {{ . }}
-{{- end }}
-{{- with .Values.service.ipFamilies }}
-  ipFamilies:
-    {{- toYaml . | nindent 4 }}
-{{- end }}
-{{- end -}}
-
-{{/* Render the ports of the Services that clients use. */}}
-{{- define "raftq.ports" -}}
-- name: http
-  port: {{ .Values.service.port }}
-  targetPort: http
-  appProtocol: {{ include "raftq.appProtocol" . }}
-{{- with .Values.service.extraPorts }}
-{{ toYaml . }}
-{{- end }}
-{{- end -}}
-
-{{/* Render service.extraPorts with the number of the container port in place of each named targetPort. */}}
-{{- define "raftq.numberedExtraPorts" -}}
-{{- $named := dict "http" 7480 "raft" 7400 -}}
-{{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
-{{- range .ports -}}
-{{- $_ := set $named (.name | default "") .containerPort -}}
-{{- end -}}
-{{- end -}}
-{{- range .Values.proxy.ports }}{{ $_ := set $named .name .port }}{{ end -}}
-{{- $ports := list -}}
-{{- range .Values.service.extraPorts -}}
-{{- $port := deepCopy . -}}
-{{- if and .targetPort (kindIs "string" .targetPort) -}}
-{{- if not (hasKey $named .targetPort) -}}
-{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers or proxy.ports, or a port number" .targetPort .name) -}}
-{{- end -}}
-{{- $_ := set $port "targetPort" (get $named .targetPort | int) -}}
-{{- end -}}
-{{- $ports = append $ports $port -}}
-{{- end -}}
-{{- toYaml $ports -}}
-{{- end -}}
-
-{{/*
-Return the pod's ports for the direct route, as a comma-separated list of NAME=PORT/PROTOCOL. PORT is the container
-port. The list has `http` even if the Service does not, so that a change of service.directHttpApi restarts no pod. The
-leader publishes only the ports of the Service.
-*/}}
-{{- define "raftq.directPorts" -}}
-{{- $ports := list "http=7480" -}}
-{{- range include "raftq.numberedExtraPorts" . | fromYamlArray -}}
-{{- $ports = append $ports (printf "%s=%d/%s" .name (.targetPort | default .port | int) (.protocol | default "TCP")) -}}
-{{- end -}}
-{{- join "," $ports -}}
 {{- end -}}
 
 {{/* Run the checks that values.schema.json cannot express. Each failure message gives the remedy. */}}

@@ -10,6 +10,9 @@ in `.Values.running.egressPolicies`.
 Once the chart's policy exists, it records the choice. If the policy is added to running pods, only the policies that
 already isolate those pods count, so that the upgrade locks out no client. If they isolate only one role, either choice
 would change who can connect, so the user has to choose.
+
+With leaderPorts, the chart opens the pods by default only if it has seen that no policy closes them. Without access to
+Kubernetes, it therefore creates no policy, and the members' authentication protects the Raft port.
 */}}
 {{- define "raftq.chooseIngress" -}}
 {{- $values := .Values.networkPolicy -}}
@@ -18,10 +21,15 @@ would change who can connect, so the user has to choose.
 {{- $isOpen := true -}}
 {{- with include "raftq.lookUpOwnPolicy" . | fromJson -}}
 {{- $isOpen = ne "members-only" (dig "annotations" "raftq.io/ingress" "" .metadata) -}}
+{{- if and $isOpen $.Values.routes }}{{ include "raftq.validateOpenPolicy" $ }}{{ end -}}
 {{- else -}}
+{{- $policies := include "raftq.lookUpPolicies" . | fromJson -}}
+{{- if and .Values.routes (not $policies) (ne .Values.peers.authentication "none") -}}
+{{- $_ := set $values "enabled" $values.isRequested -}}
+{{- end -}}
 {{- $egress := list -}}
 {{- $isolated := list -}}
-{{- range include "raftq.lookUpPolicies" . | fromJsonArray -}}
+{{- range $policies.items -}}
 {{- $selector := .spec.podSelector | default dict -}}
 {{- $applies := include "raftq.selectedRoles" (list $ $selector) | fromJsonArray -}}
 {{- if has "Ingress" .spec.policyTypes }}{{ $isolated = concat $isolated $applies | uniq }}{{ end -}}
@@ -38,6 +46,27 @@ would change who can connect, so the user has to choose.
 {{- end -}}
 {{- $_ := set $values "allowExternal" $isOpen -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Reject keeping the chart's open policy once the user has added policies that it defeats. */}}
+{{- define "raftq.validateOpenPolicy" -}}
+{{- $defeated := list -}}
+{{- range (include "raftq.lookUpPolicies" . | fromJson).items -}}
+{{- $applies := include "raftq.selectedRoles" (list $ (.spec.podSelector | default dict)) | fromJsonArray -}}
+{{- if and $applies (has "Ingress" .spec.policyTypes) (ne .metadata.name (include "raftq.name" $)) -}}
+{{- $defeated = append $defeated .metadata.name -}}
+{{- end -}}
+{{- end -}}
+{{- with $defeated -}}
+{{- fail (printf "the chart's NetworkPolicy admits every client, which defeats your policies for the same pods: %s. Allow your clients on the pods' ports %s in your policies, and set networkPolicy.allowExternal=false. To keep admitting every client, set networkPolicy.allowExternal=true (docs/network-policies.md)" (join ", " .) (include "raftq.entryPorts" $)) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Return the ports on which the pods receive the clients of leaderPorts, for messages. */}}
+{{- define "raftq.entryPorts" -}}
+{{- $ports := list -}}
+{{- range .Values.routes }}{{ $ports = append $ports (printf "%d/%s" (int .entry) .protocol | trimSuffix "/TCP") }}{{ end -}}
+{{- uniq $ports | join ", " -}}
 {{- end -}}
 
 {{/*
@@ -117,7 +146,7 @@ range. A container that declares the Raft port does not open it.
 */}}
 {{- define "raftq.clientPorts" -}}
 {{- $known := list (dict "port" 7480) -}}
-{{- range .Values.service.extraPorts -}}
+{{- range concat (.Values.service.extraPorts | default list) (include "raftq.routePorts" (list . "entry") | fromJsonArray) -}}
 {{- $known = append $known (dict "port" (.targetPort | default .port) "protocol" .protocol) -}}
 {{- end -}}
 {{- range include "raftq.applicationContainers" . | fromJsonArray -}}
@@ -165,6 +194,10 @@ To admit every client on all ports except 7400 instead, set networkPolicy.allowE
 {{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}
 If the namespace also restricts egress, set networkPolicy.egress.enabled=true, so that the agents can elect a leader.
 {{- end }}
+{{- else if .Values.routes }}
+
+Before you restrict these pods with NetworkPolicies of your own, set networkPolicy.allowExternal=false, and allow your
+clients on the pods' port{{ if contains "," (include "raftq.entryPorts" .) }}s{{ end }} {{ include "raftq.entryPorts" . }} (docs/network-policies.md).
 {{- end }}
 {{- if and .Values.running.egressPolicies (not $values.egress.enabled) }}
 

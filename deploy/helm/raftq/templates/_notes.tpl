@@ -1,10 +1,14 @@
 {{/*
 Return the addresses at which the values expose an application on the leader, each on a new line with the name of its
-port. They come from service.extraPorts, and from the Services in extraObjects that select the leader label.
+port. They come from leaderPorts and service.extraPorts, and from the Services in extraObjects that select the leader
+label.
 */}}
 {{- define "raftq.leaderAddresses" -}}
 {{- $route := printf "%s-leader%s" (include "raftq.name" .) (empty .Values.directRoute.enabled | ternary "" "-direct") -}}
 {{- $services := list (list $route .Values.service.extraPorts) -}}
+{{- if .Values.routes -}}
+{{- $services = list (list (printf "%s-leader" (include "raftq.name" .)) (include "raftq.numberedPorts" . | fromJsonArray)) -}}
+{{- end -}}
 {{- $leader := merge (dict .Values.roleLabel "leader") (include "raftq.labels" . | fromYaml) (.Values.podLabels | default dict) -}}
 {{- range regexSplit "(?m)^---" (include (print .Template.BasePath "/extra-objects.yaml") .) -1 -}}
 {{- $object := fromYaml . -}}
@@ -30,6 +34,20 @@ port. They come from service.extraPorts, and from the Services in extraObjects t
 {{- range $rows -}}
 {{- printf "%-*s   %v" (int $width) (first .) (last .) | trim | nindent 2 -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Render the part of NOTES.txt about the Services of leaderPorts. */}}
+{{- define "raftq.routeNotes" -}}
+{{- if .Values.routes -}}
+{{- $name := include "raftq.name" . -}}
+{{- if .Values.directRoute.enabled }}
+For an Ingress or Gateway, use the Service {{ $name }}-leader-direct instead.
+{{- end }}
+{{- if not (include "raftq.hasApiPort" (list . "leader")) }}
+{{ $name }}-leader is exposed outside the cluster, so it has no port for the agents' HTTP API. Use
+{{ $name }}.{{ .Release.Namespace }}:{{ int .Values.service.port }} for that API.
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{/*

@@ -1,4 +1,4 @@
-{{/* The sidecar `raftq proxy`, which the pods have if proxy.ports is not empty. */}}
+{{/* The sidecar `raftq proxy`, which the pods have if proxy.ports is not empty. leaderPorts adds to that list. */}}
 
 {{/* Render the proxy's container. */}}
 {{- define "raftq.proxyContainer" -}}
@@ -77,7 +77,7 @@
   resources:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-  {{- with .Values.securityContext }}
+  {{- with include "raftq.ownSecurityContext" . | fromJson }}
   securityContext:
     {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -147,7 +147,7 @@ RAFTQ_CA_FILE: {secret: {{ include "raftq.httpCertificateSecret" . | quote }}, k
 {{- end -}}
 {{- range $container := include "raftq.applicationContainers" . | fromJsonArray -}}
 {{- if eq .name "raftq-proxy" -}}
-{{- fail "proxy.ports adds the container raftq-proxy, but one of your containers has that name; rename or remove your container" -}}
+{{- fail "leaderPorts or proxy.ports adds the container raftq-proxy, but one of your containers has that name; rename or remove your container" -}}
 {{- end -}}
 {{- range .ports -}}
 {{- $owner := printf "the container %s" $container.name -}}

@@ -12,6 +12,8 @@ remedy. If the chart is rendered without access to Kubernetes, the lookups find 
 {{- include "raftq.validateReplicas" (list $ .) -}}
 {{- include "raftq.validateRoleLabel" (list $ .) -}}
 {{- include "raftq.validateProxyUpgrade" (list $ .) -}}
+{{- include "raftq.validateRoutesUpgrade" (list $ .) -}}
+{{- include "raftq.validateUserUpgrade" (list $ .) -}}
 {{- include "raftq.validateQuorum" (list $ .) -}}
 {{- else -}}
 {{- include "raftq.validateSize" . -}}

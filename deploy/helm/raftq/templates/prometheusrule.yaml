@@ -9,9 +9,7 @@
 {{- $nofailover := list -}}
 {{- range $.Values.nofailover }}{{ $nofailover = append $nofailover (printf "%s-%d" (include "raftq.name" $) (int .)) }}{{ end -}}
 {{- /* If leadership does not follow readiness, the standbys may be unready by design. */ -}}
-{{- $follows := get (dict "true" "on" "false" "off") (toString $.Values.followPodReadiness) | default "auto" -}}
-{{- $follows = include "raftq.setting" (list $ "follow_pod_readiness" $follows) | lower -}}
-{{- if or (eq $follows "off") (and (eq $follows "auto") (include "raftq.agentStartsApplication" $)) -}}
+{{- if not (include "raftq.followsReadiness" $) -}}
 {{- $excluded = append $excluded "RaftqNoReadyStandby" -}}
 {{- end -}}
 {{- /* With externalScaling, the pods return without an upgrade that would restore the rules. */ -}}

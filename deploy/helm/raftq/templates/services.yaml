@@ -48,7 +48,7 @@ spec:
   selector:
     {{- include "raftq.selector" . | nindent 4 }}
   ports:
-    {{- include "raftq.ports" . | nindent 4 }}
+    {{- include "raftq.ports" (list . "members") | nindent 4 }}
 ---
 # Routes to the leader's pod. A new leader removes the leader label from all other pods before it labels its own.
 apiVersion: v1
@@ -58,13 +58,13 @@ metadata:
   {{- include "raftq.serviceMetadata" (list . "leader" $service.leaderLabels $service.leaderAnnotations) | nindent 2 }}
 spec:
   type: {{ $service.leaderType | quote }}
-  publishNotReadyAddresses: false
+  publishNotReadyAddresses: {{ include "raftq.proxiesEveryPort" . | default "false" }}
   {{- include "raftq.ipFamilies" . }}
   selector:
     {{- include "raftq.selector" . | nindent 4 }}
     {{ .Values.roleLabel | quote }}: leader
   ports:
-    {{- include "raftq.ports" . | nindent 4 }}
+    {{- include "raftq.ports" (list . "leader") | nindent 4 }}
 ---
 # Routes to the followers, which can serve reads.
 apiVersion: v1
@@ -80,7 +80,7 @@ spec:
     {{- include "raftq.selector" . | nindent 4 }}
     {{ .Values.roleLabel | quote }}: follower
   ports:
-    {{- include "raftq.ports" . | nindent 4 }}
+    {{- include "raftq.ports" (list . "followers") | nindent 4 }}
 {{- if .Values.directRoute.enabled }}
 ---
 # The direct route to the leader's pod. The selector deliberately matches no pod, because the leader writes its own
@@ -99,16 +99,6 @@ spec:
     {{- include "raftq.selector" . | nindent 4 }}
     raftq.io/direct: written-by-the-leader
   ports:
-    {{- if $service.directHttpApi }}
-    - name: http
-      port: {{ $service.port }}
-      targetPort: 7480
-      appProtocol: {{ include "raftq.appProtocol" . }}
-    {{- end }}
-    {{- if $service.extraPorts }}
-    {{- include "raftq.numberedExtraPorts" . | nindent 4 }}
-    {{- else if not $service.directHttpApi }}
-    {{- fail (printf "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is empty; add your application's port to service.extraPorts, or set service.directHttpApi=true and service.directType=ClusterIP" $name) }}
-    {{- end }}
+    {{- include "raftq.ports" (list . "direct") | nindent 4 }}
 {{- end }}
 {{- end }}

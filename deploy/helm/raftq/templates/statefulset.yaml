@@ -50,7 +50,7 @@ spec:
       terminationGracePeriodSeconds: {{ include "raftq.gracePeriodSeconds" . }}
       {{- if .Values.podSecurityContext }}
       securityContext:
-        {{- include "raftq.podSecurityContext" . | nindent 8 }}
+        {{- include "raftq.sharedSecurityContext" . | nindent 8 }}
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -84,7 +84,7 @@ spec:
       {{- end }}
       {{- with .Values.extraInitContainers }}
       initContainers:
-        {{- include "raftq.containersWithDrainHook" (list $ .) | nindent 8 }}
+        {{- include "raftq.userContainers" (list $ .) | nindent 8 }}
       {{- end }}
       containers:
         - name: agent
@@ -132,7 +132,7 @@ spec:
           resources:
             {{- toYaml . | nindent 12 }}
           {{- end }}
-          {{- with .Values.securityContext }}
+          {{- with include "raftq.ownSecurityContext" . | fromJson }}
           securityContext:
             {{- toYaml . | nindent 12 }}
           {{- end }}
@@ -156,7 +156,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
         {{- with .Values.extraContainers }}
-        {{- include "raftq.containersWithDrainHook" (list $ .) | nindent 8 }}
+        {{- include "raftq.userContainers" (list $ .) | nindent 8 }}
         {{- end }}
         {{- if .Values.proxy.ports }}
         {{- include "raftq.proxyContainer" . | nindent 8 }}

@@ -1,0 +1,122 @@
+{{/*
+Compares the routes of leaderPorts with the running Service NAME-leader and its pods. An upgrade changes the Services at
+once, but the pods one at a time, so each port that has clients must work with both the old and the new pods.
+*/}}
+
+{{/* Return the port of the running Service that has a route's number and protocol, as JSON. Arguments: context, route. */}}
+{{- define "raftq.runningServicePort" -}}
+{{- $route := index . 1 -}}
+{{- $found := dict -}}
+{{- range (index . 0).Values.running.leaderPorts -}}
+{{- if and (eq (int .port) (int $route.port)) (eq (.protocol | default "TCP") $route.protocol) }}{{ $found = . }}{{ end -}}
+{{- end -}}
+{{- toJson $found -}}
+{{- end -}}
+
+{{/* Return the ports of the proxy in a pod's spec as a JSON list, in the form of proxy.ports. */}}
+{{- define "raftq.proxyPortsOf" -}}
+{{- $ports := list -}}
+{{- range $container := .containers -}}
+{{- if eq .name "raftq-proxy" -}}
+{{- $arguments := join " " .args -}}
+{{- range .ports -}}
+{{- $port := pick . "name" | merge (dict "port" (int .containerPort)) -}}
+{{- with regexFind (printf "--listen=:%d --port=[0-9]+" $port.port) $arguments -}}
+{{- $ports = append $ports (set $port "targetPort" (splitList "=" . | last | atoi)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
+{{/*
+Return the number of the application's port that a Service's targetPort reaches in a pod, directly or through the proxy.
+Return 0 if the pod has no port of that name. Arguments: spec of the pod, targetPort.
+*/}}
+{{- define "raftq.reachedPort" -}}
+{{- $pod := index . 0 -}}
+{{- $target := include "raftq.text" (index . 1) -}}
+{{- $number := atoi $target -}}
+{{- range concat $pod.containers ($pod.initContainers | default list) -}}
+{{- range .ports }}{{ if eq (.name | default "") $target }}{{ $number = int .containerPort }}{{ end }}{{ end -}}
+{{- end -}}
+{{- range include "raftq.proxyPortsOf" $pod | fromJsonArray -}}
+{{- if eq (int .port) $number }}{{ $number = int .targetPort }}{{ end -}}
+{{- end -}}
+{{- $number -}}
+{{- end -}}
+
+{{/*
+Reject a change of leaderPorts with which requests would fail. Without a Ready pod, there are no requests to protect, and
+the upgrade may be the repair. Arguments: context, running StatefulSet.
+*/}}
+{{- define "raftq.validateRoutesUpgrade" -}}
+{{- $root := index . 0 -}}
+{{- $statefulSet := index . 1 -}}
+{{- if and $root.Values.routes (include "raftq.replicas" $root | int) (dig "status" "readyReplicas" 0 $statefulSet) -}}
+{{- $pods := list $statefulSet.spec.template.spec -}}
+{{- $revision := $statefulSet.status.updateRevision | default "" -}}
+{{- if ne $revision ($statefulSet.status.currentRevision | default "") -}}
+{{- range until (int $statefulSet.spec.replicas) -}}
+{{- $name := printf "%s-%d" $statefulSet.metadata.name (add . (dig "ordinals" "start" 0 $statefulSet.spec)) -}}
+{{- with (include "raftq.lookUpPod" (list $root $name) | fromJson).spec }}{{ $pods = append $pods . }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- range $route := $root.Values.routes -}}
+{{- with $running := include "raftq.runningServicePort" (list $root $route) | fromJson -}}
+{{- range $pods }}{{ include "raftq.validateKeptPort" (list $route $running .) }}{{ end -}}
+{{- else -}}
+{{- include "raftq.validateNewPort" (list $root $route) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Reject a route that would interrupt a port which a running pod serves. Arguments: route, port of the running Service,
+spec of the pod.
+*/}}
+{{- define "raftq.validateKeptPort" -}}
+{{- $route := index . 0 -}}
+{{- $running := index . 1 -}}
+{{- $pod := index . 2 -}}
+{{- $before := include "raftq.reachedPort" (list $pod $running.targetPort) | int -}}
+{{- $after := include "raftq.reachedPort" (list $pod $route.targetPort) | int -}}
+{{- $change := printf "leaderPorts: the entry %s" $route.given -}}
+{{- $outage := "To accept an outage instead, set replicaCount=0 for this upgrade, and restore it afterwards" -}}
+{{- if $before -}}
+{{- if ne $running.name $route.name -}}
+{{- fail (printf "%s renames the Service port %q, which would refuse connections for a moment. Keep that name. %s" $change $running.name $outage) -}}
+{{- end -}}
+{{- /* Each pod resolves a name for itself, but a proxy forwards to the same number in old and new pods. */ -}}
+{{- $isSameName := and (not $route.hasProxy) (eq $after $before) -}}
+{{- if and (ne $before (int $route.target)) (not $isSameName) -}}
+{{- fail (printf "%s moves the Service port %d from your application's port %d to %d, so requests would fail during the rollout. Keep this port as it is, add the new one with another `port`, and remove the old one when its clients have moved. %s" $change (int $route.port) $before (int $route.target) $outage) -}}
+{{- end -}}
+{{- if and (not $after) $route.hasProxy -}}
+{{- fail (printf "%s sends the clients of the Service port %d to the proxy's port %s, which not all running pods have, so requests would fail during the rollout. First upgrade with your previous values and {name: %[3]s, port: %[4]d, targetPort: %[5]d} in proxy.ports, wait for the rollout, and then repeat this upgrade" $change (int $route.port) $route.targetPort (int $route.entry) (int $route.target)) -}}
+{{- else if not $after -}}
+{{- fail (printf "%s uses the port name %s, which not all running pods have, so requests would fail during the rollout. Use the number %d instead" $change $route.targetPort (int $route.target)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Reject a new Service port that replaces another one for the same port of the application, because the clients still use
+the old one. A port that is only removed passes, because that is deliberate. Arguments: context, route.
+*/}}
+{{- define "raftq.validateNewPort" -}}
+{{- $values := (index . 0).Values -}}
+{{- $route := index . 1 -}}
+{{- $kept := list -}}
+{{- range concat $values.routes ($values.service.extraPorts | default list) -}}
+{{- if eq $route.protocol (.protocol | default "TCP") }}{{ $kept = append $kept (int .port) }}{{ end -}}
+{{- end -}}
+{{- range $values.running.leaderPorts -}}
+{{- $reached := include "raftq.reachedPort" (list $values.running.pod .targetPort) | int -}}
+{{- if and (eq $route.protocol (.protocol | default "TCP")) (eq $reached (int $route.target)) (not (has (int .port) $kept)) -}}
+{{- fail (printf "leaderPorts: the entry %s replaces the Service port %d with %d, so the requests of its clients would fail. Add {port: %[2]d, targetPort: %[4]d, protocol: %[5]s} to leaderPorts. You can remove that entry in a later upgrade, when the clients have moved" $route.given (int .port) (int $route.port) $reached $route.protocol) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,106 @@
+{{/* The metadata and the ports of the Services. */}}
+
+{{/*
+Render the namespace, labels and annotations of a Service. Arguments: context, component, additional labels,
+annotations.
+*/}}
+{{- define "raftq.serviceMetadata" -}}
+{{- $component := dict "app.kubernetes.io/component" (index . 1) -}}
+namespace: {{ (index . 0).Release.Namespace | quote }}
+labels:
+  {{- mergeOverwrite (include "raftq.labels" (index . 0) | fromYaml) $component (index . 2 | default dict) | toYaml | nindent 2 }}
+{{- with index . 3 }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* Render the IP family fields of a Service's spec, if they are set. */}}
+{{- define "raftq.ipFamilies" -}}
+{{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+{{- end }}
+{{- with .Values.service.ipFamilies }}
+  ipFamilies:
+    {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- end -}}
+
+{{/*
+Render the ports of a Service that clients use. Arguments: context, and the Service's component, which is `members`,
+`followers`, `leader` or `direct`.
+*/}}
+{{- define "raftq.ports" -}}
+{{- $root := index . 0 -}}
+{{- $component := index . 1 -}}
+{{- $ports := $root.Values.service.extraPorts | default list -}}
+{{- if eq $component "direct" -}}
+{{- $ports = include "raftq.numberedPorts" $root | fromJsonArray -}}
+{{- else if eq $component "leader" -}}
+{{- $ports = concat $ports (include "raftq.routePorts" (list $root "targetPort") | fromJsonArray) -}}
+{{- else if and (eq $component "followers") $root.Values.routes -}}
+{{- /* A follower's proxy forwards to the leader. */ -}}
+{{- range $ports }}{{ if include "raftq.leadsToProxy" (list $root .) }}{{ $ports = without $ports . }}{{ end }}{{ end -}}
+{{- end -}}
+{{- if include "raftq.hasApiPort" . -}}
+- name: http
+  port: {{ $root.Values.service.port }}
+  targetPort: {{ eq $component "direct" | ternary 7480 "http" }}
+  appProtocol: {{ include "raftq.appProtocol" $root }}
+{{- if $ports }}{{ "\n" }}{{ end -}}
+{{- else if not $ports -}}
+{{- fail (printf "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is empty; add your application's port to leaderPorts, or set service.directHttpApi=true and service.directType=ClusterIP" (include "raftq.name" $root)) -}}
+{{- end -}}
+{{- with $ports }}{{ toYaml . }}{{ end -}}
+{{- end -}}
+
+{{/*
+Return "true" if a Service has the port of the agents' HTTP API, or else nothing. A Service with leaderPorts has it only
+inside the cluster. By default, the direct route then lacks it altogether, because an Ingress could choose that port.
+Arguments: context, component.
+*/}}
+{{- define "raftq.hasApiPort" -}}
+{{- $values := (index . 0).Values -}}
+{{- $component := index . 1 -}}
+{{- $type := get (dict "leader" $values.service.leaderType "direct" $values.service.directType) $component -}}
+{{- $isExposed := and $values.routes (has $type (list "NodePort" "LoadBalancer")) -}}
+{{- $given := $values.service.directHttpApi -}}
+{{- $isWanted := or (ne $component "direct") (kindIs "bool" $given | ternary $given (empty $values.routes)) -}}
+{{- if and $isWanted (not $isExposed) }}true{{ end -}}
+{{- end -}}
+
+{{/* Return the application's Service ports as a JSON list, with a number in place of each named targetPort. */}}
+{{- define "raftq.numberedPorts" -}}
+{{- $named := dict "http" 7480 "raft" 7400 -}}
+{{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
+{{- range .ports -}}
+{{- $_ := set $named (.name | default "") .containerPort -}}
+{{- end -}}
+{{- end -}}
+{{- range .Values.proxy.ports }}{{ $_ := set $named .name .port }}{{ end -}}
+{{- $ports := list -}}
+{{- range .Values.service.extraPorts -}}
+{{- $port := deepCopy . -}}
+{{- if and .targetPort (kindIs "string" .targetPort) -}}
+{{- if not (hasKey $named .targetPort) -}}
+{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers or proxy.ports, or a port number" .targetPort .name) -}}
+{{- end -}}
+{{- $_ := set $port "targetPort" (get $named .targetPort | int) -}}
+{{- end -}}
+{{- $ports = append $ports $port -}}
+{{- end -}}
+{{- concat $ports (include "raftq.routePorts" (list . "entry") | fromJsonArray) | default list | toJson -}}
+{{- end -}}
+
+{{/*
+Return the pod's ports for the direct route, as a comma-separated list of NAME=PORT/PROTOCOL. PORT is the container
+port. The list has `http` even if the Service does not, so that a change of service.directHttpApi restarts no pod. The
+leader publishes only the ports of the Service.
+*/}}
+{{- define "raftq.directPorts" -}}
+{{- $ports := list "http=7480" -}}
+{{- range include "raftq.numberedPorts" . | fromJsonArray -}}
+{{- $ports = append $ports (printf "%s=%d/%s" .name (.targetPort | default .port | int) (.protocol | default "TCP")) -}}
+{{- end -}}
+{{- join "," $ports -}}
+{{- end -}}
