@@ -143,7 +143,9 @@ def _report(notes: Sequence[str]) -> None:
     heading, *choices = notes
     width = max(40, min(shutil.get_terminal_size().columns, 120))
     wrapper = textwrap.TextWrapper(width, "  - ", "    ", break_long_words=False, break_on_hyphens=False)
-    print(f"raftq: {heading}", *map(wrapper.fill, choices), sep="\n", file=sys.stderr)
+    print(f"raftq: {heading}", file=sys.stderr)
+    for prose, *command in map(str.splitlines, choices):  # a command stays as it is, so that it can be copied
+        print(wrapper.fill(prose), *(f"      {line}" for line in command), sep="\n", file=sys.stderr)
 
 
 def _pairs(texts: Sequence[str], option: str) -> dict[str, str]:

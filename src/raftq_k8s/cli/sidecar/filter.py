@@ -8,7 +8,9 @@ Rules:
 """
 
 import copy
+import json
 import math
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -41,7 +43,7 @@ class SidecarOptions(NamedTuple):
     proxy: bool = True
     direct_route: bool = True
     monitoring: Mapping[str, str] | None = None
-    """The PodMonitor's additional labels, or `None` for no PodMonitor."""
+    """The labels by which Prometheus selects the PodMonitor and the alerts, or `None` for no monitoring."""
     volume: str | None = None
     add_claim: bool = False
     api_servers: Sequence[HostPort] = ()
@@ -91,9 +93,27 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
         *routing.network_policy(workload, routes, options.api_servers),
         *([] if options.monitoring is None else [parts.pod_monitor(workload, options.monitoring)]),
     ]
+    if options.monitoring is not None:
+        workload.notes.append(_monitoring_note(workload, options.monitoring))
     # kubectl applies objects in order, and the first new pod needs its account and its permissions.
     position = workload.manifests.index(workload.statefulset)
     return [*workload.manifests[:position], *added, *workload.manifests[position:]], workload.notes
+
+
+def _monitoring_note(workload: Workload, labels: Mapping[str, str]) -> str:
+    """Return a note whose further lines are the command that renders the alerts and dashboards with the same labels."""
+    lines = [
+        f"helm template {workload.name} deploy/helm/raftq --namespace {workload.namespace or 'NAMESPACE'}",
+        "--set monitoring.enabled=true",
+        *([f"--set-json {shlex.quote(f'monitoring.labels={json.dumps(labels)}')}"] if labels else []),
+        "--show-only templates/prometheusrule.yaml",
+        "--show-only templates/dashboards.yaml",
+    ]
+    command = " \\\n  ".join(lines)
+    return (
+        f"The PodMonitor {workload.own_name} scrapes the agents. For the alerts and dashboards, run this command in "
+        f"raftq's repository, and apply its output:\n{command}"
+    )
 
 
 def _check_pod(workload: Workload, options: SidecarOptions) -> None:

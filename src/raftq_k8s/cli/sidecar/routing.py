@@ -1,6 +1,7 @@
 """Decides how traffic reaches the pods: the leader's Services, the agents' DNS names and the NetworkPolicy.
 
-The clients' Services and the user's NetworkPolicies are never changed. Policies add up, so one more is enough.
+The clients' Services and the user's NetworkPolicies are never changed. Policies add up, so one more is enough. The chart
+follows the same rules for its value `leaderPorts`, and a test compares the two.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -176,13 +177,18 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
     else:
         ports = [each.fields | {"targetPort": each.entry_name} for each in routes]
         selector = {SIDECAR_LABEL: workload.name, label_key: LEADER}
-        services.append(workload.new("v1", "Service", name, spec={"selector": selector, "ports": ports}))
+        spec: Manifest = {"selector": selector, "ports": ports}
+        if all(each.has_proxy for each in routes):
+            # The proxy of an unready leader holds new connections until an application accepts them.
+            spec["publishNotReadyAddresses"] = True
+        services.append(workload.new("v1", "Service", name, spec=spec))
     if direct:
         services.append(_direct_service(workload, routes))
     yield from services
     if services:
         numbers = ", ".join(dict.fromkeys(str(each.fields["port"]) for each in routes))
-        workload.notes.append(f"Clients reach the leader at {' or '.join(map(name_of, services))}, port {numbers}.")
+        ingress = f" An Ingress or Gateway uses {name_of(services[-1])} instead." if direct else ""
+        workload.notes.append(f"Clients reach the leader at {name}, port {numbers}.{ingress}")
 
 
 def _direct_service(workload: Workload, routes: Sequence[Route]) -> Manifest:
