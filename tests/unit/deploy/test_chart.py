@@ -195,7 +195,7 @@ OPTIONAL = [
     *("externalScaling", "ordinalsStart", "leaseReads", "directRoute", "auth", "networkPolicy", "monitoring"),
     *("leaderServices", "releaseLeases", "enabled", "global", "drainSeconds", "followPodReadiness"),
     *("applicationHealthCheckToleranceSeconds", "extraVolumeClaimTemplates", "extraObjects", "tls", "limits"),
-    *("proxy", "minReadySeconds", "bridge", "labelHoldSeconds"),
+    *("proxy", "minReadySeconds", "bridge", "labelHoldSeconds", "leaderPorts"),
 ]
 
 
@@ -963,7 +963,8 @@ def test_notes_name_the_missing_monitoring_labels(
     kinds = ("podMonitor", "prometheusRule")
     values = {each: {"enabled": True, "labels": {} if each in unlabelled else {"release": "a"}} for each in kinds}
     notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), monitoring=values).notes()
-    assert [each for each in kinds if f"monitoring.{each}.labels.release" in notes] == unlabelled
+    assert [each for each in kinds if each.lower() in notes.lower()] == unlabelled
+    assert ("monitoring.labels.release" in notes) == bool(unlabelled)
 
 
 def test_agents_may_watch_the_pods_in_the_namespaces_of_singletons(deployment: Deployment) -> None:

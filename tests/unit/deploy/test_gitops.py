@@ -16,7 +16,10 @@ SKIPPED_CHECKS = {
     "raftq.validateClaims": ["cannot shrink", "resize the volumes", "`persistence`", "`persistence`"],
     "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],
     "raftq.validateHighestFirst": ["break the quorum"],
+    "raftq.validateKeptPort": ["`leaderPorts`"] * 4,
     "raftq.validateLeaderPort": ["to a proxy port"],
+    "raftq.validateNewPort": ["`leaderPorts`"],
+    "raftq.validateOpenPolicy": ["`networkPolicy.allowExternal`"],
     "raftq.validatePeersSecret": ["`peers.secretName`"],
     "raftq.validateProxyUpgrade": ["removes a proxy port"],
     "raftq.validateReplicas": ["`replicaCount`"],
@@ -24,6 +27,7 @@ SKIPPED_CHECKS = {
     "raftq.validateTlsUpgrade": ["`tls.only`"],
     "raftq.validateUnavailableFirst": ["break the quorum"],
     "raftq.validateUpgrade": ["`fullnameOverride`"],
+    "raftq.validateUserUpgrade": ["`leaderPorts`"],
 }
 """For each `fail` of a template that depends on the cluster, the words with which the manual's list describes it."""
 

@@ -169,3 +169,13 @@ def test_plain_files_are_what_the_chart_gives_to_the_operator(helm: str, monkeyp
     monkeypatch.setenv("PATH", str(Path(helm).parent), prepend=":")
     checked = processes.run([sys.executable, without_operator.__file__, "--check"], check=False)
     assert checked.returncode == 0, "run `make manifests`, and commit deploy/monitoring"
+
+
+def test_one_switch_creates_everything_with_one_set_of_labels(deployment: Deployment) -> None:
+    shared = {"release": "prometheus", "team": "shop"}
+    chart = deployment.template(monitoring={"enabled": True, "labels": shared, "podMonitor": {"labels": {"team": "a"}}})
+    dashboard = chart.one("ConfigMap", "raftq-dashboard-overview")
+    assert chart.one("PodMonitor")["metadata"]["labels"].items() >= (shared | {"team": "a"}).items()
+    assert chart.one("PrometheusRule")["metadata"]["labels"].items() >= shared.items()
+    assert dashboard["metadata"]["labels"].items() >= (shared | {"grafana_dashboard": "1"}).items()
+    assert deployment.template(monitoring={"labels": shared}) == deployment.template()

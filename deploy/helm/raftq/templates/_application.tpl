@@ -12,12 +12,13 @@ extraInitContainers with `restartPolicy: Always`.
 {{- toJson $containers -}}
 {{- end -}}
 
-{{/* Return the ports that the application declares, as a JSON list of maps with container, name, number and protocol. */}}
+{{/* Return the ports that the application declares, as a JSON list of {container, name, number, protocol}. */}}
 {{- define "raftq.applicationPorts" -}}
 {{- $ports := list -}}
 {{- range $container := include "raftq.applicationContainers" . | fromJsonArray -}}
 {{- range .ports -}}
-{{- $ports = append $ports (dict "container" $container.name "name" (.name | default "") "number" (int .containerPort) "protocol" (.protocol | default "TCP")) -}}
+{{- $port := dict "container" $container.name "name" (.name | default "") "number" (int .containerPort) -}}
+{{- $ports = append $ports (set $port "protocol" (.protocol | default "TCP")) -}}
 {{- end -}}
 {{- end -}}
 {{- toJson $ports -}}
@@ -64,7 +65,7 @@ from version 1.30.
 {{- if and (include "raftq.containersToDrain" . | fromJsonArray) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
 {{- end -}}
 
-{{/* Render the user's containers, with the preStop hook and runAsNonRoot where needed. Arguments: context, containers. */}}
+{{/* Render the user's containers, and add the preStop hook and runAsNonRoot. Arguments: context, containers. */}}
 {{- define "raftq.userContainers" -}}
 {{- $root := index . 0 -}}
 {{- $containers := deepCopy (index . 1) -}}
@@ -134,15 +135,17 @@ some pods. `--reuse-values` keeps this default of earlier charts. To protect the
 podDisruptionBudget.unhealthyPodEvictionPolicy=IfHealthyBudget (docs/operations.md#maintain-nodes).
 {{- end }}
 {{- $declared := list -}}
-{{- range include "raftq.applicationPorts" . | fromJsonArray }}{{ $declared = append $declared (int .number) }}{{ end -}}
+{{- range include "raftq.applicationPorts" . | fromJsonArray -}}
+{{- $declared = append $declared (int .number) -}}
+{{- end -}}
 {{- $routed := list -}}
 {{- range .Values.routes }}
 {{- $routed = append $routed (int .target) -}}
 {{- /* Containers need not declare their ports, so a missing one is suspicious only if they declare others. */ -}}
 {{- if and (not (has (int .target) $declared)) (or $declared (not $containers)) }}
 
-WARNING: The entry {{ .given }} of leaderPorts leads to port {{ int .target }}, which no application container declares. If nothing
-listens there, connections fail although the pods are Ready.
+WARNING: The entry {{ .given }} of leaderPorts leads to port {{ int .target }}, which no application
+container declares. If nothing listens there, connections fail although the pods are Ready.
 {{- end }}
 {{- end }}
 {{- range .Values.proxy.ports }}
@@ -176,19 +179,25 @@ port, any of them may serve it, so one probe is enough.
 {{- end -}}
 {{- $routed := list -}}
 {{- range include "raftq.applicationPorts" . | fromJsonArray -}}
-{{- if or (has .name $targets) (has (toString (int .number)) $targets) }}{{ $routed = append $routed .container }}{{ end -}}
+{{- if or (has .name $targets) (has (toString (int .number)) $targets) -}}
+{{- $routed = append $routed .container -}}
+{{- end -}}
 {{- end -}}
 {{- $unprobed := list -}}
 {{- $containers := include "raftq.applicationContainers" . | fromJsonArray -}}
 {{- range $containers -}}
-{{- if and (not .readinessProbe) (or (not $routed) (has .name $routed)) }}{{ $unprobed = append $unprobed .name }}{{ end -}}
+{{- if and (not .readinessProbe) (or (not $routed) (has .name $routed)) -}}
+{{- $unprobed = append $unprobed .name -}}
 {{- end -}}
-{{- $isRouted := or $routed (and (or $targets (include "raftq.leaderAddresses" .)) (eq (len $unprobed) (len $containers))) -}}
+{{- end -}}
+{{- $hasRoute := or $targets (include "raftq.leaderAddresses" .) -}}
+{{- $isRouted := or $routed (and $hasRoute (eq (len $unprobed) (len $containers))) -}}
 {{- if and $unprobed $isRouted (include "raftq.followsReadiness" .) (not .Values.applicationHealthCheck) }}
 
-WARNING: These containers get the leader's traffic, but have no readinessProbe: {{ join ", " $unprobed }}. raftq notices when such a
-container exits, but not when it hangs, returns errors or is still starting, so it keeps the traffic. Add a probe that
-sends a real request. A TCP probe is not enough, because a frozen application still accepts connections.
+WARNING: These containers get the leader's traffic, but have no readinessProbe: {{ join ", " $unprobed }}.
+raftq notices when such a container exits. It cannot see that the application hangs, returns errors or is still
+starting, and then leaves the traffic there. Add a probe that sends a real request. A TCP probe is not enough, because a
+frozen application still accepts connections.
 {{- end }}
 {{- end -}}
 
@@ -196,5 +205,6 @@ sends a real request. A TCP probe is not enough, because a frozen application st
 {{- define "raftq.followsReadiness" -}}
 {{- $follows := get (dict "true" "on" "false" "off") (toString .Values.followPodReadiness) | default "auto" -}}
 {{- $follows = include "raftq.setting" (list . "follow_pod_readiness" $follows) | lower -}}
-{{- if not (or (eq $follows "off") (and (eq $follows "auto") (include "raftq.agentStartsApplication" .))) }}true{{ end -}}
+{{- $isOffByDefault := and (eq $follows "auto") (include "raftq.agentStartsApplication" .) -}}
+{{- if not (or (eq $follows "off") $isOffByDefault) }}true{{ end -}}
 {{- end -}}

@@ -13,13 +13,14 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- if not (hasKey .Values "running") -}}
 {{- include "raftq.lookUp" . -}}
 {{- include "raftq.completeValues" . -}}
+{{- if .Values.leaderPorts }}{{ include "raftq.lookUpRoutes" . }}{{ end -}}
 {{- include "raftq.deriveRoutes" . -}}
 {{- include "raftq.completeMonitoring" . -}}
 {{- include "raftq.chooseIngress" . -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Apply monitoring.enabled and monitoring.labels to each part of the monitoring. A part's own labels take precedence. */}}
+{{/* Apply monitoring.enabled and monitoring.labels to each kind of object, whose own labels take precedence. */}}
 {{- define "raftq.completeMonitoring" -}}
 {{- $monitoring := .Values.monitoring -}}
 {{- range $name, $switch := dict "podMonitor" "enabled" "prometheusRule" "enabled" "grafanaDashboard" "create" -}}
@@ -76,7 +77,7 @@ StatefulSet has been deleted to change its volumes.
 
 {{/*
 A template cannot catch the error of a forbidden lookup, but Helm prints the template's name with the error. The name of
-the inner template therefore gives the remedy. The result is the whole list object, or `{}` without access to Kubernetes.
+the inner template therefore gives the remedy. The result has `items`, and is empty without access to Kubernetes.
 */}}
 {{- define "raftq.lookUpPolicies" -}}
 {{- include "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" . -}}

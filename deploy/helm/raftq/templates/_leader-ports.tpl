@@ -7,6 +7,7 @@ Each entry becomes a route, which is a map with these keys:
 - hasProxy: whether the clients pass the proxy
 - entry: the number of the port on which the pod receives the clients, which is the proxy's or else `target`
 - targetPort: how NAME-leader refers to `entry`
+- targetName: the name that the container gives to `target`, if any
 - given: the entry of leaderPorts, for messages
 */}}
 
@@ -20,8 +21,11 @@ Each entry becomes a route, which is a map with these keys:
 {{- range $routes -}}
 {{- if and (eq .port $route.port) (eq .protocol $route.protocol) -}}
 {{- $isRepeated = true -}}
-{{- if not (deepEqual (omit . "given" "targetPort") (omit $route "given" "targetPort")) -}}
-{{- fail (printf "leaderPorts: the entries %s and %s both define the Service port %d; remove one, or give it another `port`" .given $route.given (int .port)) -}}
+{{- $meaning := list .target .hasProxy .name .appProtocol -}}
+{{- if not (deepEqual $meaning (list $route.target $route.hasProxy $route.name $route.appProtocol)) -}}
+{{- fail (printf
+  "leaderPorts: the entries %s and %s both define the Service port %d; remove one, or give it another `port`"
+  .given $route.given (int .port)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -30,7 +34,6 @@ Each entry becomes a route, which is a map with these keys:
 {{- end -}}
 {{- $_ := set .Values "routes" $routes -}}
 {{- if $routes -}}
-{{- include "raftq.lookUpRoutes" . -}}
 {{- range $routes }}{{ include "raftq.validateRoute" (list $ .) }}{{ end -}}
 {{- include "raftq.nameRoutes" . -}}
 {{- range $routes }}{{ if .hasProxy }}{{ include "raftq.chooseProxyPort" (list $ .) }}{{ end }}{{ end -}}
@@ -46,13 +49,17 @@ declare its number for several. Arguments: context, entry.
 {{- $entry := kindIs "map" (index . 1) | ternary (index . 1) (dict "port" (index . 1)) -}}
 {{- $invalid := printf "leaderPorts: the entry %s" $given -}}
 {{- range omit $entry "port" "targetPort" "protocol" "name" "appProtocol" "proxy" | keys | sortAlpha -}}
-{{- fail (printf "%s has the unknown field %q; use port, targetPort, protocol, name, appProtocol or proxy" $invalid .) -}}
+{{- fail (printf
+  "%s has the unknown field %q; use port, targetPort, protocol, name, appProtocol or proxy"
+  $invalid .) -}}
 {{- end -}}
 {{- if kindIs "invalid" $entry.port -}}
-{{- fail (printf "%s has no port; write a number, a name, or an object such as {port: 80, targetPort: 8080}" $invalid) -}}
+{{- fail (printf
+  "%s has no port; write a number, a name, or an object such as {port: 80, targetPort: 8080}"
+  $invalid) -}}
 {{- end -}}
 {{- $port := include "raftq.text" $entry.port | trim -}}
-{{- $target := kindIs "invalid" $entry.targetPort | ternary $entry.port $entry.targetPort | include "raftq.text" | trim -}}
+{{- $target := kindIs "invalid" $entry.targetPort | ternary $port (include "raftq.text" $entry.targetPort | trim) -}}
 {{- $isNamed := regexMatch "^[-0-9]*[a-zA-Z]" $target -}}
 {{- range $isNamed | ternary (without (list $port) $target) (list $port $target) -}}
 {{- if not (and (regexMatch "^[1-9][0-9]{0,4}$" .) (le (atoi .) 65535)) -}}
@@ -75,17 +82,22 @@ declare its number for several. Arguments: context, entry.
 {{- end -}}
 {{- end -}}
 {{- if and $isNamed (not $found) -}}
-{{- fail (printf "%s names no %s of your containers; use the port's number, or a name from `ports` in extraContainers (%s)" $invalid (print $protocol " port" | trim) (compact $names | join ", " | default "there is none")) -}}
+{{- $kind := print $protocol " port" | trim -}}
+{{- $known := compact $names | join ", " | default "there is none" -}}
+{{- fail (printf
+  "%s names no %s of your containers; use the port's number, or a name from `ports` in extraContainers (%s)"
+  $invalid $kind $known) -}}
 {{- end -}}
 {{- $routes := list -}}
-{{- range $found | default (list (dict "name" "" "number" (atoi $target) "protocol" ($protocol | default "TCP"))) -}}
+{{- $undeclared := dict "name" "" "number" (atoi $target) "protocol" ($protocol | default "TCP") -}}
+{{- range $found | default (list $undeclared) -}}
 {{- if and $entry.proxy (ne .protocol "TCP") -}}
 {{- fail (printf "%s asks for the proxy, which forwards only TCP; remove the field proxy" $invalid) -}}
 {{- end -}}
 {{- $routes = append $routes (dict
   "given" $given
   "name" ($entry.name | default "" | toString)
-  "containerName" .name
+  "targetName" .name
   "port" (atoi $port | default .number)
   "protocol" .protocol
   "appProtocol" ($entry.appProtocol | default "" | toString)
@@ -105,20 +117,29 @@ declare its number for several. Arguments: context, entry.
 {{- $invalid := printf "leaderPorts: the entry %s" $route.given -}}
 {{- if eq $route.protocol "TCP" -}}
 {{- if has (int $route.target) (list 7400 7480 (int $values.proxy.metricsPort)) -}}
-{{- fail (printf "%s leads to the port %d, which raftq itself uses; let your application listen on another port" $invalid (int $route.target)) -}}
+{{- fail (printf
+  "%s leads to the port %d, which raftq itself uses; let your application listen on another port"
+  $invalid (int $route.target)) -}}
 {{- end -}}
 {{- if eq (int $route.port) (int $values.service.port) -}}
-{{- fail (printf "%s uses the Service port of the agents' HTTP API; choose another `port`, or change service.port" $invalid) -}}
+{{- fail (printf
+  "%s uses the Service port of the agents' HTTP API; choose another `port`, or change service.port"
+  $invalid) -}}
 {{- end -}}
 {{- range $values.proxy.ports -}}
 {{- if eq (int .port) (int $route.target) -}}
-{{- fail (printf "%s leads to the port %s of proxy.ports; give your application's port %d instead" $invalid .name (int .targetPort)) -}}
+{{- fail (printf
+  "%s leads to the port %s of proxy.ports; give your application's port %d instead"
+  $invalid .name (int .targetPort)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- range $values.service.extraPorts -}}
 {{- if and (eq (int .port) (int $route.port)) (eq (.protocol | default "TCP") $route.protocol) -}}
-{{- fail (printf "%s uses the same Service port as %q in service.extraPorts; remove that item from service.extraPorts in the same upgrade" $invalid .name) -}}
+{{- fail (printf (print
+  "%s uses the same Service port as %q in service.extraPorts; remove that item from service.extraPorts in the same "
+  "upgrade"
+) $invalid .name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -135,17 +156,22 @@ Kubernetes refuses connections for a moment after a rename. A new port gets the 
 {{- if and (not .name) $running (not (has $running.name $taken)) }}{{ $_ := set . "name" $running.name }}{{ end -}}
 {{- if .name -}}
 {{- if or (has .name $taken) (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" .name)) -}}
-{{- fail (printf "leaderPorts: the entry %s cannot have the name %q; choose a name of lower-case letters, digits and hyphens that is not one of: %s" .given .name (join ", " $taken)) -}}
+{{- fail (printf (print
+  "leaderPorts: the entry %s cannot have the name %q; choose a name of lower-case letters, digits and hyphens that is "
+  "not one of: %s"
+) .given .name (join ", " $taken)) -}}
 {{- end -}}
 {{- $taken = append $taken .name -}}
 {{- end -}}
 {{- end -}}
 {{- range .Values.routes -}}
 {{- if not .name -}}
-{{- $isFree := and .containerName (not (has .containerName $taken)) | empty | not -}}
-{{- $_ := set . "name" ($isFree | ternary .containerName (printf "%s-%d" (lower .protocol) (int .port))) -}}
+{{- $isFree := and .targetName (not (has .targetName $taken)) | empty | not -}}
+{{- $_ := set . "name" ($isFree | ternary .targetName (printf "%s-%d" (lower .protocol) (int .port))) -}}
 {{- if has .name $taken -}}
-{{- fail (printf "leaderPorts: the entry %s would get the name %s, which another port has; give the entry a `name`" .given .name) -}}
+{{- fail (printf
+  "leaderPorts: the entry %s would get the name %s, which another port has; give the entry a `name`"
+  .given .name) -}}
 {{- end -}}
 {{- $taken = append $taken .name -}}
 {{- end -}}
@@ -161,7 +187,9 @@ from the running pods, because Services and NetworkPolicies refer to it. Argumen
 {{- $route := index . 1 -}}
 {{- $proxy := $root.Values.proxy -}}
 {{- $used := list (int $proxy.metricsPort) -}}
-{{- range include "raftq.applicationPorts" $root | fromJsonArray }}{{ $used = concat $used (list (int .number) .name) }}{{ end -}}
+{{- range include "raftq.applicationPorts" $root | fromJsonArray -}}
+{{- $used = concat $used (list (int .number) .name) -}}
+{{- end -}}
 {{- range $root.Values.routes }}{{ $used = append $used (int .target) }}{{ end -}}
 {{- $chosen := dict -}}
 {{- range $proxy.ports -}}
@@ -178,7 +206,8 @@ from the running pods, because Services and NetworkPolicies refer to it. Argumen
 {{- range until (add1 (len $used) | int) -}}
 {{- $number := add 17000 (mod (int $route.target) 1000) . | int -}}
 {{- if not (or $chosen (has $number $used)) -}}
-{{- $chosen = dict "name" (printf "raftq-tcp-%d" (int $route.target)) "port" $number "targetPort" (int $route.target) -}}
+{{- $name := printf "raftq-tcp-%d" (int $route.target) -}}
+{{- $chosen = dict "name" $name "port" $number "targetPort" (int $route.target) -}}
 {{- end -}}
 {{- end -}}
 {{- $_ := set $proxy "ports" (append $proxy.ports $chosen) -}}
@@ -218,6 +247,9 @@ then keeps an unready leader, whose proxy holds new connections until an applica
 {{- define "raftq.leadsToProxy" -}}
 {{- $port := index . 1 -}}
 {{- $entries := list -}}
-{{- range (index . 0).Values.proxy.ports }}{{ $entries = concat $entries (list .name (toString (int .port))) }}{{ end -}}
-{{- if and (eq "TCP" ($port.protocol | default "TCP")) (has (toString ($port.targetPort | default $port.port)) $entries) }}true{{ end -}}
+{{- range (index . 0).Values.proxy.ports -}}
+{{- $entries = concat $entries (list .name (toString (int .port))) -}}
+{{- end -}}
+{{- $target := $port.targetPort | default $port.port | toString -}}
+{{- if and (eq "TCP" ($port.protocol | default "TCP")) (has $target $entries) }}true{{ end -}}
 {{- end -}}

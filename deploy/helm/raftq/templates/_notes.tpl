@@ -7,7 +7,8 @@ label.
 {{- $route := printf "%s-leader%s" (include "raftq.name" .) (empty .Values.directRoute.enabled | ternary "" "-direct") -}}
 {{- $services := list (list $route .Values.service.extraPorts) -}}
 {{- if .Values.routes -}}
-{{- $services = list (list (printf "%s-leader" (include "raftq.name" .)) (include "raftq.numberedPorts" . | fromJsonArray)) -}}
+{{- $ports := include "raftq.numberedPorts" . | fromJsonArray -}}
+{{- $services = list (list (printf "%s-leader" (include "raftq.name" .)) $ports) -}}
 {{- end -}}
 {{- $leader := merge (dict .Values.roleLabel "leader") (include "raftq.labels" . | fromYaml) (.Values.podLabels | default dict) -}}
 {{- range regexSplit "(?m)^---" (include (print .Template.BasePath "/extra-objects.yaml") .) -1 -}}

@@ -147,7 +147,10 @@ RAFTQ_CA_FILE: {secret: {{ include "raftq.httpCertificateSecret" . | quote }}, k
 {{- end -}}
 {{- range $container := include "raftq.applicationContainers" . | fromJsonArray -}}
 {{- if eq .name "raftq-proxy" -}}
-{{- fail "leaderPorts or proxy.ports adds the container raftq-proxy, but one of your containers has that name; rename or remove your container" -}}
+{{- fail (print
+  "leaderPorts or proxy.ports adds the container raftq-proxy, but one of your containers has that name; "
+  "rename or remove your container"
+) -}}
 {{- end -}}
 {{- range .ports -}}
 {{- $owner := printf "the container %s" $container.name -}}

@@ -3,12 +3,14 @@ Compares the routes of leaderPorts with the running Service NAME-leader and its 
 once, but the pods one at a time, so each port that has clients must work with both the old and the new pods.
 */}}
 
-{{/* Return the port of the running Service that has a route's number and protocol, as JSON. Arguments: context, route. */}}
+{{/* Return the running Service's port with the number and protocol of a route, as JSON. Arguments: context, route. */}}
 {{- define "raftq.runningServicePort" -}}
 {{- $route := index . 1 -}}
 {{- $found := dict -}}
 {{- range (index . 0).Values.running.leaderPorts -}}
-{{- if and (eq (int .port) (int $route.port)) (eq (.protocol | default "TCP") $route.protocol) }}{{ $found = . }}{{ end -}}
+{{- if and (eq (int .port) (int $route.port)) (eq (.protocol | default "TCP") $route.protocol) -}}
+{{- $found = . -}}
+{{- end -}}
 {{- end -}}
 {{- toJson $found -}}
 {{- end -}}
@@ -48,8 +50,8 @@ Return 0 if the pod has no port of that name. Arguments: spec of the pod, target
 {{- end -}}
 
 {{/*
-Reject a change of leaderPorts with which requests would fail. Without a Ready pod, there are no requests to protect, and
-the upgrade may be the repair. Arguments: context, running StatefulSet.
+Reject a change of leaderPorts with which requests would fail. Without a Ready pod, there are no requests to protect,
+and the upgrade may be the repair. Arguments: context, running StatefulSet.
 */}}
 {{- define "raftq.validateRoutesUpgrade" -}}
 {{- $root := index . 0 -}}
@@ -85,19 +87,36 @@ spec of the pod.
 {{- $after := include "raftq.reachedPort" (list $pod $route.targetPort) | int -}}
 {{- $change := printf "leaderPorts: the entry %s" $route.given -}}
 {{- $outage := "To accept an outage instead, set replicaCount=0 for this upgrade, and restore it afterwards" -}}
-{{- if $before -}}
+{{- $declared := list -}}
+{{- range concat $pod.containers ($pod.initContainers | default list) -}}
+{{- range .ports }}{{ $declared = append $declared (int .containerPort) }}{{ end -}}
+{{- end -}}
+{{- $correctsTypo := and (not (has $before $declared)) (has (int $route.target) $declared) -}}
+{{- if and $before (not $correctsTypo) -}}
 {{- if ne $running.name $route.name -}}
-{{- fail (printf "%s renames the Service port %q, which would refuse connections for a moment. Keep that name. %s" $change $running.name $outage) -}}
+{{- fail (printf
+  "%s renames the Service port %q, which would refuse connections for a moment. Keep that name. %s"
+  $change $running.name $outage) -}}
 {{- end -}}
 {{- /* Each pod resolves a name for itself, but a proxy forwards to the same number in old and new pods. */ -}}
 {{- $isSameName := and (not $route.hasProxy) (eq $after $before) -}}
 {{- if and (ne $before (int $route.target)) (not $isSameName) -}}
-{{- fail (printf "%s moves the Service port %d from your application's port %d to %d, so requests would fail during the rollout. Keep this port as it is, add the new one with another `port`, and remove the old one when its clients have moved. %s" $change (int $route.port) $before (int $route.target) $outage) -}}
+{{- fail (printf (print
+  "%s moves the Service port %d from your application's port %d to %d, so requests would fail during the rollout. Keep "
+  "this port as it is, add the new one with another `port`, and remove the old one when its clients have moved. %s"
+) $change (int $route.port) $before (int $route.target) $outage) -}}
 {{- end -}}
 {{- if and (not $after) $route.hasProxy -}}
-{{- fail (printf "%s sends the clients of the Service port %d to the proxy's port %s, which not all running pods have, so requests would fail during the rollout. First upgrade with your previous values and {name: %[3]s, port: %[4]d, targetPort: %[5]d} in proxy.ports, wait for the rollout, and then repeat this upgrade" $change (int $route.port) $route.targetPort (int $route.entry) (int $route.target)) -}}
+{{- fail (printf (print
+  "%s sends the clients of the Service port %d to the proxy's port %s, which not all running pods have, so requests "
+  "would fail during the rollout. First upgrade with your previous values and {name: %[3]s, port: %[4]d, targetPort: "
+  "%[5]d} in proxy.ports, wait for the rollout, and then repeat this upgrade"
+) $change (int $route.port) $route.targetPort (int $route.entry) (int $route.target)) -}}
 {{- else if not $after -}}
-{{- fail (printf "%s uses the port name %s, which not all running pods have, so requests would fail during the rollout. Use the number %d instead" $change $route.targetPort (int $route.target)) -}}
+{{- fail (printf (print
+  "%s uses the port name %s, which not all running pods have, so requests would fail during the rollout. Use the "
+  "number %d instead"
+) $change $route.targetPort (int $route.target)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -115,8 +134,13 @@ the old one. A port that is only removed passes, because that is deliberate. Arg
 {{- end -}}
 {{- range $values.running.leaderPorts -}}
 {{- $reached := include "raftq.reachedPort" (list $values.running.pod .targetPort) | int -}}
-{{- if and (eq $route.protocol (.protocol | default "TCP")) (eq $reached (int $route.target)) (not (has (int .port) $kept)) -}}
-{{- fail (printf "leaderPorts: the entry %s replaces the Service port %d with %d, so the requests of its clients would fail. Add {port: %[2]d, targetPort: %[4]d, protocol: %[5]s} to leaderPorts. You can remove that entry in a later upgrade, when the clients have moved" $route.given (int .port) (int $route.port) $reached $route.protocol) -}}
+{{- $isSameTarget := and (eq $route.protocol (.protocol | default "TCP")) (eq $reached (int $route.target)) -}}
+{{- if and $isSameTarget (not (has (int .port) $kept)) -}}
+{{- fail (printf (print
+  "leaderPorts: the entry %s replaces the Service port %d with %d, so the requests of its clients would fail. Add "
+  "{port: %[2]d, targetPort: %[4]d, protocol: %[5]s} to leaderPorts. You can remove that entry in a later upgrade, "
+  "when the clients have moved"
+) $route.given (int .port) (int $route.port) $reached $route.protocol) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

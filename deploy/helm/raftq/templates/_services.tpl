@@ -40,7 +40,9 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
 {{- $ports = concat $ports (include "raftq.routePorts" (list $root "targetPort") | fromJsonArray) -}}
 {{- else if and (eq $component "followers") $root.Values.routes -}}
 {{- /* A follower's proxy forwards to the leader. */ -}}
-{{- range $ports }}{{ if include "raftq.leadsToProxy" (list $root .) }}{{ $ports = without $ports . }}{{ end }}{{ end -}}
+{{- range $ports -}}
+{{- if include "raftq.leadsToProxy" (list $root .) }}{{ $ports = without $ports . }}{{ end -}}
+{{- end -}}
 {{- end -}}
 {{- if include "raftq.hasApiPort" . -}}
 - name: http
@@ -49,7 +51,11 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
   appProtocol: {{ include "raftq.appProtocol" $root }}
 {{- if $ports }}{{ "\n" }}{{ end -}}
 {{- else if not $ports -}}
-{{- fail (printf "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is empty; add your application's port to leaderPorts, or set service.directHttpApi=true and service.directType=ClusterIP" (include "raftq.name" $root)) -}}
+{{- fail (printf (print
+  "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is "
+  "empty; add your application's port to leaderPorts, or set service.directHttpApi=true and "
+  "service.directType=ClusterIP"
+) (include "raftq.name" $root)) -}}
 {{- end -}}
 {{- with $ports }}{{ toYaml . }}{{ end -}}
 {{- end -}}

@@ -27,17 +27,22 @@ Another user could not write the application's files.
 {{- define "raftq.keepsUser" -}}
 {{- $pod := .Values.running.pod | default dict -}}
 {{- $user := (.Values.podSecurityContext).runAsUser | int -}}
-{{- if and (eq $user 65532) (eq $user (($pod.securityContext).runAsUser | int)) (include "raftq.inheritingContainers" . | fromJsonArray) }}true{{ end -}}
+{{- $hasDefault := and (eq $user 65532) (eq $user (($pod.securityContext).runAsUser | int)) -}}
+{{- if and $hasDefault (include "raftq.inheritingContainers" . | fromJsonArray) }}true{{ end -}}
 {{- end -}}
 
 {{/* Return the names of the user's containers that already run and have no runAsUser, as a JSON list. */}}
 {{- define "raftq.inheritingContainers" -}}
 {{- $pod := .Values.running.pod | default dict -}}
 {{- $running := list -}}
-{{- range concat ($pod.containers | default list) ($pod.initContainers | default list) }}{{ $running = append $running .name }}{{ end -}}
+{{- range concat ($pod.containers | default list) ($pod.initContainers | default list) -}}
+{{- $running = append $running .name -}}
+{{- end -}}
 {{- $names := list -}}
 {{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
-{{- if and (has .name $running) (kindIs "invalid" (.securityContext).runAsUser) }}{{ $names = append $names .name }}{{ end -}}
+{{- if and (has .name $running) (kindIs "invalid" (.securityContext).runAsUser) -}}
+{{- $names = append $names .name -}}
+{{- end -}}
 {{- end -}}
 {{- toJson $names -}}
 {{- end -}}
@@ -49,7 +54,7 @@ the default was chosen for the whole pod.
 {{- define "raftq.ownIdentity" -}}
 {{- $context := include "raftq.podSecurityContext" . | fromYaml -}}
 {{- $own := dict -}}
-{{- $isChosen := and (hasKey $context "runAsUser") (not (kindIs "invalid" $context.runAsUser)) (ne (int $context.runAsUser) 65532) -}}
+{{- $isChosen := and (not (kindIs "invalid" $context.runAsUser)) (ne (int $context.runAsUser) 65532) -}}
 {{- if and .Values.routes (not $isChosen) (not (include "raftq.keepsUser" .)) -}}
 {{- $own = pick $context "runAsNonRoot" "runAsUser" -}}
 {{- if eq (int $context.runAsGroup) 65532 }}{{ $_ := set $own "runAsGroup" 65532 }}{{ end -}}
@@ -79,8 +84,11 @@ Standard, which requires that field. Other containers may run as root. Arguments
 {{- if (include "raftq.ownIdentity" (index . 0) | fromJson).runAsNonRoot -}}
 {{- range index . 1 -}}
 {{- with .securityContext -}}
-{{- $isRestricted := and (eq "false" (toString .allowPrivilegeEscalation)) (has "ALL" ((.capabilities).drop | default list)) -}}
-{{- if and $isRestricted (kindIs "invalid" .runAsNonRoot) (ne "0" (toString .runAsUser)) }}{{ $_ := set . "runAsNonRoot" true }}{{ end -}}
+{{- $dropsAll := has "ALL" ((.capabilities).drop | default list) -}}
+{{- $isRestricted := and $dropsAll (eq "false" (toString .allowPrivilegeEscalation)) -}}
+{{- if and $isRestricted (kindIs "invalid" .runAsNonRoot) (ne "0" (toString .runAsUser)) -}}
+{{- $_ := set . "runAsNonRoot" true -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -93,11 +101,16 @@ Arguments: context, running StatefulSet.
 {{- define "raftq.validateUserUpgrade" -}}
 {{- $root := index . 0 -}}
 {{- $pod := (index . 1).spec.template.spec -}}
-{{- $hadOwnUser := and (not ($pod.securityContext).runAsUser) (eq 65532 (int ((first $pod.containers).securityContext).runAsUser)) -}}
+{{- $agent := first $pod.containers -}}
+{{- $hadOwnUser := and (not ($pod.securityContext).runAsUser) (eq 65532 (int ($agent.securityContext).runAsUser)) -}}
 {{- $getsDefault := eq 65532 (int (include "raftq.sharedSecurityContext" $root | fromYaml).runAsUser) -}}
 {{- if and $hadOwnUser $getsDefault (not ($root.Values.securityContext).runAsUser) -}}
 {{- with include "raftq.inheritingContainers" $root | fromJsonArray -}}
-{{- fail (printf "without leaderPorts, these containers would run as the user 65532 instead of the user of their image, and could lose access to their files: %s. Set runAsUser in the securityContext of each, for root together with runAsNonRoot: false" (join ", " .)) -}}
+{{- fail (printf (print
+  "without leaderPorts, these containers would run as the user 65532 instead of the user of their image, and could "
+  "lose access to their files: %s. Set runAsUser in the securityContext of each, for root together with runAsNonRoot: "
+  "false"
+) (join ", " .)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -106,7 +119,8 @@ Arguments: context, running StatefulSet.
 {{- define "raftq.userNotes" -}}
 {{- if and .Values.routes (include "raftq.keepsUser" .) }}
 
-NOTE: These containers keep the user 65532, which may own their files: {{ include "raftq.inheritingContainers" . | fromJsonArray | join ", " }}.
+NOTE: These containers keep the user 65532, which may own their files:
+{{ include "raftq.inheritingContainers" . | fromJsonArray | join ", " }}.
 A new installation would use the user of their image. To keep 65532 there too, set runAsUser and runAsGroup in each
 container's securityContext. To use the image's user now, set podSecurityContext.runAsUser=null.
 {{- end }}

@@ -1,6 +1,7 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.loadContext" . -}}
 {{- $hasApi := include "raftq.hasApiPort" (list . "leader") -}}
+{{- $service := print (include "raftq.name" .) (empty $hasApi | ternary "" "-leader") -}}
 # `helm test` runs this pod. It checks that the Service NAME-leader routes to an agent that reports being the leader.
 apiVersion: v1
 kind: Pod
@@ -67,14 +68,14 @@ spec:
           {{- if not $hasApi }}
           # NAME-leader is exposed and has no port for the API, so this only checks that there is a leader.
           {{- end }}
-          url = "{{ include "raftq.scheme" . }}://{{ include "raftq.name" . }}{{ if $hasApi }}-leader{{ end }}:{{ .Values.service.port }}/leader"
+          url = "{{ include "raftq.scheme" . }}://{{ $service }}:{{ .Values.service.port }}/leader"
           deadline = time.monotonic() + 30
           try:
               while True:
                   try:
                       with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=5) as answer:
                           leader = json.load(answer)
-                      if leader[{{ $hasApi | empty | ternary "leader" "is_me" | quote }}]:
+                      if leader[{{ $hasApi | empty | ternary "id" "is_me" | quote }}]:
                           break
                       raise OSError(f"{url} reached a pod that is not the leader: {leader}")
                   except OSError as error:

@@ -1,0 +1,159 @@
+"""An upgrade with `leaderPorts` keeps what clients and files depend on, or is rejected with a remedy that works."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused
+
+pytestmark = pytest.mark.slow
+
+PORTS = [{"name": "web", "containerPort": 8080}, {"name": "admin", "containerPort": 9080}]
+WEB = {"name": "web", "image": "web", "ports": PORTS}
+SITE = {"port": 80, "targetPort": "web"}
+PROXIED = {
+    "proxy": {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]},
+    "service": {"extraPorts": [{"name": "site", "port": 80, "targetPort": "web-proxy"}], "directHttpApi": False},
+}
+UNPROXIED = {"service": {"extraPorts": [{"name": "site", **SITE}]}}
+
+
+def install(deployment: Deployment, **values: Any) -> Objects:
+    with fake_cluster() as cluster:
+        return deployment.template(cluster=cluster, **{"extraContainers": [WEB], **values})
+
+
+def running(chart: Objects, *, pods_of: Objects | None = None, ready: int = 3) -> list[Object]:
+    """Return the objects that the chart looks up. With `pods_of`, the rollout has not replaced those pods yet."""
+    revisions = {"currentRevision": "1", "updateRevision": "2" if pods_of else "1"}
+    statefulset = chart.one("StatefulSet") | {"status": {"readyReplicas": ready, **revisions}}
+    spec = (pods_of or chart).pod()["spec"]
+    pods = [{"kind": "Pod", "metadata": {"name": f"raftq-{each}"}, "spec": spec} for each in range(3)]
+    objects = [statefulset, chart.one("Service", "raftq-leader"), chart.one("NetworkPolicy")]
+    owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
+    for each in objects:
+        each["metadata"]["annotations"] = each["metadata"].get("annotations", {}) | owner
+    return [*objects, *pods]
+
+
+def upgrade(deployment: Deployment, objects: list[Object], **values: Any) -> Objects:
+    with fake_cluster(*objects) as cluster:
+        return deployment.template(cluster=cluster, **{"extraContainers": [WEB], **values})
+
+
+def rejection(deployment: Deployment, objects: list[Object], **values: Any) -> str:
+    with pytest.raises(Refused) as refused:
+        upgrade(deployment, objects, **values)
+    return refused.value.chart_message
+
+
+def targets(chart: Objects, service: str = "raftq-leader") -> dict[int, tuple[str, object]]:
+    return {each["port"]: (each["name"], each["targetPort"]) for each in chart.one("Service", service)["spec"]["ports"]}
+
+
+@pytest.mark.parametrize("is_orphaned", [False, True])
+def test_move_from_the_older_values_changes_no_pod_and_no_port(deployment: Deployment, is_orphaned: bool) -> None:
+    before = install(deployment, **PROXIED)
+    objects = [each for each in running(before) if not (is_orphaned and each["kind"] == "StatefulSet")]
+    after = upgrade(deployment, objects, leaderPorts=[SITE])
+    assert after.pod() == before.pod()
+    for service in ("raftq-leader", "raftq-leader-direct"):
+        assert targets(after, service) == targets(before, service)
+    assert upgrade(deployment, running(after), leaderPorts=[SITE]).pod() == before.pod()
+
+
+def test_added_port_takes_neither_the_number_nor_the_name_of_a_running_one(deployment: Deployment) -> None:
+    before = install(deployment, leaderPorts=[SITE])
+    entries = [9080, 8080, SITE]
+    after = upgrade(deployment, running(before), leaderPorts=entries)
+    expected = {80: ("web", 17080), 8080: ("tcp-8080", 17080), 9080: ("admin", 17081)}
+    assert targets(after, "raftq-leader-direct") == expected
+    assert upgrade(deployment, running(after, pods_of=before), leaderPorts=entries).pod() == after.pod()
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"leaderPorts": [SITE, 8080]}, [8080]),
+        ({"leaderPorts": [SITE]}, [SITE | {"proxy": False}]),
+        (UNPROXIED, [SITE | {"proxy": False}]),
+        ({"leaderPorts": [{"port": 80, "targetPort": 8008}]}, [SITE]),
+    ],
+    ids=["port removed", "proxy removed", "no proxy", "typo corrected"],
+)
+def test_harmless_change_passes(deployment: Deployment, before: Object, after: list[object]) -> None:
+    upgrade(deployment, running(install(deployment, **before)), leaderPorts=after)
+
+
+@pytest.mark.parametrize(
+    ("entry", "remedy"),
+    [
+        (8080, "{port: 80, targetPort: 8080, protocol: TCP}"),
+        (SITE | {"name": "other"}, "Keep that name"),
+        ({"port": 80, "targetPort": "admin"}, "another `port`"),
+        ({"port": 80, "targetPort": 9080, "proxy": False}, "another `port`"),
+    ],
+)
+def test_change_that_would_fail_requests_is_rejected_while_pods_serve(
+    deployment: Deployment, entry: object, remedy: str
+) -> None:
+    before = install(deployment, leaderPorts=[SITE])
+    assert remedy in rejection(deployment, running(before), leaderPorts=[entry])
+    upgrade(deployment, running(before), leaderPorts=[entry], replicaCount=0)
+    upgrade(deployment, running(before, ready=0), leaderPorts=[entry])
+
+
+def test_unproxied_port_can_change_its_number_or_its_name_by_using_the_other(deployment: Deployment) -> None:
+    entry = SITE | {"proxy": False}
+    objects = running(install(deployment, leaderPorts=[entry]))
+    moved, renamed = ([WEB | {"ports": [PORTS[0] | each]}] for each in ({"containerPort": 8090}, {"name": "site"}))
+    upgrade(deployment, objects, leaderPorts=[entry], extraContainers=moved)
+    message = rejection(deployment, objects, leaderPorts=[entry | {"targetPort": "site"}], extraContainers=renamed)
+    assert "number 8080" in message
+    upgrade(deployment, objects, leaderPorts=[entry | {"targetPort": 8080}], extraContainers=renamed)
+
+
+def test_proxy_is_added_to_a_port_with_clients_in_the_two_steps_that_the_message_gives(deployment: Deployment) -> None:
+    before = install(deployment, **UNPROXIED)
+    [item] = re.findall(r"\{name: .*?\}", rejection(deployment, running(before), leaderPorts=[SITE]))
+    prepared = upgrade(deployment, running(before), proxy={"ports": [yaml.safe_load(item)]}, **UNPROXIED)
+    assert item in rejection(deployment, running(prepared, pods_of=before), leaderPorts=[SITE])
+    assert targets(upgrade(deployment, running(prepared), leaderPorts=[SITE]))[80] == ("site", "raftq-tcp-8080")
+
+
+def test_only_an_application_that_already_runs_keeps_raftqs_user(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    def keeps_user(before: Objects, **values: Any) -> bool:
+        after = upgrade(deployment, running(before), chart=chart_with_notes, leaderPorts=[SITE], **values)
+        is_kept = "runAsUser" in after.pod()["spec"]["securityContext"]
+        assert ("65532" in after.notes()) == is_kept
+        return is_kept
+
+    assert keeps_user(install(deployment))
+    assert not keeps_user(install(deployment), podSecurityContext={"runAsUser": None})
+    assert not keeps_user(install(deployment, extraContainers=[]))
+
+
+def test_removal_is_rejected_if_the_application_would_change_its_user(deployment: Deployment) -> None:
+    objects = running(install(deployment, leaderPorts=[SITE]))
+    assert "runAsUser" in rejection(deployment, objects)
+    upgrade(deployment, objects, extraContainers=[WEB | {"securityContext": {"runAsUser": 1000}}])
+    upgrade(deployment, objects, extraContainers=[])
+
+
+def test_policy_that_was_added_later_is_not_defeated_silently(deployment: Deployment) -> None:
+    def policy(name: str, **labels: str) -> Object:
+        spec = {"podSelector": {"matchLabels": labels}, "policyTypes": ["Ingress"]}
+        return {"kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec}
+
+    objects = [*running(install(deployment, leaderPorts=[SITE])), policy("database", app="database")]
+    upgrade(deployment, objects, leaderPorts=[SITE])
+    objects.append(policy("deny-all"))
+    message = rejection(deployment, objects, leaderPorts=[SITE])
+    assert all(each in message for each in ("deny-all", "17080", "networkPolicy.allowExternal=false"))
+    upgrade(deployment, objects, leaderPorts=[SITE], networkPolicy={"allowExternal": False})
