@@ -1,7 +1,7 @@
 """Decides how traffic reaches the pods: the leader's Services, the agents' DNS names and the NetworkPolicy.
 
-The clients' Services and the user's NetworkPolicies are never changed. Policies add up, so one more is enough. The chart
-follows the same rules for its value `leaderPorts`, and a test compares the two.
+The clients' Services and the user's NetworkPolicies are never changed. Policies add up, so one more is enough.
+The chart follows the same rules for its value `leaderPorts`, and a test compares the two.
 """
 
 from collections.abc import Collection, Iterator, Sequence

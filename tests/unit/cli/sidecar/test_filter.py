@@ -182,7 +182,9 @@ def test_chosen_ports_may_be_those_of_a_service_or_of_the_pod():
 
 def test_leader_service_reaches_old_and_new_pods_while_the_proxy_is_added():
     without, proxied = filtered(store(), proxy=False), filtered(store())
-    assert without.one("Service", "store-leader") == proxied.one("Service", "store-leader")
+    before, after = (each.one("Service", "store-leader")["spec"] for each in (without, proxied))
+    assert after == before | {"publishNotReadyAddresses": True}
+    assert "publishNotReadyAddresses" not in before
     assert (paths(without), paths(proxied)) == ({(7000, "TCP"): (7000, 7000)}, {(7000, "TCP"): (17000, 7000)})
 
 
