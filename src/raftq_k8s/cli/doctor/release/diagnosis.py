@@ -19,7 +19,7 @@ from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_re
 from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAITS, Issue, PodFinding, with_commands
 from raftq_k8s.cli.doctor.release.lost_agent import describe_lost_agent
-from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_missing_rules
+from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_defeated_policies, find_missing_rules
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
 from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
@@ -130,6 +130,13 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
             )
             yield Finding.warning("network", found, f"ask an administrator to compare the policies with {GUIDE}")
         return
+    if defeated := find_defeated_policies(release.network, release.name):
+        found = (
+            f"the chart's NetworkPolicy {release.name} admits every client, which defeats your policies for the same "
+            f"pods: {', '.join(defeated)}"
+        )
+        advice = f"allow your clients in those policies, then set networkPolicy.allowExternal=false (see {GUIDE})"
+        yield Finding.warning("network", found, advice)
     for missing in find_missing_rules(release.network):
         advice = f"allow these connections in a NetworkPolicy (see {_SIDECAR_GUIDE if release.is_sidecar else GUIDE})"
         if missing.direction == "egress" and _has_top_level_values(release):

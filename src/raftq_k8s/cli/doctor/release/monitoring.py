@@ -24,21 +24,14 @@ class MonitoringKind(NamedTuple):
     resource: Resource[ObjectMeta]
     prefix: str
     """Beginning of the names of the two selectors in the `spec` of a Prometheus."""
-    helm_value: str
     purpose: str
 
 
 POD_MONITOR: Final = MonitoringKind(
-    Resource(_API, "PodMonitor", "podmonitors", ObjectMeta),
-    "podMonitor",
-    "monitoring.podMonitor.labels",
-    "scrapes the agents",
+    Resource(_API, "PodMonitor", "podmonitors", ObjectMeta), "podMonitor", "scrapes the agents"
 )
 RULE: Final = MonitoringKind(
-    Resource(_API, "PrometheusRule", "prometheusrules", ObjectMeta),
-    "rule",
-    "monitoring.prometheusRule.labels",
-    "evaluates the alerts",
+    Resource(_API, "PrometheusRule", "prometheusrules", ObjectMeta), "rule", "evaluates the alerts"
 )
 
 
@@ -77,7 +70,7 @@ def _needs(
         yield f"set its {kind.prefix}Selector"
     elif unmet := _unmet(selector, metadata.labels):
         is_sidecar = SIDECAR_LABEL in metadata.labels
-        yield f"{unmet} in the {kind.resource.kind if is_sidecar else f'Helm value {kind.helm_value}'}"
+        yield f"{unmet} in the {kind.resource.kind if is_sidecar else 'Helm value monitoring.labels'}"
     if (selector := spec.get(f"{kind.prefix}NamespaceSelector")) is None:
         if server["metadata"]["namespace"] != metadata.namespace:
             yield f"set its {kind.prefix}NamespaceSelector to include the namespace {metadata.namespace}"

@@ -60,6 +60,19 @@ def find_missing_rules(network: Network) -> Iterator[MissingRules]:
             yield MissingRules(direction, sorted(policies), list(dict.fromkeys(connections)))
 
 
+def find_defeated_policies(network: Network, name: str) -> list[str]:
+    """Return the policies that cannot restrict the pods' ingress, because the chart's policy `name` admits everyone."""
+    own = [each for each in network.policies if each["metadata"]["name"] == name and _is_from_chart(each)]
+    if not any(not rule.get("from") for each in own for rule in each["spec"].get("ingress") or ()):
+        return []
+    restrictions = (Restriction(network.policies, _as_peer(pod), "ingress") for pod in network.pods)
+    return sorted({policy for each in restrictions for policy in each.names} - {name})
+
+
+def _is_from_chart(policy: Policy) -> bool:
+    return (policy["metadata"].get("labels") or {}).get("app.kubernetes.io/name") == "raftq"
+
+
 def _blocked_members(
     restriction: Restriction, direction: Direction, pod: Mapping[str, Any], others: Iterable[Mapping[str, Any]]
 ) -> Iterator[str]:

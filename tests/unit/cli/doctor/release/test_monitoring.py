@@ -34,7 +34,7 @@ def test_one_selecting_prometheus_is_enough(server):
     ("server", "named"),
     [
         (prometheus(), "release=stack"),
-        (prometheus(), "monitoring.podMonitor.labels"),
+        (prometheus(), "monitoring.labels"),
         (prometheus(None), "podMonitorSelector"),
         (prometheus({}, None), "podMonitorNamespaceSelector"),
         (prometheus({}, {"matchLabels": {"monitored": "yes"}}), "monitored=yes"),

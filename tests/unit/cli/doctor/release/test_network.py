@@ -163,3 +163,16 @@ def test_missing_rule_is_a_warning_while_the_agents_are_ready():
 
 def test_unreadable_policies_are_a_possible_cause_only_while_an_agent_waits():
     assert (diagnosed(None)[0].check, diagnosed(None, [ready_pod(0)])) == ("network", ())
+
+
+@pytest.mark.parametrize(
+    ("rule", "labels", "is_reported"),
+    [({}, None, True), ({"from": OWN_PODS}, None, False), ({}, {"app": "database"}, False)],
+    ids=["open", "members only", "other pods"],
+)
+def test_policy_that_the_charts_open_policy_defeats_is_reported(rule, labels, is_reported):
+    own = policy(rule, name="raftq", kind="Ingress", labels=LABELS)
+    own["metadata"]["labels"] = LABELS
+    pods = [ready_pod(number) for number in range(3)]
+    findings = diagnosed(Network([own, policy(kind="Ingress", labels=labels)], pods, API_SERVER), pods)
+    assert ["deny" in each.found and each.state is Severity.WARNING for each in findings] == [True] * is_reported
