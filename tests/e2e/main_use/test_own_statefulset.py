@@ -28,6 +28,7 @@ from tests.support.deploy.own_statefulset import (
     COMPONENT_GUIDE,
     FILTER_GUIDE,
     STORE,
+    example_file,
     from_guide,
     proxy_patch,
     store_chart,
@@ -102,7 +103,7 @@ class GuideReader:
         return text
 
     def save(self, name: str, text: str = "") -> None:
-        (self.folder / name).write_text(self._filled_in(text or from_guide(f"# {name}")))
+        (self.folder / name).write_text(self._filled_in(text or example_file(name)))
 
     def edit(self, name: str, old: str, new: str) -> None:
         text = (self.folder / name).read_text()
@@ -201,13 +202,12 @@ def apply_store(user: GuideReader) -> None:
 
 
 def add_agent(user: GuideReader) -> None:
-    assert user.follow("--ignore-not-found") == ""
     user.follow("cp -R")
     for name in ("kustomization.yaml", "ingress.yaml", "egress.yaml", "leader.yaml"):
         user.save(name)
     user.edit("kustomization.yaml", "[store.yaml]", "[store.yaml, ingress.yaml, egress.yaml]")
     user.follow("apply --kustomize")
-    user.follow("apply --filename leader.yaml")
+    user.shell("kubectl --namespace shop apply --filename leader.yaml")
 
 
 def add_proxy(user: GuideReader) -> None:
@@ -216,7 +216,7 @@ def add_proxy(user: GuideReader) -> None:
         user.edit(name, "{port: 7480}", "{port: 7480}, {port: 7000}")
     user.follow("apply --kustomize")
     user.edit("leader.yaml", "targetPort: 7000", "targetPort: 17000")
-    user.follow("apply --filename leader.yaml")
+    user.shell("kubectl --namespace shop apply --filename leader.yaml")
 
 
 def assert_only_the_client_is_admitted(user: GuideReader, *ports: str) -> None:
@@ -334,7 +334,8 @@ def test_component_adds_the_label_and_is_removed_without_a_trace(user: GuideRead
     assert_only_the_client_is_admitted(user, "7000", "17000")
     asyncio.run(assert_monitoring_works(user, faults))
 
-    user.follow("rm -r")
+    user.shell("kubectl --namespace shop delete --filename leader.yaml; kubectl apply --filename store.yaml")
+    user.follow("rm -r", FILTER_GUIDE)
     assert user.describe_workload() == original
     assert [user.get("pod", name)["metadata"]["labels"].get("role") for name in PODS] == [None] * len(PODS)
 
@@ -396,7 +397,7 @@ def test_installation_of_the_component_switches_to_the_filter(user: GuideReader)
     user.edit("egress.yaml", "{port: 7480}", "{port: 7480}, {port: 7000}")
     user.shell("kubectl --namespace shop apply --filename ingress.yaml,egress.yaml")
 
-    user.follow("store.yaml leader.yaml", FILTER_GUIDE)
+    user.follow("store.yaml leader.yaml")
     user.kubectl("rollout", "status", "statefulset", "store")
     user.follow("store.yaml | kubectl", FILTER_GUIDE)
     user.kubectl("delete", "secret", "store-auth")

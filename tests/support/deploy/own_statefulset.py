@@ -5,6 +5,7 @@ from pathlib import Path
 from textwrap import indent
 
 from tests.support.documented_commands import Block, blocks
+from tests.support.paths import REPOSITORY
 
 STORE = """\
 apiVersion: v1
@@ -62,9 +63,14 @@ def from_guide(words: str, page: str = COMPONENT_GUIDE) -> str:
     return found
 
 
+def example_file(name: str) -> str:
+    """Return a file of the Kustomize component's example installation."""
+    return (REPOSITORY / "deploy/sidecar/example" / name).read_text()
+
+
 def proxy_patch() -> str:
-    """Return the lines that add the proxy when they are appended to the guide's kustomization.yaml."""
-    return indent(from_guide("name: proxy"), "  ")
+    """Return the lines that add the proxy when they are appended to the example's kustomization.yaml."""
+    return indent(example_file("proxy.yaml"), "  ")
 
 
 def store_chart(folder: Path, manifests: str) -> Path:

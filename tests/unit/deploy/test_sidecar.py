@@ -1,4 +1,4 @@
-"""The Kustomize component deploy/sidecar, rendered with the files of its guide, and compared with `raftq sidecar`."""
+"""The Kustomize component deploy/sidecar, rendered with its example files, and compared with `raftq sidecar`."""
 
 import json
 import shutil
@@ -10,7 +10,7 @@ import pytest
 from deploy.monitoring.without_operator import scrape_config
 from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
 from tests.support import processes
-from tests.support.deploy.own_statefulset import STORE, from_guide, proxy_patch, store_chart
+from tests.support.deploy.own_statefulset import STORE, example_file, proxy_patch, store_chart
 from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import Objects, Refused, parse
 from tests.support.paths import REPOSITORY
@@ -18,7 +18,7 @@ from tests.support.prerequisites import HELM_3, KUBECTL, PROMETHEUS
 
 pytestmark = [KUBECTL.mark, pytest.mark.xdist_group("sidecar")]
 
-KUSTOMIZATION = from_guide("# kustomization.yaml")
+KUSTOMIZATION = example_file("kustomization.yaml")
 ONLY_COMPONENTS = "{resources: [store.yaml], components: [raftq-sidecar, raftq-sidecar/pod-monitor]}"
 WITH_OWN_HOOK = STORE.replace(
     "readinessProbe:", "lifecycle: {preStop: {exec: {command: [save]}}}\n          readinessProbe:"
@@ -201,7 +201,7 @@ def test_filter_replaces_the_sidecar_of_the_component(store: Objects) -> None:
 def test_post_renderer_adds_the_agent_to_a_chart(tmp_path: Path, store: Objects) -> None:
     shutil.copytree(REPOSITORY / "deploy/sidecar", tmp_path / "raftq-sidecar")
     store_chart(tmp_path, STORE.replace("store", "{{ .Release.Name }}"))
-    files = {"kustomization.yaml": KUSTOMIZATION, "render": from_guide("# render")}
+    files = {"kustomization.yaml": KUSTOMIZATION, "render": example_file("render")}
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "render").chmod(0o755)
