@@ -42,9 +42,9 @@ def command_blocks() -> list[Block]:
     return [block for block in blocks() if block.language in ("sh", "console")]
 
 
-def values_of_routing_guide() -> dict[str, Any]:
-    """Return the Helm values with which `docs/route-to-leader.md` begins."""
-    [text] = [block.text for block in blocks() if block.text.startswith("# web-values.yaml")]
+def documented_file(name: str) -> dict[str, Any]:
+    """Return the content of the only YAML block whose first line is a comment with this name."""
+    [text] = [block.text for block in blocks() if block.text.startswith(f"# {name}\n")]
     return dict(yaml.safe_load(text))
 
 
@@ -94,7 +94,6 @@ TESTED_ELSEWHERE = {
     ("CONTRIBUTING.md", "mkdir -p build/a-0"): "integration/test_contributing_feature.py",
     ("docs/quick-start.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/main_use/test_first_steps.py",
-    ("docs/proxy.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("deploy/sidecar/README.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/main_use/test_first_steps.py",

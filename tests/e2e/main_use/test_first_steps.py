@@ -26,7 +26,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.operator_kinds import SPECS, operator_kinds
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release, delete_namespace
 from tests.support.committed_copy import committed_copy
-from tests.support.documented_commands import command_blocks, values_of_routing_guide
+from tests.support.documented_commands import command_blocks, documented_file
 from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
 
@@ -156,7 +156,7 @@ def follow(commands: list[str], terminal: Terminal) -> dict[str, str]:
         outputs[command] = terminal.run(command)
         if before:
             release.wait_elected(before)
-        if before or command.startswith(("make deploy", "helm install", "helm upgrade --install")):
+        if before or command.startswith(("make deploy", "helm install")):
             release.wait_settled()
     return outputs
 
@@ -177,11 +177,17 @@ def roles(output: str) -> list[str]:
 
 
 SERVE_POD_NAME = "cd /tmp; cp /etc/hostname index.html; trap exit TERM; python -m http.server 8080 & wait"
+READ_OTHER_SERVICES = """
+from urllib.request import urlopen
+for host in ("raftq-leader-direct:8080", "web"):
+    print(urlopen(f"http://{host}", timeout=3).read().decode())
+"""
 ONE_LEADER = ["follower", "follower", "leader"]
 
 
 def test_commands_of_the_readme_work(terminal: Terminal) -> None:
-    outputs = follow(commands_of("README.md", without="^make image|^helm install"), terminal)
+    """The test of the routing guide runs the same `helm upgrade`, with an image that needs no download."""
+    outputs = follow(commands_of("README.md", without="^make image|^helm"), terminal)
     assert {"make deploy", "make demo ARGS=--ui"} <= outputs.keys()
     assert roles(outputs["make deploy"]) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
@@ -195,7 +201,6 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
         outputs = follow(steps, terminal)
         labels = {terminal.release.get(kind, "raftq")["metadata"]["labels"].get("release") for kind in SPECS}
         terminal.press_ctrl_c()
-        follow(commands_of("docs/proxy.md"), terminal)  # continues the quick start
         follow([uninstall, delete], terminal)
     assert labels == {"kube-prometheus-stack"}
     assert "[y/N]" not in outputs["make deploy"]
@@ -211,30 +216,23 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
     release = terminal.release
-    follow(commands_of("README.md", without="^make de|^kubectl"), terminal)
+    follow(commands_of("README.md", without="^make de|^kubectl|^helm upgrade"), terminal)
     image = release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]["containers"][0]["image"]
-    kubectl("delete", "namespace", release.namespace)  # the guide starts without an installation
-    values = values_of_routing_guide()
-    values["image"] = dict(zip(values["image"], image.split(":"), strict=True))
+    values = documented_file("web-values.yaml")
     values["extraContainers"][0] |= {"image": image, "command": ["sh", "-c", SERVE_POD_NAME]}
     (terminal.clone / "web-values.yaml").write_text(yaml.safe_dump(values))
-    # Step 3 needs the example server.
-    install, show_endpoints, *commands = commands_of("docs/route-to-leader.md", without="LEADER")
+    release.kubectl("apply", "--filename=-", feed=yaml.safe_dump(documented_file("web-service.yaml")))
+    commands = commands_of("docs/route-to-leader.md")
     clean_up = next(index for index, command in enumerate(commands) if "delete pod client" in command)
 
-    outputs = follow([install, *commands[:clean_up]], terminal)
-    assert re.findall(r"(\d+):\d+/TCP", output_of(outputs, "get service")) == ["80"]
-
-    before = release.wait_settled()
-    release.kubectl("exec", before.name, "--", "raftq", "transfer")
-    release.wait_elected(before)
+    outputs = follow(commands[:clean_up], terminal)
+    assert re.findall(r"(\d+):\d+/TCP", output_of(outputs, "get service")) == ["8080"]
 
     def routes_to_leader() -> bool:
-        leader = release.wait_settled().name
-        endpoints = re.findall(r"raftq-\d\b", terminal.run(show_endpoints))
-        return release.kubectl("logs", "client").split()[-1:] == endpoints == [leader]
+        answers = release.kubectl("exec", "client", "--", "python3", "-c", READ_OTHER_SERVICES).split()
+        return {release.kubectl("logs", "client").split()[-1], *answers} == {release.wait_settled().name}
 
-    eventually(routes_to_leader, "the client and the guide's command to show the leader", every_s=0.5)
+    eventually(routes_to_leader, "all Services of the guide to reach the leader", every_s=0.5)
     follow(commands[clean_up:], terminal)
 
 

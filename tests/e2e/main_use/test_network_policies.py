@@ -17,7 +17,7 @@ from tests.support.cluster.web_example import PORT, WebExample
 from tests.support.documented_commands import blocks
 from tests.support.waiting import eventually
 
-PROXY_PORT = 8081
+PROXY_PORT = 17080
 PROXY = ("--set-json", "proxy.ports=" + json.dumps([{"name": "web-proxy", "port": PROXY_PORT, "targetPort": PORT}]))
 CLIENT, STRANGER = "web-client", "stranger"
 POLICIES = f"""

@@ -27,7 +27,7 @@ _PROOFS = 20
 
 
 class WebExample:
-    """A release that is installed as the guide "Route traffic to the leader" describes."""
+    """A release with the quick start's web server, behind the example's own Service."""
 
     def __init__(self, release: Release, image: Image, *values: str, chart: Path = CHART) -> None:
         self.release = release

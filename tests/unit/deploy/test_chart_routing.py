@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.controllers.routing.bridge_rules import slice_names
 from tests.support.deploy.rendered_chart import Deployment, Objects, Refused
-from tests.support.documented_commands import values_of_routing_guide
+from tests.support.documented_commands import documented_file
 
 NO_ROUTE = {"directRoute": {"enabled": False}}
 ON, OFF = {"bridge": {"enabled": True}}, {"bridge": {"enabled": False}}
@@ -109,10 +109,30 @@ def ports_of(chart: Objects, service: str) -> dict[int, int | str]:
     return {each["port"]: each["targetPort"] for each in chart.one("Service", service)["spec"]["ports"]}
 
 
-def test_values_of_the_routing_guide_give_a_direct_route_that_leads_only_to_the_proxy(
+def older_values() -> dict[str, Any]:
+    """Return the manual's values for a route without leaderPorts, together with a container."""
+    [container] = documented_file("web-values.yaml")["extraContainers"]
+    container["ports"] = [{"containerPort": 8080}]
+    return documented_file("older-values.yaml") | {"extraContainers": [container]}
+
+
+@pytest.mark.parametrize(
+    ("name", "port"),
+    [("values.yaml, for Redis", 6379), ("values.yaml, for Mosquitto", 1883), ("web-values.yaml", 8080)],
+)
+def test_first_values_of_the_manual_route_one_port_without_a_warning(
+    deployment: Deployment, chart_with_notes: Path, name: str, port: int
+) -> None:
+    chart = deployment.template(chart=chart_with_notes, **documented_file(name))
+    assert ports_of(chart, "raftq-leader") == {7480: "http", port: f"raftq-tcp-{port}"}
+    assert ports_of(chart, "raftq-leader-direct") == {port: 17000 + port % 1000}
+    assert "WARNING" not in chart.notes()
+
+
+def test_older_values_of_the_manual_give_a_direct_route_that_leads_only_to_the_proxy(
     deployment: Deployment, chart_with_notes: Path
 ) -> None:
-    chart = deployment.template(chart=chart_with_notes, **values_of_routing_guide())
+    chart = deployment.template(chart=chart_with_notes, **older_values())
     assert ports_of(chart, "raftq-leader-direct") == {80: 8081}
     assert values_of(chart, "RAFTQ_DIRECT_ROUTE_PORTS") == ["http=7480,web=8081/TCP"]
     assert ports_of(chart, "raftq-leader") == {7480: "http", 80: "web-proxy"}, "helm test and the CLI need the API"
@@ -122,7 +142,7 @@ def test_values_of_the_routing_guide_give_a_direct_route_that_leads_only_to_the_
 
 @pytest.mark.parametrize("value", [True, None], ids=["default", "absent, as with --reuse-values"])
 def test_direct_route_has_the_api_by_default_and_the_same_pods(deployment: Deployment, value: bool | None) -> None:
-    values = values_of_routing_guide()
+    values = older_values()
     without_api = deployment.template(**values)
     values["service"]["directHttpApi"] = value
     chart = deployment.template(**values)
