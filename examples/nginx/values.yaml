@@ -1,10 +1,7 @@
-# Helm values that run nginx in every pod of the agents, behind the proxy. examples/README.md has all the steps.
-proxy:
-  ports:
-    # In every pod, the proxy forwards port 8081 to port 8080 of the leader's pod.
-    - name: nginx-proxy
-      port: 8081
-      targetPort: 8080
+# Helm values that run nginx in every pod of the agents. Clients reach the leader's nginx at http://raftq-leader.
+# examples/README.md has all the steps.
+leaderPorts:
+  - {port: 80, targetPort: 8080}
 
 extraContainers:
   - name: nginx
@@ -13,7 +10,7 @@ extraContainers:
     ports:
       - name: nginx
         containerPort: 8080
-    # Probe the application's own port. Through the proxy, every pod would report the health of the leader.
+    # If this probe fails in the leader's pod, the leader hands over to a pod that is Ready.
     readinessProbe:
       httpGet:
         path: /
@@ -21,10 +18,8 @@ extraContainers:
       periodSeconds: 1
       failureThreshold: 2
     resources:
-      requests:
-        cpu: 20m
-        memory: 16Mi
+      requests: {cpu: 20m, memory: 16Mi}
+    # With the numeric USER in the Dockerfile, these settings fit the `restricted` Pod Security Standard.
     securityContext:
       allowPrivilegeEscalation: false
-      capabilities:
-        drop: [ALL]
+      capabilities: {drop: [ALL]}

@@ -1,7 +1,7 @@
-# Debian's Redis. It needs neither Python nor raftq, so any Debian image works as the base.
+# Debian's Redis, for clusters that cannot pull the image `redis`, such as the test cluster. Like that image, it starts
+# as root. Any Debian image works as the base.
 ARG PYTHON_IMAGE=python:3.13-slim
 FROM ${PYTHON_IMAGE}
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends redis-server \
     && rm -rf /var/lib/apt/lists/*
-USER 65532:65532

@@ -1,30 +1,23 @@
-# Helm values that run Redis in every pod of the agents, behind the proxy. examples/README.md has all the steps.
-proxy:
-  ports:
-    # In every pod, the proxy forwards port 6380 to port 6379 of the leader's pod.
-    - name: redis-proxy
-      port: 6380
-      targetPort: 6379
+# Helm values that run Redis in every pod of the agents. Clients reach the leader's Redis at raftq-leader:6379.
+# examples/README.md has all the steps.
+leaderPorts: [6379]
 
 extraContainers:
   - name: redis
-    image: localhost/redis:1
-    # This server stores nothing on disk, and has no password. Add `--requirepass` outside of a test cluster.
-    command: [redis-server, --save, "", --protected-mode, "no"]
-    ports:
-      - name: redis
-        containerPort: 6379
-    # Probe the application's own port. Through the proxy, every pod would report the health of the leader.
+    image: docker.io/library/redis:8
+    # This server stores nothing on disk, and has no password.
+    args: [redis-server, --save, "", --protected-mode, "no"]
+    # If this probe fails in the leader's pod, the leader hands over to a pod that is Ready.
     readinessProbe:
       exec:
         command: [redis-cli, -e, ping]
       periodSeconds: 1
       failureThreshold: 2
     resources:
-      requests:
-        cpu: 20m
-        memory: 16Mi
+      requests: {cpu: 20m, memory: 32Mi}
+    # The image starts as root. These settings fit the `restricted` Pod Security Standard, and 999 is its user `redis`.
     securityContext:
+      runAsUser: 999
+      runAsGroup: 999
       allowPrivilegeEscalation: false
-      capabilities:
-        drop: [ALL]
+      capabilities: {drop: [ALL]}
