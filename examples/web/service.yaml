@@ -1,4 +1,5 @@
-# Routes to the web server in the leader's pod. Create it in the namespace of the Helm release.
+# A Service of your own that routes to the web server in the leader's pod, without the proxy. It is an alternative to
+# route.yaml. Create it in the namespace of the Helm release.
 apiVersion: v1
 kind: Service
 metadata:
