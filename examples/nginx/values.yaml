@@ -1,7 +1,8 @@
 # Helm values that run nginx in every pod of the agents. Clients reach the leader's nginx at http://raftq-leader.
 # examples/README.md has all the steps.
 leaderPorts:
-  - {port: 80, targetPort: 8080}
+  - 8080
+  - {port: 80, targetPort: 8080} # a second Service port for the same port of nginx
 
 extraContainers:
   - name: nginx

@@ -1,5 +1,5 @@
 # A Service of your own that routes to the web server in the leader's pod, without the proxy. It is an alternative to
-# route.yaml. Create it in the namespace of the Helm release.
+# the Helm value leaderPorts. Create it in the namespace of the Helm release.
 apiVersion: v1
 kind: Service
 metadata:
