@@ -1,6 +1,6 @@
 """Measures new and open connections to the nginx of `examples/nginx` while the leader changes.
 
-Each round observes three Services at once: the example's, which leads to the proxy, the direct route to the proxy, and
+Each round observes three Services at once: NAME-leader, which leads to the proxy, the direct route to the proxy, and
 one that selects the label but leads straight to nginx. The times of elections come from the agents' history, because
 the test cluster's nodes share this machine's clock.
 """
@@ -23,15 +23,13 @@ from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, Image, Place
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.proxied_examples import NGINX, install_example
-from tests.support.cluster.raftq_release import DIRECT, NAME, Leader, Release, namespace
+from tests.support.cluster.proxied_examples import NGINX, NGINX_SERVICE_PORT, install_example
+from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, Leader, Release, namespace
 from tests.support.cluster.route_history import Pod
 from tests.support.waiting import Unanswered, eventually
 
 _NGINX_PORT = 8080
 _PLAIN = "nginx-plain"
-_SERVICE_PORT = 80
-_DIRECT_PORT = {"name": "nginx", "port": _SERVICE_PORT, "targetPort": "nginx-proxy"}
 _CALM_S = 1.1
 """Time for kube-proxy to apply earlier changes, with its default `minSyncPeriod` of one second."""
 _MOVE_S = 10.0
@@ -61,8 +59,8 @@ class Site:
         before = self._calm_leader()
         pod = release.pods[before.name]
         with (
-            ServiceClients(release.services[NGINX.name]) as proxied,
-            ServiceClients(release.services[DIRECT]._replace(port=_SERVICE_PORT)) as direct,
+            ServiceClients(release.services[BY_LABEL]._replace(port=NGINX_SERVICE_PORT)) as proxied,
+            ServiceClients(release.services[DIRECT]._replace(port=NGINX_SERVICE_PORT)) as direct,
             ServiceClients(release.services[_PLAIN]) as plain,
         ):
             eventually(
@@ -102,7 +100,7 @@ class Site:
             if pod is None or pod.role != "leader" or pod.term == str(before.term):
                 return False
             # The former leader's proxy reaches the new leader too, so the answers do not show that the route has moved.
-            endpoints = {each.pod for each in self._release.watch.endpoints(NGINX.name)}
+            endpoints = {each.pod for each in self._release.watch.endpoints(BY_LABEL)}
             return endpoints == {pod.name} and all(each.all_reach(pod.name) for each in proxied)
 
         start = unmoved_at = time.monotonic()
@@ -149,11 +147,11 @@ def installed(access: Access, image: Image, faults: Faults) -> Iterator[Site]:
     """Install the example and the Service without the proxy in a namespace of their own."""
     nginx = images.derived(NGINX)
     selector = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": NAME, "role": "leader"}
-    spec = {"selector": selector, "ports": [{"port": _SERVICE_PORT, "targetPort": _NGINX_PORT}]}
+    spec = {"selector": selector, "ports": [{"port": NGINX_SERVICE_PORT, "targetPort": _NGINX_PORT}]}
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": _PLAIN}, "spec": spec}
     with namespace("proxied") as name, Release(access, name) as release:
         release.kubectl("create", "--filename", "-", feed=json.dumps(service))
-        install_example(NGINX, release, image, nginx, "--set-json", f"service.extraPorts={json.dumps([_DIRECT_PORT])}")
+        install_example(NGINX, release, image, nginx)
         yield Site(release, faults)
         release.assert_never_two_leaders()
 

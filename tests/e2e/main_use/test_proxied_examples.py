@@ -1,28 +1,39 @@
-"""Debian's nginx and Redis run unchanged behind the label, and the proxy moves their connections to a new leader.
+"""Mosquitto, Redis and nginx run unchanged behind the label, and the proxy moves their connections to a new leader.
 
 Like all tests' namespaces, these enforce the restricted Pod Security Standard.
 """
 
-import socket
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import BinaryIO
 
 import pytest
 
 from tests.support import timeouts
 from tests.support.cluster import images
-from tests.support.cluster.cluster_access import Access, Image, Place
-from tests.support.cluster.proxied_examples import NGINX, REDIS, install_example
-from tests.support.cluster.raftq_release import MEMBERS, Release, namespace
+from tests.support.cluster.cluster_access import CHART, Access, Image, helm
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.proxied_examples import (
+    MOSQUITTO,
+    NGINX,
+    NGINX_SERVICE_PORT,
+    REDIS,
+    BrokerClients,
+    example_values,
+    install_example,
+)
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, Release, namespace
 from tests.support.cluster.tls_release import CERTIFICATE_SECRET, HardenedRelease, TlsAccess, issue_certificate
+from tests.support.paths import REPOSITORY
+from tests.support.releases.released_main import source_of
 from tests.support.waiting import Unanswered, eventually
 
 pytestmark = pytest.mark.long
 
 SECURED = ("--set", f"auth.reads=true,tls.enabled=true,tls.only=true,tls.secretName={CERTIFICATE_SECRET}")
+WITHOUT_LEADER_PORTS = "fac4dfe9"
+"""The last release whose examples had `proxy.ports` and a Service of their own."""
 
 
 @pytest.fixture
@@ -61,52 +72,72 @@ def answering_pod(connection: HTTPConnection) -> str:
 @pytest.mark.needs_image.with_args(images.derived, NGINX)
 @pytest.mark.parametrize(("example", "values"), [(NGINX, ()), (NGINX, SECURED)], ids=["default", "secured"])
 def test_keep_alive_client_of_nginx_follows_the_leader(release: Release) -> None:
-    service = release.services["nginx"]
-    with closing(HTTPConnection(service.address, service.port, timeout=timeouts.CONDITION_S)) as connection:
+    service = release.services[BY_LABEL]
+    with closing(HTTPConnection(service.address, NGINX_SERVICE_PORT, timeout=timeouts.CONDITION_S)) as connection:
         eventually(lambda: answering_pod(connection) == release.wait_settled().name, "an answer from the leader")
         successor = transfer(release)
         eventually(lambda: answering_pod(connection) == successor, "an answer from the new leader")
 
 
-def connect(service: Place) -> socket.socket:
-    try:
-        return socket.create_connection((service.address, service.port), timeouts.CONDITION_S)
-    except OSError as error:
-        raise Unanswered(repr(error)) from None
+@pytest.mark.parametrize(
+    ("example", "values"),
+    [
+        pytest.param(each, (), id=each.name, marks=pytest.mark.needs_image.with_args(images.derived, each))
+        for each in (MOSQUITTO, REDIS)
+    ],
+)
+def test_broker_clients_reach_the_new_leader_after_a_transfer_a_crash_a_deletion_and_a_rollout(
+    release: Release, faults: Faults, example: Path, extra_image: Image
+) -> None:
+    release.wait_settled()
+    clients = BrokerClients(release, example, extra_image)
+    clients.wait_on_leader()
 
+    transfer(release)
+    clients.wait_on_leader()
 
-@contextmanager
-def redis_command(service: Place, command: bytes) -> Iterator[BinaryIO]:
-    """Send a command on a new connection, and yield the stream of replies."""
-    with eventually(lambda: connect(service), "a connection") as connection, connection.makefile("rb") as replies:
-        connection.sendall(command + b"\r\n")
-        yield replies
+    leader = release.wait_settled()
+    crashed = release.pods[leader.name]
+    faults.killer(release.namespace, [crashed.name], example.name)()
+    release.wait_elected(after=leader)
+    clients.wait_on_leader()
+    release.wait_started_again(crashed)
 
+    leader = release.wait_settled()
+    release.kubectl("delete", "pod", leader.name)
+    release.wait_elected(after=leader)
+    clients.wait_on_leader()
 
-def expect(replies: BinaryIO, expected: bytes) -> None:
-    assert replies.read(len(expected)) == expected
-
-
-@contextmanager
-def working_subscription(service: Place) -> Iterator[BinaryIO]:
-    """Subscribe through the Service, and check that a message of another client arrives."""
-    with redis_command(service, b"SUBSCRIBE news") as subscriber:
-        expect(subscriber, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
-        with redis_command(service, b"PUBLISH news hello") as publisher:
-            expect(publisher, b":1\r\n")
-        expect(subscriber, b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n")
-        yield subscriber
+    release.wait_settled()
+    release.restart()
+    release.wait_settled()
+    clients.wait_on_leader()
 
 
 @pytest.mark.needs_image.with_args(images.derived, REDIS)
-@pytest.mark.parametrize(("example", "values"), [(REDIS, ())], ids=["default"])
-def test_redis_subscriber_is_disconnected_and_subscribes_again_on_the_new_leader(release: Release) -> None:
-    service = release.services["redis"]
-    release.wait_settled()
-    with working_subscription(service) as subscriber:
-        successor = transfer(release)
-        with suppress(ConnectionResetError):
-            assert subscriber.read() == b""
-    with working_subscription(service):
-        channels = release.kubectl("exec", successor, "--container", "redis", "--", "redis-cli", "pubsub", "channels")
-        assert channels.split() == ["news"]
+def test_service_of_the_released_redis_example_still_works_after_an_upgrade(
+    access: Access, image: Image, extra_image: Image
+) -> None:
+    released = source_of(WITHOUT_LEADER_PORTS)
+    example = released / REDIS.relative_to(REPOSITORY)
+    with namespace("redis") as name, Release(access, name) as release:
+        release.kubectl("apply", "--filename", str(example / "service.yaml"))
+        chart = released / CHART.relative_to(REPOSITORY)
+        release.install(images.released(WITHOUT_LEADER_PORTS), *example_values(example, extra_image), chart=chart)
+        clients = BrokerClients(release, REDIS, extra_image, host="redis")
+        clients.wait_on_leader()
+
+        values = (*image.settings, *example_values(REDIS, extra_image))
+        helm("upgrade", NAME, CHART, "--namespace", name, "--reset-then-reuse-values", *values)
+        release.wait_rolled_out()
+        transfer(release)
+        clients.wait_on_leader()
+
+        def ping(host: str) -> str:
+            return release.kubectl("exec", MEMBERS[0], "--container", "redis", "--", "redis-cli", "-h", host, "ping")
+
+        assert ping(BY_LABEL) == "PONG\n"
+        alias = (REDIS / "service.yaml").read_text().replace(".raftq.svc.", f".{name}.svc.")
+        release.kubectl("apply", "--filename", "-", feed=alias)
+        transfer(release)
+        clients.wait_on_leader()
