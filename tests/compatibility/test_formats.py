@@ -46,6 +46,11 @@ def test_failovers_of_format_3_are_read_with_the_cause_that_it_added():
     assert failover_log.decode((FOLDER / "failovers-3.txt").read_bytes()).failovers[-1].cause == "api-unreachable"
 
 
+def test_failovers_of_format_4_are_read_without_a_closed_port():
+    last = failover_log.decode((FOLDER / "failovers-4.txt").read_bytes()).failovers[-1]
+    assert (last.cause, last.closed_port) == ("pod-not-selected", None)
+
+
 def kubernetes_objects(number):
     lines = (FOLDER / f"kubernetes-{number}.txt").read_text().splitlines()
     return {name: json.loads(fields) for name, fields in (line.split(": ", 1) for line in lines)}

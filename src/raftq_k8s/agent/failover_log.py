@@ -8,8 +8,9 @@ The file is written a few seconds after a leader change, when the election no lo
 because after a power failure the other members still have the history. Its name does not begin with `raftq.`, because a
 member refuses to start if a file with that prefix is unreadable.
 
-Format 2 adds the optional field `cause` to each failover of format 1. Format 3 adds the cause `api-unreachable`, and
-format 4 the cause `pod-not-selected`. A reader of any format can read the others.
+Format 2 adds the optional field `cause` to each failover of format 1. Format 3 adds the cause `api-unreachable`,
+format 4 the cause `pod-not-selected`, and format 5 the optional field `closed_port`. A reader of any format can read
+the others.
 """
 
 import asyncio

@@ -17,17 +17,20 @@ def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> Ope
     """Return the settings of the controllers. `has_application` says whether the agent starts an application."""
     config, follow = resolved.config, resolved.config.follow_pod_readiness
     hold_s = math.inf if config.label_hold_s == "unlimited" else config.label_hold_s
+    follows_readiness = follow == "on" or (follow == "auto" and not has_application)
     return OperatorSettings(
         member=resolved.name,
         pod_uid=config.pod_uid or None,
         pods=_pod_set(resolved),
         data=Path(config.data),
         may_lead=config.nofailover == "off",
-        follows_readiness=follow == "on" or (follow == "auto" and not has_application),
+        follows_readiness=follows_readiness,
+        checks_listeners=follows_readiness and not has_application and config.closed_port_tolerance_ms != "unlimited",
         leaderless_ms=LEADERLESS_ELECTION_TIMEOUTS * resolved.timings.maximum_election,
         recovered=read_recovery_record(Path(config.data)),
         new_cluster_if_empty=config.new_cluster_if_empty == "on",
         http_port=config.http_port,
+        raft_port=config.raft_port,
         direct_route=resolved.direct_route,
         bridge=None if has_application else resolved.bridge,
         label_hold_s=0.0 if has_application else hold_s,

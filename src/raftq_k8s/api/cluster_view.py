@@ -174,7 +174,7 @@ class MemberView(msgspec.Struct, frozen=True):
     """Whether Kubernetes reports the member's pod as Ready. `None` outside of Kubernetes, or if it is unknown."""
     application_healthy: bool | None = None
     """Whether the member's application counts as healthy, as in `health.application_healthy` of `/v1/status`. `None`
-    without the setting `application_health_check`, or if it is unknown.
+    if it is unknown, as it normally is without the setting `application_health_check`.
     """
 
     @property

@@ -256,7 +256,8 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_application_healthy",
         "gauge",
-        "0 if the application counts as unhealthy, otherwise 1; absent without application_health_check",
+        "0 if the application counts as unhealthy, otherwise 1; without application_health_check, absent unless a "
+        "routed port has lost its listener",
     ),
     # Process
     MetricInfo("raftq_build_info", "info", "The raftq version that this agent runs", ("version",)),

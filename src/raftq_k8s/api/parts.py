@@ -65,9 +65,11 @@ class AgentParts(NamedTuple):
         is_unready_leader = status.role is RaftRole.LEADER and is_ready is False
         if is_unready_leader and self.handover is not None and not self.handover.follows_readiness:
             blocked = blocked or StayReason.DISABLED
+        is_healthy = None if self.health_watch is None else self.health_watch.is_healthy
+        has_crashed = self.handover is not None and self.handover.closed_port is not None
         return HealthReport(
             pod_ready=is_ready,
-            application_healthy=None if self.health_watch is None else self.health_watch.is_healthy,
+            application_healthy=False if has_crashed else is_healthy,
             leader_endpoints=None if readiness is None else readiness.ready_leaders(),
             handover_blocked=blocked,
             outage=None if readiness is None else readiness.outage(),

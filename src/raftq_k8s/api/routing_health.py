@@ -25,7 +25,8 @@ class HealthReport(msgspec.Struct, frozen=True):
     the agent cannot reach the Kubernetes API, and if the pod does not match its StatefulSet's selector.
     """
     application_healthy: bool | None = None
-    """Whether the application passes `application_health_check`. `None` without that setting.
+    """Whether the application passes `application_health_check`. `None` without that setting. The value is also
+    false while a routed port has lost its listener.
 
     An application that the agent starts is checked only while it serves as the leader, and it can also report itself
     as unhealthy.

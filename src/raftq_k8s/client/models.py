@@ -109,7 +109,7 @@ class HealthStatus(msgspec.Struct, frozen=True):
     pod_ready: bool | None = None
     """Whether Kubernetes reports the pod as Ready."""
     application_healthy: bool | None = None
-    """Whether the application passes `application_health_check`."""
+    """Whether the application passes `application_health_check`. Also false while a routed port is closed."""
     leader_endpoints: tuple[str, ...] | None = None
     """Names of the Ready pods with the leader label."""
     handover_blocked: str | None = None

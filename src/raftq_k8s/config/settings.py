@@ -148,6 +148,14 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "value auto means on, unless the agent starts and stops the application"
         ),
     ] = "auto"
+    closed_port_tolerance_ms: Annotated[
+        Annotated[int, Meta(ge=1, le=1 << 31)] | Literal["unlimited"],
+        _doc(
+            "number of milliseconds for which a routed TCP port of the leader's pod may be without its listener before "
+            "the leader hands over. Raise it if a reload of the application closes the port for longer. The value "
+            "unlimited turns the check off, and so does follow_pod_readiness=off. Use the same value on all members"
+        ),
+    ] = 50
     max_voters: Annotated[
         int,
         _doc(

@@ -33,11 +33,14 @@ class OperatorSettings:
     may_lead: bool
     follows_readiness: bool
     """Whether the choice of the leader takes the readiness of pods into account."""
+    checks_listeners: bool
+    """Whether a routed port that has lost its listener causes a handover."""
     leaderless_ms: Milliseconds
     """How long a member must have had no leader before it may join a recovered cluster."""
     recovered: RecoveryRecord | None
     new_cluster_if_empty: bool
     http_port: int
+    raft_port: int
     direct_route: OwnRoute | None
     bridge: OwnRoute | None
     """This pod's addresses for the bridge, or `None` if the bridge is off."""

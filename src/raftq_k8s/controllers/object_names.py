@@ -3,6 +3,10 @@
 In each function, `release` is the name of the agents' StatefulSet, such as `raftq` for the pod `raftq-0`.
 """
 
+from typing import Final
+
+PROXY_CONTAINER: Final = "raftq-proxy"
+
 
 def leader_service(release: str) -> str:
     return f"{release}-leader"

@@ -13,12 +13,13 @@ from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.controllers.pods import readiness, watch
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.controllers.routing import bridge, direct_route, hold, label, stale_routes
+from raftq_k8s.controllers.routing import bridge, direct_route, hold, label, routed_ports, stale_routes
 from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController
 from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.label import LabelController
 from raftq_k8s.controllers.routing.leader_routes import LeaderRoutes
+from raftq_k8s.controllers.routing.routed_ports import RoutedPorts
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.util.control_loop import all_completed
 
@@ -67,6 +68,12 @@ CORE_CONTROLLERS: Final = (
         watches="The Raft role, the Service, and a timer: 12 seconds on the leader, and 10 minutes on other members",
         writes="The EndpointSlices of the Service `NAME-leader-direct`",
         permissions="list, create, patch, delete endpointslices; get pods; list, watch services",
+    ),
+    ControllerInfo(
+        routed_ports.setup,
+        watches="This pod, the direct route's ports, and a timer that slows from 5 seconds to 5 minutes",
+        writes="Nothing. It finds the application's ports, whose listeners the handover checks.",
+        permissions="list services",
     ),
     ControllerInfo(
         bridge.setup,
@@ -119,6 +126,7 @@ class Operator:
         self.hold = manager.get(LabelHold)
         self.bridge = manager.find(BridgeController)
         self.direct_route = manager.find(DirectRouteController)
+        self.routed_ports = manager.find(RoutedPorts)
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
         """Return the names of the Ready pods with the leader label. Raise `KubeError` if they cannot be listed."""

@@ -5,11 +5,13 @@ These modules decide. They read no clock and do no I/O, and the model tests use 
 - `decision.py`: whether the leader hands over. Start here.
 - `transfer_target.py`: to which member.
 - `health_history.py`: what a member remembers about its own health.
+- `listeners.py`: whether a closed port shows that the application has crashed.
 
 These modules collect the inputs and carry the decision out:
 
 - `controller.py`: the loop that starts and repeats the transfers.
 - `successors.py`, `peer_health.py`: what the leader knows about the other voters, and what they tell it.
+- `listener_watch.py`: the loop that checks the application's ports.
 - `preference.py`: whether another member has been preferred for long enough.
 - `transfer.py`: one attempt at a transfer.
 """

@@ -1,9 +1,9 @@
 """Starts and repeats the transfers of the leadership for a shutdown, a preference or a leader that cannot serve.
 
 `decision.py` decides whether to transfer and to which member. This controller collects the inputs for that decision
-and carries it out. It runs when a pod, the health check or the leadership changes, and once a second on the leader.
-Only a leader with a cause to hand over sends requests: it then queries the other agents' health each time, except while
-it waits to repeat a failed attempt.
+and carries it out. It runs when a pod, a listener, the health check or the leadership changes, and once a second on the
+leader. Only a leader with a cause to hand over, or with a lost port, sends requests: it then queries the other agents'
+health each time, except while it waits to repeat a failed attempt.
 
 An application that the agent starts has its own rule for a failed start (see `features/application/`).
 """
@@ -24,6 +24,7 @@ from raftq_k8s.handover.decision import (
     decide_handover,
     find_causes,
     holder_to_return_to,
+    rests_on_closed_port,
 )
 from raftq_k8s.handover.health_history import FullVolumeHistory, ReadinessHistory
 from raftq_k8s.handover.peer_health import PeerHealth
@@ -84,6 +85,7 @@ class HandoverController:
         self._readiness = readiness = successors.readiness
         self.follows_readiness = successors.follows_readiness
         self._health_check = health_check
+        self._listener_watch = successors.listener_watch
         self._preference = preference
         self._may_lead = may_lead
         self._label_holder = label_holder
@@ -103,10 +105,18 @@ class HandoverController:
             readiness.subscribe(self._on_change)
         if health_check is not None:
             health_check.subscribe(self._loop.enqueue)
+        if self._listener_watch is not None:
+            self._listener_watch.subscribe(self._on_listeners_changed)
+
+    @property
+    def closed_port(self) -> int | None:
+        """The port whose lost listener shows that this pod's application has crashed. Normally `None`."""
+        return self._successors.own_listeners.crashed_port(self._successors.counting_ports)
 
     def peer_health(self) -> PeerHealth:
         """Return this member's health. The leader queries this from each member to choose its successor."""
         now, pod = self._clock(), self._own_pod()
+        self._check_listeners()
         self._record_history()
         return PeerHealth(
             application_healthy=self._health_check is None or self._health_check.is_healthy,
@@ -115,6 +125,7 @@ class HandoverController:
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
+            listeners=self._successors.own_listeners,
         )
 
     async def transfer_on_request(self, target: MemberId | None, timeout_s: float) -> MemberId:
@@ -152,7 +163,8 @@ class HandoverController:
     async def reconcile(self) -> None:
         """If this member leads and has a cause to hand over, do what `decide_handover` says."""
         self._full_volume.observe(is_full=self._node.status().volume_full)
-        if not self._leads() or not find_causes(leader := self._leader_health()):
+        has_lost_port = bool(self._successors.own_listeners.lost)  # only the others may know whether that port counts
+        if not self._leads() or not (find_causes(leader := self._leader_health()) or has_lost_port):
             self._stay(None)
             self._loop.succeeded()
             self._retry_at = -math.inf
@@ -198,7 +210,9 @@ class HandoverController:
 
     async def _confirm(self, cause: TransferCause) -> None:
         """List the pods again if the handover rests on the Kubernetes API. Raises `KubeError`."""
-        if self._readiness is None or cause in (TransferCause.SHUTDOWN, TransferCause.APPLICATION_UNHEALTHY):
+        if self._readiness is None or cause is TransferCause.SHUTDOWN:
+            return
+        if cause is TransferCause.APPLICATION_UNHEALTHY and not rests_on_closed_port(cause, self._leader_health()):
             return
         if cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
             await self._readiness.test_contact()
@@ -210,22 +224,34 @@ class HandoverController:
         return leads_for_sure(status) and not status.transferring
 
     def _on_change(self) -> None:
+        self._check_listeners()
+        self._on_listeners_changed()
+
+    def _on_listeners_changed(self) -> None:
         self._record_history()
         self._loop.enqueue()
+
+    def _check_listeners(self) -> None:
+        if self._listener_watch is not None:
+            self._listener_watch.check()
 
     def _record_history(self) -> None:
         pod, leads = self._own_pod(), self._node.leadership().role == "leader"
         age_s = math.inf if self._readiness is None else self._readiness.age_s(self._member)
-        self._history.observe(self._clock(), ready=pod is not None and pod.ready, leads=leads, pod_age_s=age_s)
+        ready = pod is not None and pod.ready and self._successors.own_listeners.crashed_port() is None
+        self._history.observe(self._clock(), ready=ready, leads=leads, pod_age_s=age_s)
 
     def _own_pod(self) -> PodHealth | None:
         return None if self._readiness is None else self._readiness.health(self._member)
 
     def _leader_health(self) -> LeaderHealth:
         ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
+        failing_for_s = 0.0 if self._health_check is None else self._health_check.unhealthy_for_s
+        closed_for_s = 0.0 if self._listener_watch is None else self._listener_watch.closed_for_s(self.closed_port)
         return LeaderHealth(
             pod=self._successors.pod(self._member),
             application_failed=self._health_check is not None and self._health_check.has_failed,
+            closed_port=self.closed_port,
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
             volume_full=self._node.status().volume_full,
             handed_back_by=self._full_volume.handed_back_by(self._clock()),
@@ -233,7 +259,7 @@ class HandoverController:
             drained=self._is_drained,
             paused=self._node.state.paused is not None,
             ready_as_follower=self._history.ready_as_follower,
-            unhealthy_for_s=0.0 if self._health_check is None else self._health_check.unhealthy_for_s,
+            unhealthy_for_s=max(failing_for_s, closed_for_s),
             unready_for_s=self._history.unready_for_s(self._clock()) if self.follows_readiness else 0.0,
             label_holder=self._label_holder(),
             leader_for_s=ages_s[-1],
@@ -251,8 +277,9 @@ class HandoverController:
     async def _hand_over(self, handover: HandOver) -> None:
         if handover.adds_back_off:
             self._history.handovers.append(self._clock())  # the successor may ask for it before the transfer returns
+        port = self.closed_port if handover.cause is TransferCause.APPLICATION_UNHEALTHY else None
         try:
-            leader = await self._transfers.attempt(handover.successor, handover.cause, _TRANSFER_TIMEOUT_S)
+            leader = await self._transfers.attempt(handover.successor, handover.cause, _TRANSFER_TIMEOUT_S, port)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             if handover.adds_back_off and self._history.handovers:
                 self._history.handovers.pop()
@@ -263,7 +290,8 @@ class HandoverController:
                 self._full_volume.handed_over(leader, self._clock())
             is_planned = handover.cause in (TransferCause.SHUTDOWN, TransferCause.PREFERENCE)
             level = logging.INFO if is_planned else logging.WARNING
-            log.log(level, "transferred leadership to %s: %s", leader, handover.cause.description)
+            cause = handover.cause.description if port is None else f"the application's port {port} was closed"
+            log.log(level, "transferred leadership to %s: %s", leader, cause)
 
     def _retry_later(self, reason: StayReason, error: Exception, at_least_s: float = 0.0) -> None:
         self._stay(reason, error)

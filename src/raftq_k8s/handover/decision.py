@@ -7,12 +7,14 @@ reads no clock; all times are durations in seconds.
 Rules:
 
  1. *Cause.* The leader is *broken* if its pod is not Ready or does not match the selector, or if its application has
-    failed the health check for too long. It also hands over if it has lost the Kubernetes API: it then cannot set the
-    label, and Kubernetes will soon mark the pods of a node without the API as not Ready. Lesser causes are a full
-    volume and a preferred member. A pause blocks all of these. A drained leader always hands over.
+    closed a routed port (see `listeners.py`) or failed the health check for too long. It also hands over if it has lost
+    the Kubernetes API: it then cannot set the label, and Kubernetes will soon mark the pods of a node without the API
+    as not Ready. Lesser causes are a full volume and a preferred member. A pause blocks all of these. A drained leader
+    always hands over.
  2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays. A
     leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
-    member again soon because of a full volume.
+    member again soon because of a full volume. For a closed port, the successor must be able to serve, and must
+    have just reported a listener on that port.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
     Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, an unready
     leader therefore does not hand over to a pod that *resigned*, by a transfer, in the last `ROLE_CHANGE_S`. An
@@ -42,7 +44,7 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.handover.health_history import ROLE_CHANGE_S
-from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor
+from raftq_k8s.handover.transfer_target import READY, UNSELECTED, Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import backoff
@@ -71,6 +73,8 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """State of the leader's pod. See `Peer.pod`."""
     application_failed: bool = False
     """Whether the application's health check has been failing for longer than the configured tolerance."""
+    closed_port: int | None = None
+    """See `Listeners.crashed_port`."""
     has_lost_api: bool = False
     volume_full: bool = False
     handed_back_by: frozenset[MemberId] = frozenset()
@@ -82,7 +86,7 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     ready_as_follower: bool = False
     """See `ReadinessHistory.ready_as_follower`."""
     unhealthy_for_s: float = 0.0
-    """Seconds since the application began to fail its health check. 0 if it passes."""
+    """Seconds since the application began to fail its health check, or closed `closed_port`. Otherwise 0."""
     unready_for_s: float = 0.0
     """Seconds since the leader's pod was last Ready. Infinite if this process has never seen the pod Ready."""
     label_holder: MemberId | None = None
@@ -96,7 +100,12 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_broken(self) -> bool:
-        return self.application_failed or (self.pod is not None and not self.pod.ready)
+        return self.application_failed or self.has_crashed or (self.pod is not None and not self.pod.ready)
+
+    @property
+    def has_crashed(self) -> bool:
+        """Whether the application has closed a port, although its pod is not terminating."""
+        return self.closed_port is not None and not (self.pod is not None and self.pod.terminating)
 
     @property
     def worked_for_s(self) -> float:
@@ -151,7 +160,7 @@ def find_causes(leader: LeaderHealth) -> list[TransferCause]:
         TransferCause.SHUTDOWN: leader.drained,
         TransferCause.API_UNREACHABLE: leader.has_lost_api,
         TransferCause.POD_NOT_SELECTED: leader.pod == UNSELECTED,
-        TransferCause.APPLICATION_UNHEALTHY: leader.application_failed,
+        TransferCause.APPLICATION_UNHEALTHY: leader.application_failed or leader.has_crashed,
         TransferCause.POD_NOT_READY: leader.pod == PodHealth(ready=False) and not leader.application_failed,
         TransferCause.DISK_FULL: leader.volume_full,
         TransferCause.PREFERENCE: leader.preferred is not None,
@@ -191,6 +200,8 @@ def _decide_for(
             return KeepLeadership(StayReason.STARTING)
         if not _followers_can_be_ready(leader, peers):
             peers = [peer for peer in peers if not _has_just_resigned(peer)]
+    if rests_on_closed_port(cause, leader):
+        peers = [peer for peer in peers if _can_replace_listener(peer, leader)]
     if cause is TransferCause.PREFERENCE:
         peers = [peer for peer in peers if peer.name == leader.preferred]
     if cause is TransferCause.DISK_FULL and not leader.is_broken:
@@ -210,8 +221,15 @@ def _decide_for(
 
 def holder_to_return_to(leader: LeaderHealth, peers: Iterable[Peer]) -> MemberId | None:
     """Return the holder of the label if rule 6 makes it the successor, and otherwise `None`."""
+    if leader.has_crashed and leader.pod == READY:
+        peers = [peer for peer in peers if _can_replace_listener(peer, leader)]
     is_holder_fit = any(peer.name == leader.label_holder and peer.is_fit and peer.answered for peer in peers)
     return leader.label_holder if leader.is_broken and is_holder_fit else None
+
+
+def rests_on_closed_port(cause: TransferCause, leader: LeaderHealth) -> bool:
+    """Return whether a closed port is the only evidence for a handover with this cause."""
+    return cause is TransferCause.APPLICATION_UNHEALTHY and not leader.application_failed
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
@@ -225,6 +243,10 @@ def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
         repeats = repeats + 1 if previous_age_s - age_s < wait_s + SETTLED_S else 1
         previous_age_s, wait_s = age_s, backoff(repeats, FIRST_BACK_OFF_S, MAX_BACK_OFF_S)
     return max(0.0, wait_s - previous_age_s)
+
+
+def _can_replace_listener(peer: Peer, leader: LeaderHealth) -> bool:
+    return peer.can_serve and leader.closed_port in peer.open_ports
 
 
 def _awaits_first_probe(leader: LeaderHealth) -> bool:

@@ -11,11 +11,15 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from raftq_k8s.handover.listeners import Listeners
+
 MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
 HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
 POD_READY_HEADER: Final = "X-Raftq-Pod-Ready"
 REACHES_API_HEADER: Final = "X-Raftq-Reaches-Api"
 READY_AS_FOLLOWER_HEADER: Final = "X-Raftq-Ready-As-Follower"
+LISTENERS_HEADERS: Final = ("X-Raftq-Open-Ports", "X-Raftq-Lost-Ports", "X-Raftq-Follower-Ports")
+"""One header for each field of `Listeners`, with comma-separated ports."""
 CHECK_API_PARAMETER: Final = "check_api"
 """Query parameter that makes the member test its contact with the Kubernetes API. A later response has the result."""
 
@@ -34,6 +38,8 @@ class PeerHealth(NamedTuple):
     """See `ApiContact.reaches_api`."""
     ready_as_follower: bool = False
     """See `ReadinessHistory.ready_as_follower`."""
+    listeners: Listeners = Listeners()
+    """Empty if the member does not check its ports, like all agents before 0.6.0."""
 
     def headers(self) -> dict[str, str]:
         values = {
@@ -43,6 +49,8 @@ class PeerHealth(NamedTuple):
             REACHES_API_HEADER: self.reaches_api,
             READY_AS_FOLLOWER_HEADER: self.ready_as_follower,
         }
+        for name, ports in zip(LISTENERS_HEADERS, self.listeners, strict=True):
+            values[name] = ",".join(map(str, sorted(ports))) or None
         return {name: str(value).lower() for name, value in values.items() if value is not None}
 
     @classmethod
@@ -51,6 +59,7 @@ class PeerHealth(NamedTuple):
         ages_s = tuple(map(float, filter(None, headers.get(HANDOVERS_HEADER, "").split(","))))
         if not all(0 <= age_s < math.inf for age_s in ages_s):
             raise ValueError(f"the header {HANDOVERS_HEADER} must list finite, non-negative numbers of seconds")
+        ports = (frozenset(map(int, filter(None, headers.get(name, "").split(",")))) for name in LISTENERS_HEADERS)
         return cls(
             application_healthy=status == HTTPStatus.OK,
             may_lead=headers.get(MAY_LEAD_HEADER) != "false",
@@ -58,4 +67,5 @@ class PeerHealth(NamedTuple):
             pod_ready=_FLAGS.get(headers.get(POD_READY_HEADER, "")),
             reaches_api=_FLAGS.get(headers.get(REACHES_API_HEADER, "")),
             ready_as_follower=headers.get(READY_AS_FOLLOWER_HEADER) == "true",
+            listeners=Listeners(*ports),
         )

@@ -12,6 +12,8 @@ from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
+from raftq_k8s.handover.listener_watch import ListenerWatch
+from raftq_k8s.handover.listeners import Listeners, counting_ports
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.transfer_target import (
     READY,
@@ -78,6 +80,7 @@ class Successors:
         starts_application: bool = False,
         ask: AskPeer,
         rank: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False),
+        listener_watch: ListenerWatch | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """`readiness` is `None` without Kubernetes. With a health check, a silent member counts as unhealthy.
@@ -88,6 +91,9 @@ class Successors:
         self._member = member
         self.readiness = readiness
         self.follows_readiness = follows_readiness
+        self.listener_watch = listener_watch
+        self.counting_ports: frozenset[int] = frozenset()
+        """The ports that count according to the members' latest answers (rule 3 in `listeners.py`)."""
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._starts_application = starts_application
         self._ask = ask
@@ -96,6 +102,10 @@ class Successors:
         self._reread_at = -math.inf
         self._attempts: dict[MemberId, tuple[Term, float]] = {}
         """The term and time of the last transfer to each member. It has failed if no other member has led since."""
+
+    @property
+    def own_listeners(self) -> Listeners:
+        return Listeners() if self.listener_watch is None else self.listener_watch.listeners
 
     async def choose(self, cause: TransferCause) -> MemberId:
         """Return the target for a transfer that is about to start. If that fails, the next call prefers another member.
@@ -142,6 +152,7 @@ class Successors:
                 _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             for task in pending:
                 task.cancel()
+        self.counting_ports = counting_ports(answer.listeners for answer in answers.values())
         return answers
 
     def peers(self, answers: Answers, *, prefers_ready: bool = False) -> list[Peer]:
@@ -156,16 +167,19 @@ class Successors:
         resigned = resigned_members(failovers)
         others_term = max((each.term for each in failovers if each.to != self._member), default=NO_TERM)
         tried_at = {name: at for name, (term, at) in self._attempts.items() if term > others_term}
+        counting = counting_ports((self.own_listeners, *(answer.listeners for answer in answers.values())))
 
         def complete(peer: Peer) -> Peer:
             answer = answers.get(peer.name, self._unanswered)
+            has_crashed = self.listener_watch is not None and answer.listeners.crashed_port(counting) is not None
             return msgspec.structs.replace(
                 peer,
                 may_lead=answer.may_lead,
                 pod=readiness.health(peer.name)
                 if readiness and heeds_readiness
                 else self.pod(peer.name, answer.pod_ready),
-                application_healthy=answer.application_healthy,
+                application_healthy=answer.application_healthy and not has_crashed,
+                open_ports=answer.listeners.open,
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
                 answered=peer.name in answers,

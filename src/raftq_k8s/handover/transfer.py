@@ -31,7 +31,9 @@ class Transfers:
         """Call `listener` with the target whenever a transfer is about to start."""
         self._listeners.append(listener)
 
-    async def attempt(self, target: MemberId, cause: TransferCause, timeout_s: float) -> MemberId:
+    async def attempt(
+        self, target: MemberId, cause: TransferCause, timeout_s: float, closed_port: int | None = None
+    ) -> MemberId:
         """Call `Raftq.transfer_leadership`, with the application stopped so that the successor's can start at once.
 
         If `target` is no connected voter, the transfer cannot succeed, so the application keeps running.
@@ -43,6 +45,6 @@ class Transfers:
             async with self._application.suspended() if self._application and is_possible else nullcontext():
                 for listener in self._listeners if is_possible else ():
                     listener(target)
-                return await self._node.transfer_leadership(target, timeout_s, cause=cause)
+                return await self._node.transfer_leadership(target, timeout_s, cause=cause, closed_port=closed_port)
         finally:
             self.in_progress -= 1

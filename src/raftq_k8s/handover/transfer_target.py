@@ -1,7 +1,7 @@
 """Chooses the next leader when this member gives up its leadership.
 
 A member *can serve* if it may lead, has caught up, has a Ready pod that matches the selector and is not terminating,
-passes its health check, and has not lost the Kubernetes API. It is *fit* if it also has room on its volume. What the
+has a healthy application, and has not lost the Kubernetes API. It is *fit* if it also has room on its volume. What the
 successor needs depends on the cause of the transfer:
 
 - At a shutdown or a client's request, the leader must go, so any member that may lead is acceptable.
@@ -64,6 +64,9 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     pod: PodHealth | None = READY
     """`None` if the pod's state is unknown. Where readiness does not affect the leadership, every pod is Ready."""
     application_healthy: bool = True
+    """False if the application fails its health check, or has just crashed (see `listeners.py`)."""
+    open_ports: frozenset[int] = frozenset()
+    """The routed ports on which the member has reported a listener."""
     reaches_api: bool | None = None
     """See `ApiContact.reaches_api`."""
     ready_as_follower: bool = False

@@ -161,6 +161,7 @@ class Container(msgspec.Struct, frozen=True, rename="camel"):
     restart_policy: str | None = None
     """The container's restart policy. `Always` makes an init container a sidecar."""
     image: str = ""
+    args: tuple[str, ...] = ()
     env: tuple[EnvVar, ...] = ()
     env_from: tuple[EnvFromSource, ...] = ()
     volume_mounts: tuple[VolumeMount, ...] = ()

@@ -34,6 +34,8 @@ CHANGE_REASONS: Final[Mapping[str, ChangeReason]] = {
 
 def describe_change(change: Failover) -> str:
     """Return why the leader changed, in a few words. A code from a newer raftq version is shown unchanged."""
+    if change.closed_port is not None:
+        return f"handover: port {change.closed_port} closed"
     if known := CHANGE_REASONS.get(change.cause or change.reason):
         return known.text
     return f"handover: {change.cause}" if change.cause else change.reason

@@ -162,6 +162,8 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     `disk-full`, `api-unreachable` or `pod-not-selected`. `None` if this was not a transfer. Only the previous leader
     knows the cause, so the value is also `None` unless that member contributed to this history.
     """
+    closed_port: int | None = None
+    """The application's port that had lost its listener, if that is why the cause is `application-unhealthy`."""
 
 
 deprecated_aliases(__name__, {"Failover.after": "to", "Failover.before": "from_"})

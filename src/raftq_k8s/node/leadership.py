@@ -113,6 +113,8 @@ class FailoverHistory:
         """Whether this leader is transferring its leadership."""
         self.transfer_cause: TransferCause | None = None
         """Why this node started its most recent leadership transfer. It is used only for the failover history."""
+        self.closed_port: int | None = None
+        """The value of `Failover.closed_port` for that transfer."""
         self._durations = durations
         self._failovers: deque[Failover] = deque(maxlen=MAX_FAILOVERS)
         """The recorded failovers, oldest first. Their `at` fields use a monotonic clock, not wall-clock time.
@@ -187,8 +189,9 @@ class FailoverHistory:
         duration_ms = now - self._leader_seen_at
         previous = last.leader if last is not None else None
         cause = self.transfer_cause if (reason, previous) == ("transfer", self._member) else None
+        port = self.closed_port if cause is TransferCause.APPLICATION_UNHEALTHY else None
         self.transfer_cause = None
-        self._failovers.append(Failover(now, previous, leader, term, reason, duration_ms, cause and cause.value))
+        self._failovers.append(Failover(now, previous, leader, term, reason, duration_ms, cause and cause.value, port))
         if last is not None:
             self._durations.observe(duration_ms / 1000.0)
 

@@ -412,12 +412,18 @@ class Raftq:
         return self._running.driver.failovers.recent(self._clock(), time.time()) if self._running else ()
 
     async def transfer_leadership(
-        self, target: MemberId | None, timeout_s: float | None, *, cause: TransferCause | str = TransferCause.REQUESTED
+        self,
+        target: MemberId | None,
+        timeout_s: float | None,
+        *,
+        cause: TransferCause | str = TransferCause.REQUESTED,
+        closed_port: int | None = None,
     ) -> MemberId:
         """Transfer leadership to `target`, and return the name of the new leader.
 
-        If `target` is `None`, the most up-to-date connected voter is chosen. `cause` is recorded in this node's history
-        of failovers. If another member wins the election instead of `target`, that member's name is returned.
+        If `target` is `None`, the most up-to-date connected voter is chosen. `cause` and `closed_port` are recorded in
+        this node's history of failovers. If another member wins the election instead of `target`, that member's name is
+        returned.
 
         Raises `NotLeader` or `InvalidTransferTarget` if the transfer was not started. Raises `TransferFailed` if this
         node remains the leader, or if no new leader is known within `timeout_s` seconds. The leader abandons a transfer
@@ -430,10 +436,12 @@ class Raftq:
         target = arguments.convert("target", name, MemberId | None, "a member's name (a string), or None")
         timeout_s = arguments.timeout(timeout_s)
         known_cause = arguments.convert("cause", cause, TransferCause | None, f"one of {', '.join(TransferCause)}")
+        port = arguments.convert("closed_port", closed_port, int | None, "a port number, or None")
 
         def start(token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
             running.driver.transfer_leadership(token, target, deadline, now)
             running.driver.failovers.transfer_cause = known_cause
+            running.driver.failovers.closed_port = port
 
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:

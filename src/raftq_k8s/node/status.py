@@ -79,15 +79,16 @@ def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[F
     that include the previous leader are preferred. Among those, the new leader's own is preferred, and then the
     earliest. The cause of a transfer is taken from the previous leader, because no other member knows it.
     """
-    causes = {failover.term: failover.cause for each in histories.values() for failover in each if failover.cause}
+    explained = {failover.term: failover for each in histories.values() for failover in each if failover.cause}
     best: dict[Term, tuple[tuple[bool, bool, float], Failover]] = {}
     for member, failovers in histories.items():
         for failover in failovers:
             knowledge = (failover.from_ is not None, failover.to == member, -failover.at)
             if failover.term not in best or knowledge > best[failover.term][0]:
                 best[failover.term] = knowledge, failover
-    terms = sorted(best)[-MAX_FAILOVERS:]
-    return tuple(msgspec.structs.replace(best[term][1], cause=causes.get(term)) for term in terms)
+    chosen = (best[term][1] for term in sorted(best)[-MAX_FAILOVERS:])
+    pairs = ((each, explained.get(each.term, each)) for each in chosen)
+    return tuple(msgspec.structs.replace(each, cause=why.cause, closed_port=why.closed_port) for each, why in pairs)
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0

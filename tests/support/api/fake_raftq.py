@@ -112,7 +112,9 @@ class FakeRaftq:
     def failovers(self) -> tuple[Failover, ...]:
         return (Failover(1_700_000_000.5, OTHER, ME, Term(7), "connection-lost", 290.0),)
 
-    async def transfer_leadership(self, target: MemberId | None, timeout_s: float, *, cause: str = "") -> MemberId:
+    async def transfer_leadership(
+        self, target: MemberId | None, timeout_s: float, *, cause: str = "", closed_port: int | None = None
+    ) -> MemberId:
         if self.error is not None:
             raise self.error
         self.set_status(role=RaftRole.FOLLOWER, leader=target or OTHER, term=Term(8), established=False)

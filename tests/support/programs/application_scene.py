@@ -79,7 +79,7 @@ class FakeNode:
         if self._leadership.leader is None:
             raise NoLeader
 
-    async def transfer_leadership(self, target, timeout_s, *, cause):
+    async def transfer_leadership(self, target, timeout_s, *, cause, closed_port=None):
         self.transfers.append(target)
         if not self.takes_over:
             raise TransferFailed("no member took over")

@@ -245,7 +245,8 @@ def failovers() -> Iterator[str]:
     transfers = (
         Failover(1.7e9, "m-1", "m-0", term, "transfer", 4.0, cause) for term, cause in enumerate(TransferCause, 3)
     )
-    yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers))).decode()
+    crash = Failover(1.7e9, "m-0", "m-1", 11, "transfer", 4.0, "application-unhealthy", closed_port=8080)
+    yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers, crash))).decode()
 
 
 def programs() -> Iterator[str]:
@@ -322,7 +323,7 @@ FORMATS = {
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,
-    "failovers-4.txt": failovers,
+    "failovers-5.txt": failovers,
     "programs-1.txt": programs,
     "kubernetes-3.txt": kubernetes,
 }

@@ -114,7 +114,7 @@ class Leader:
             await self.answer_allowed[address].wait()
         return self.answers[address]
 
-    async def transfer_leadership(self, target, timeout_s, *, cause):
+    async def transfer_leadership(self, target, timeout_s, *, cause, closed_port=None):
         self.transfers.append((target, cause))
         if self.transfer_fails:
             raise TransferFailed("not in time")

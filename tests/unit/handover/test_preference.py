@@ -104,7 +104,7 @@ class FakeNode:
     def failovers(self):
         return ()
 
-    async def transfer_leadership(self, target, timeout_s, *, cause):
+    async def transfer_leadership(self, target, timeout_s, *, cause, closed_port=None):
         assert cause == "preference"
         self.transfers.append(target)
         if self.transfer_fails:

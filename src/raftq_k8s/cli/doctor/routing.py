@@ -154,6 +154,6 @@ def _check_standbys(
     remaining = f"healthy standbys: {', '.join(standbys) or 'none'}"
     advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
-        advice += "; also check the Helm value applicationHealthCheck"
+        advice += "; also check that the application listens on its ports, and the Helm value applicationHealthCheck"
     commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
     yield Finding.warning("standby", f"{', '.join(states)}; {remaining}", with_commands(advice, commands))

@@ -21,6 +21,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.object_names import PROXY_CONTAINER
 from raftq_k8s.controllers.pod_model import LEADER, ObservedPod, PodSet
 from raftq_k8s.controllers.pods.outages import OutageHistory, OutageTimer
 from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
@@ -53,13 +54,26 @@ class WatchedPod(NamedTuple):
     labels: Mapping[str, str]
     ports: tuple[ContainerPort, ...]
     has_owner: bool = True
+    containers: int = 1
+    """The number of regular and sidecar containers."""
+    proxy_arguments: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, pod: Pod, pod_set: PodSet) -> "WatchedPod":
         metadata = pod_set.pod(pod.metadata)
         health = PodHealth(pod.is_ready, metadata.terminating)
         has_owner = any(owner.controller for owner in pod.metadata.owner_references)
-        return cls(metadata, health, pod.metadata.creation_timestamp, pod.metadata.labels, pod.ports, has_owner)
+        containers = (*pod.spec.containers, *pod.spec.init_containers)
+        return cls(
+            metadata,
+            health,
+            pod.metadata.creation_timestamp,
+            pod.metadata.labels,
+            pod.ports,
+            has_owner,
+            containers=sum(each.name in pod.programs for each in containers),
+            proxy_arguments=next((each.args for each in containers if each.name == PROXY_CONTAINER), ()),
+        )
 
     @property
     def is_serving(self) -> bool:

@@ -143,8 +143,9 @@ class PodController:
     def _decode(self, pod: Mapping[str, Any]) -> WatchedPod:
         """Decode only the parts of a pod that are needed, because kopf's thread competes with Raft for the CPU."""
         spec, status = pod.get("spec") or {}, pod.get("status") or {}
+        fields = ("name", "restartPolicy", "ports", "args")
         containers = {
-            kind: [{key: each.get(key) for key in ("name", "restartPolicy", "ports")} for each in spec.get(kind) or ()]
+            kind: [{key: each.get(key) for key in fields} for each in spec.get(kind) or ()]
             for kind in ("containers", "initContainers")
         }
         needed = {"metadata": pod["metadata"], "spec": containers, "status": {"conditions": status.get("conditions")}}

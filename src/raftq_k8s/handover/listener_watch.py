@@ -1,0 +1,91 @@
+"""Checks which routed ports of this pod have a listener, as often as `listeners.py` asks for."""
+
+import logging
+import time
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+from raftq_k8s.handover.listeners import ListenerHistory, Listeners
+from raftq_k8s.util.control_loop import ControlLoop
+from raftq_k8s.util.socket_table import SocketTable
+
+_ALL_ADDRESSES: Final = "0.0.0.0"
+
+log = logging.getLogger(__name__)
+
+
+class ListenerWatch:
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        tolerance_s: float,
+        *,
+        ports: Callable[[], Collection[int]],
+        leads: Callable[[], bool],
+        pod_age_s: Callable[[], float],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """A port is open if it has a listener on any of the pod's `addresses`, or without those, on all addresses."""
+        self._addresses = addresses or [_ALL_ADDRESSES]
+        self._ports = ports
+        self._leads = leads
+        self._pod_age_s = pod_age_s
+        self._clock = clock
+        self._history = ListenerHistory(clock(), tolerance_s)
+        self._table: SocketTable | None = None
+        self._loop = ControlLoop(log)
+        self._subscribers: list[Callable[[], object]] = []
+
+    def subscribe(self, subscriber: Callable[[], object]) -> None:
+        """Call `subscriber` whenever a port has been lost, or is no longer lost."""
+        self._subscribers.append(subscriber)
+
+    @property
+    def listeners(self) -> Listeners:
+        """The result of the latest check."""
+        return self._history.listeners
+
+    def closed_for_s(self, port: int | None) -> float:
+        return self._history.closed_for_s(port, self._clock())
+
+    def check(self) -> None:
+        """Update `listeners` now."""
+        history = self._history
+        lost, next_check_s = history.listeners.lost, history.next_check_s
+        history.observe(self._clock(), self._read(), leads=self._leads(), pod_age_s=self._pod_age_s())
+        if history.next_check_s < next_check_s:
+            self._loop.enqueue()
+        if history.listeners.lost != lost:
+            for subscriber in self._subscribers:
+                subscriber()
+
+    async def run(self) -> None:
+        """Check the ports until cancelled."""
+        try:
+            while True:
+                self.check()
+                self._loop.dequeue()
+                await self._loop.wait(self._history.next_check_s)
+        finally:
+            self._close()
+
+    def _read(self) -> dict[int, bool]:
+        """Return whether each routed port is open. After an error, return no port, so that none counts as lost."""
+        if not (ports := self._ports()):
+            return {}
+        try:
+            table = self._table = self._table or SocketTable()
+            return {port: any(table.has_listener(address, port) for address in self._addresses) for port in ports}
+        except (OSError, ValueError) as error:
+            self._close()
+            self._loop.report(
+                "cannot read the kernel's socket table, so a crash of the application causes a handover only when "
+                "Kubernetes reports the pod as not Ready",
+                error,
+            )
+            return {}
+
+    def _close(self) -> None:
+        if self._table is not None:
+            self._table.close()
+            self._table = None
