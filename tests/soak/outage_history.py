@@ -121,9 +121,11 @@ def judge(samples: Sequence[Sample], handovers: tuple[PastHandover, ...] = ()) -
         leader, running = sample.leader, {each.agent: each for each in sample.members if each.agent}
         handovers = tuple(each for each in handovers if each.agent in running)
         previous = running.get(healthy_leader)
-        has_broken = previous is not None and not previous.ready and previous.reaches_api and previous.selected
+        is_routable = previous is not None and previous.reaches_api and previous.selected
+        has_broken = is_routable and not previous.ready
+        has_crashed = is_routable and previous.broken  # the agent hands over before Kubernetes shows a crash
         if leader and leader.agent != healthy_leader:
-            if has_broken and healthy_s < SETTLED_S:
+            if (has_broken or has_crashed) and healthy_s < SETTLED_S:
                 handovers += (PastHandover(sample.at, healthy_leader),)
             healthy_leader = leader.agent if leader.ready else None
         if leader and leader.ready:

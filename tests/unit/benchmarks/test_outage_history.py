@@ -139,6 +139,10 @@ def test_handover_by_a_ready_leader_starts_no_back_off(defect) -> None:
     assert not judge([served(0, "a"), served(1, "b", a=defect), served(2, "b")]).handovers
 
 
+def test_handover_after_a_crash_starts_a_back_off_before_kubernetes_shows_the_crash() -> None:
+    assert judge([served(0, "a"), served(1, "b", a={"broken": True}), served(2, "b")]).handovers
+
+
 def test_back_off_carries_over_to_the_next_round() -> None:
     handovers = judge([*HANDOVER_TO_B, served(1, "b")]).handovers
     (outage,) = judge([served(1, "b"), failed(2, b=UNREADY_LEADER), served(5, "b")], handovers).outages
