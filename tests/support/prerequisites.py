@@ -82,6 +82,11 @@ CHROMIUM = Prerequisite("chromium is not installed", "sudo apt-get install chrom
 PROMETHEUS = Prerequisite(
     "prometheus or promtool is not installed", "sudo apt-get install prometheus", _on_path("prometheus", "promtool")
 )
+SERVERS = Prerequisite(
+    "nginx, mosquitto, prometheus or gunicorn is not installed",
+    "sudo apt-get install nginx mosquitto prometheus gunicorn",
+    _on_path("nginx", "mosquitto", "prometheus", "gunicorn"),
+)
 HISTORY = Prerequisite(
     "this copy lacks the released commits",
     "git fetch --unshallow (a source archive has no history: use git clone)",

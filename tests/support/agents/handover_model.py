@@ -1,7 +1,8 @@
 """A simulated cluster around the pure modules that decide on handovers. It advances in steps of one second.
 
 Kubernetes learns late whether an application works, through probes. An agent learns late that it has lost the API,
-through its watch, and Kubernetes marks its pod even later. A Raft election ignores all of that.
+through its watch, and Kubernetes marks its pod even later. A Raft election ignores all of that. Only an agent's own
+check of the application's port has no delay.
 """
 
 import math
@@ -12,11 +13,13 @@ from hypothesis import strategies as st
 
 from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
 from raftq_k8s.handover.health_history import ApiContact, FullVolumeHistory, ReadinessHistory
+from raftq_k8s.handover.listeners import LEADER_INTERVAL_S, ListenerHistory, Listeners, counting_ports
 from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor, resigned_members
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover, TransferCause
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
 CONFIRMED_BY_A_LIST = {"pod-not-ready", "pod-not-selected", "disk-full", "preference"}
+PORT, TOLERANCE_S = 8080, 0.05
 
 
 @dataclass(eq=False)
@@ -46,6 +49,8 @@ class SimulatedPod:
     failures: int = 0
     unhealthy_since: float = math.inf
     api_lost_at: float = math.inf
+    listens: bool | None = None
+    """Whether the application's routed port has a listener. `None` if the agent does not check any port."""
     # The agent's memory
     started_at: float = 0
     seems_ready: bool | None = False
@@ -54,6 +59,7 @@ class SimulatedPod:
     full_volume: FullVolumeHistory = field(default_factory=FullVolumeHistory)
     contact: ApiContact = field(default_factory=ApiContact)
     history: ReadinessHistory = field(default_factory=lambda: ReadinessHistory(0))
+    ports: ListenerHistory = field(default_factory=lambda: ListenerHistory(0, TOLERANCE_S))
 
     @property
     def has_api(self):
@@ -87,13 +93,19 @@ class Cluster:
         self.leader.leads, self.elected_at = True, 0
         self._observe(self.leader)
 
-    def run(self, seconds, works):
-        """`works(pod, age_s)` says whether the application responds, `age_s` after the pod's last change of role."""
+    def run(self, seconds, works, listens=None):
+        """`works(pod, age_s)` says whether the application responds, `age_s` after the pod's last change of role.
+
+        `listens` says in the same way whether its port has a listener.
+        """
         for _ in range(seconds):
             self.now += 1
             for pod in self.pods:
                 self._probe(pod, works(pod, self.now - pod.role_changed_at))
                 self._watch(pod)
+                if listens is not None:
+                    pod.listens = listens(pod, self.now - pod.role_changed_at)
+                    self._observe(pod)
             self._decide()
             self.label_holder = None
             if self.leader.has_api:
@@ -128,6 +140,7 @@ class Cluster:
         pod.drained = pod.terminating = pod.ready = pod.seems_ready = False
         pod.started_at, pod.must_list = self.now, True
         pod.contact, pod.history, pod.full_volume = ApiContact(), ReadinessHistory(self.now), FullVolumeHistory()
+        pod.ports = ListenerHistory(self.now, TOLERANCE_S)
 
     def _probe(self, pod, works):
         if not pod.has_api:  # the kubelet cannot report
@@ -159,7 +172,22 @@ class Cluster:
             (pod.contact.succeeded if pod.has_api else pod.contact.failed)(self.now)
 
     def _observe(self, pod):
-        pod.history.observe(self.now, ready=bool(pod.seems_ready), leads=pod.leads, pod_age_s=self.now - pod.created_at)
+        if pod.listens is not None:
+            self._check_port(pod)
+        ready = bool(pod.seems_ready) and pod.ports.listeners.crashed_port() is None
+        pod.history.observe(self.now, ready=ready, leads=pod.leads, pod_age_s=self.now - pod.created_at)
+
+    def _check_port(self, pod):
+        """Check the port, and repeat that for as long as the agent tolerates a gap."""
+        at = self.now
+        while True:
+            pod.ports.observe(at, {PORT: pod.listens}, leads=pod.leads, pod_age_s=self.now - pod.created_at)
+            if pod.ports.next_check_s >= LEADER_INTERVAL_S:
+                return
+            at += pod.ports.next_check_s
+
+    def _counting_ports(self):
+        return counting_ports(pod.ports.listeners for pod in self.pods if pod.leads or not pod.silent)
 
     def _peers(self):
         return [self._peer(pod) for pod in self.pods if not pod.leads]
@@ -168,13 +196,16 @@ class Cluster:
         self._observe(pod)
         ready = pod.ready if self.leader.has_api else None if pod.silent else pod.seems_ready
         health = None if ready is None else PodHealth(ready, pod.terminating)
+        listeners = Listeners() if pod.silent else pod.ports.listeners
+        has_crashed = bool(listeners.lost) and listeners.crashed_port(self._counting_ports()) is not None
         return Peer(
             name=pod.name,
             caught_up=not pod.lagging,
             volume_full=pod.volume_full,
             may_lead=pod.may_lead or pod.silent,
             pod=UNSELECTED if self.leader.has_api and not pod.selected else health,
-            application_healthy=pod.unhealthy_since == math.inf,
+            application_healthy=pod.unhealthy_since == math.inf and not has_crashed,
+            open_ports=listeners.open,
             reaches_api=None if pod.silent else pod.contact.reaches_api(self.now),
             ready_as_follower=pod.history.ready_as_follower and not pod.silent,
             answered=not pod.silent,
@@ -189,9 +220,11 @@ class Cluster:
         pod, self.decision = self.leader, None
         pod.full_volume.observe(is_full=pod.volume_full)
         health = PodHealth(pod.seems_ready, pod.terminating) if pod.seems_selected else UNSELECTED
+        closed_port = pod.ports.listeners.crashed_port(self._counting_ports()) if pod.ports.listeners.lost else None
         leader = LeaderHealth(
             pod=None if pod.seems_ready is None else health,
             application_failed=self.now - pod.unhealthy_since >= UNHEALTHY_AFTER_S,
+            closed_port=closed_port,
             has_lost_api=pod.contact.is_lost(self.now),
             volume_full=pod.volume_full,
             handed_back_by=pod.full_volume.handed_back_by(self.now),
@@ -199,7 +232,7 @@ class Cluster:
             drained=pod.drained,
             paused=self.paused,
             ready_as_follower=pod.history.ready_as_follower,
-            unhealthy_for_s=max(0, self.now - pod.unhealthy_since),
+            unhealthy_for_s=max(0, self.now - pod.unhealthy_since, pod.ports.closed_for_s(closed_port, self.now)),
             unready_for_s=pod.history.unready_for_s(self.now),
             label_holder=self.label_holder and self.label_holder.name,
             leader_for_s=self.now - self.elected_at - 0.5,  # within a step, the election comes after the probes
@@ -218,7 +251,8 @@ class Cluster:
     def _hand_over(self, handover):
         previous, cause = self.leader, handover.cause
         assert previous.drained or not self.paused, "handed over during a pause"
-        if cause in CONFIRMED_BY_A_LIST and not previous.has_api:
+        has_crashed = cause is TransferCause.APPLICATION_UNHEALTHY and previous.unhealthy_since == math.inf
+        if (cause in CONFIRMED_BY_A_LIST or has_crashed) and not previous.has_api:
             previous.must_list = True
         elif cause is TransferCause.API_UNREACHABLE and previous.has_api:  # the confirming list succeeds
             previous.contact.succeeded(self.now)
@@ -226,6 +260,8 @@ class Cluster:
             served = previous.works and previous.has_api and previous.seems_ready and not previous.drained
             if served or cause is TransferCause.POD_NOT_READY:
                 assert self.leader.works, "handed over to a pod that is no better"
+            if has_crashed:
+                assert self.leader.listens, "handed over to a pod whose port is closed too"
             if previous.has_api and not previous.drained:
                 assert self.leader.selected, "handed over to a pod that no Service selects"
             if cause is TransferCause.DISK_FULL:

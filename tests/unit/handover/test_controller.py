@@ -9,6 +9,8 @@ import msgspec
 import pytest
 
 from raftq_k8s.handover.controller import HandoverController
+from raftq_k8s.handover.listener_watch import ListenerWatch
+from raftq_k8s.handover.listeners import Listeners
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.successors import Successors
 from raftq_k8s.handover.transfer import Transfers
@@ -63,7 +65,9 @@ class FakeReadiness:
 class Leader:
     """The node raftq-0, which leads two other voters, and its controller. Its pod was Ready and no longer is."""
 
-    def __init__(self, health_check=None, application=None, was_ready=True, follows_readiness=True):
+    def __init__(
+        self, health_check=None, application=None, was_ready=True, follows_readiness=True, listener_watch=None
+    ):
         self.now = 1000.0
         self.state = SimpleNamespace(paused=None)
         self.voters = {name: MemberStatus(name, "i", "voter", True, 1, 0, 1.0, 1.0, name) for name in NAMES}
@@ -83,6 +87,7 @@ class Leader:
             has_health_check=health_check is not None,
             starts_application=application is not None,
             ask=self.ask,
+            listener_watch=listener_watch,
             clock=lambda: self.now,
         )
         self.controller = HandoverController(
@@ -137,6 +142,49 @@ async def test_unready_leader_transfers_with_its_cause_and_tells_the_others(lead
     leader.now += 3
     assert leader.transfers == [("raftq-1", "pod-not-ready")]
     assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,), pod_ready=False)
+
+
+PORTS = frozenset({8080})
+
+
+@pytest.fixture
+def crashed(monkeypatch):
+    """A Ready leader that has never followed, and whose port closed 10 seconds after its election."""
+    state = SimpleNamespace(now=0.0, listens=True)
+    watch = ListenerWatch([], 0.05, ports=lambda: PORTS, leads=lambda: True, pod_age_s=float, clock=lambda: state.now)
+    monkeypatch.setattr(watch, "_read", lambda: dict.fromkeys(PORTS, state.listens))
+    leader = Leader(listener_watch=watch)
+    leader.pods.show("raftq-0", True)
+    leader.application, state.listens = state, False
+    leader.history = (Failover(time.time() - 100, None, "raftq-0", 1, "first", 1.0),)
+    for second in range(10, 101):
+        state.now = second
+        watch.check()
+    leader.answers["raftq-2"] = PeerHealth(listeners=Listeners(open=PORTS, as_follower=PORTS))
+    return leader
+
+
+async def test_follower_shows_that_the_closed_port_of_the_first_leader_counts(crashed):
+    assert await crashed.reconcile() == (["raftq-2"], None)
+    assert crashed.pods.lists == 1
+
+
+async def test_closed_port_on_which_no_follower_has_listened_is_no_cause(crashed):
+    crashed.answers["raftq-2"] = PeerHealth(listeners=Listeners(open=PORTS))
+    assert await crashed.reconcile() == ([], None)
+
+
+async def test_back_off_depends_on_when_the_port_closed(crashed):
+    crashed.answers["raftq-1"] = PeerHealth(handover_ages_s=(1.0,))
+    assert await crashed.reconcile() == ([], "back-off")
+
+
+async def test_port_that_reopens_while_the_leader_decides_cancels_the_handover(crashed):
+    async def reopen():
+        crashed.application.listens = True
+
+    crashed.pods.refresh = reopen
+    assert await crashed.reconcile() == ([], None)
 
 
 async def test_ready_leader_sends_no_request(leader):

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
-from raftq_k8s.handover import decision, health_history, transfer_target
+from raftq_k8s.handover import decision, health_history, listeners, transfer_target
 from tests.support.agents.handover_model import Cluster, SimulatedPod, clusters, healthy
 
 HOUR_S = 3600
@@ -221,6 +221,97 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
     assert cluster.leader is cluster.pods[-1]
 
 
+def run_with_port(cluster, seconds, listens):
+    """Run an application that passes its probes exactly while it listens."""
+    cluster.run(seconds, listens, listens)
+
+
+@given(clusters(), st.data())
+def test_crash_causes_a_handover_to_a_listening_pod_before_any_probe_fails(cluster, data):
+    first = cluster.leader
+    surviving = data.draw(st.sets(st.sampled_from([pod.name for pod in cluster.pods[1:]]), min_size=1))
+    run_with_port(cluster, 100, healthy)
+    cluster.run(100, healthy, lambda pod, age_s: pod.name in surviving)
+    assert first.ready
+    assert cluster.handovers == [101]
+    assert cluster.leader.name in surviving
+
+
+def check_crash_of_all_applications(cluster):
+    run_with_port(cluster, 100, healthy)
+    run_with_port(cluster, 200, lambda pod, age_s: False)
+    assert cluster.handovers == [], "handed over although all applications have crashed"
+    returned = cluster.pods[-1]
+    run_with_port(cluster, cluster.period_s, lambda pod, age_s: pod is returned)
+    assert cluster.leader is returned
+
+
+@few_examples
+@given(clusters())
+def test_crash_of_all_applications_causes_no_handover_until_one_returns(cluster):
+    check_crash_of_all_applications(cluster)
+
+
+def check_closed_ports_in_ready_pods(cluster):
+    run_with_port(cluster, 100, healthy)
+    cluster.run(100, healthy, lambda pod, age_s: pod.leads)
+    cluster.run(100, lambda pod, age_s: not pod.leads or pod is not cluster.pods[0], lambda pod, age_s: pod.leads)
+    assert len(cluster.handovers) == 1, "not handed over, because followers had closed their ports long ago"
+
+
+@few_examples
+@given(clusters())
+def test_follower_that_closed_its_port_long_ago_replaces_an_unready_leader(cluster):
+    check_closed_ports_in_ready_pods(cluster)
+
+
+def check_listening_only_while_leading(cluster, delay_s=20):
+    """The port is open if the pod led `delay_s` ago, so a leader's port can close while a follower's is open."""
+    leaders = {}
+
+    def listens(pod, age_s):
+        leaders[cluster.now] = cluster.leader
+        return leaders.get(cluster.now - delay_s) is pod
+
+    for successor, seconds in ((1, 150), (0, 5), (-1, 150), (0, 150)):
+        cluster.run(seconds, healthy, listens)
+        cluster.transfer(cluster.pods[successor])
+    cluster.run(150, healthy, listens)
+    assert cluster.handovers == [], "handed over although the application only follows its role"
+
+
+@few_examples
+@given(clusters(), st.integers(0, 60))
+def test_application_that_listens_only_while_it_leads_keeps_each_leader(cluster, delay_s):
+    check_listening_only_while_leading(cluster, delay_s)
+
+
+@few_examples
+@given(clusters(), st.integers(0, 200))
+def test_leader_whose_application_has_not_listened_yet_stays(cluster, start_s):
+    cluster.run(250, healthy, lambda pod, age_s: not pod.leads or cluster.now > start_s)
+    assert cluster.handovers == []
+
+
+@hour_long
+@given(clusters(), st.integers(1, 29))
+def test_application_that_crashes_whenever_it_leads_ends_at_one_handover_a_minute(cluster, onset_s):
+    run_with_port(cluster, 100, healthy)
+    cluster.run(HOUR_S // 4, healthy, lambda pod, age_s: not pod.leads or age_s < onset_s)
+    gaps_s = [later - earlier for earlier, later in pairwise(cluster.handovers)][1:]
+    assert gaps_s
+    assert all(gap_s >= min(60, 10 * 2**number) for number, gap_s in enumerate(gaps_s))
+
+
+@few_examples
+@given(clusters(), st.integers(1, 9))
+def test_application_that_reopens_its_port_when_it_is_elected_comes_to_rest(cluster, restart_s):
+    run_with_port(cluster, 100, healthy)
+    cluster.elect(cluster.pods[1])
+    cluster.run(200, healthy, lambda pod, age_s: not pod.leads or age_s > restart_s)
+    assert len(cluster.handovers) == 1
+
+
 @pytest.mark.parametrize(
     ("rule", "replacement", "check"),
     [
@@ -232,11 +323,15 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
         ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),
         ("UNRELATED_AFTER_S", math.inf, check_restarts_of_a_dependency),
+        ("_can_replace_listener", lambda peer, leader: True, check_crash_of_all_applications),
+        ("FORGET_AFTER_S", 0.0, check_crash_of_all_applications),
+        ("FORGET_AFTER_S", math.inf, check_closed_ports_in_ready_pods),
+        ("ROLE_CHANGE_S", 0.0, check_listening_only_while_leading),
         ("SETTLED_S", 1.0, lambda cluster: check_overload(cluster, 20, 5)),
     ],
 )
 def test_model_finds_a_missing_rule(monkeypatch, rule, replacement, check):
-    for module in (decision, health_history, transfer_target):
+    for module in (decision, health_history, listeners, transfer_target):
         if hasattr(module, rule):
             monkeypatch.setattr(module, rule, replacement)
 

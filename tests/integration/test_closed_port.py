@@ -1,0 +1,107 @@
+"""Three agents and real sockets: the leadership follows the application's listener, while all pods stay Ready."""
+
+import asyncio
+import socket
+
+import pytest
+
+from raftq_k8s.models.change_reasons import describe_change
+from tests.support.agents.listening_pods import ADDRESSES, ListeningPods
+from tests.support.agents.three_agents import PODS, three_agents
+from tests.support.waiting import until
+
+MANY_CHECKS_S = 0.4
+"""Several times as long as a leader with the default settings needs to hand over."""
+
+
+class Applications(ListeningPods):
+    def __init__(self, monkeypatch, tmp_path):
+        super().__init__(monkeypatch, tmp_path)
+        self._sockets = {}
+
+    def start(self, *pods):
+        self._sockets |= {pod: socket.create_server((ADDRESSES[pod], self.port)) for pod in pods}
+
+    def stop(self, *pods):
+        for pod in pods or list(self._sockets):
+            self._sockets.pop(pod).close()
+
+
+@pytest.fixture
+def applications(monkeypatch, tmp_path):
+    applications = Applications(monkeypatch, tmp_path)
+    applications.start(*PODS)
+    yield applications
+    applications.stop()
+
+
+async def test_leader_hands_over_to_the_pod_that_still_listens_and_records_the_port(applications):
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        crashed, surviving = (pod for pod in PODS if pod != first)
+        applications.stop(first, crashed)
+        await until(lambda: cluster.api.labelled() == {surviving}, "the label on the surviving pod")
+        assert await applications.transfers() == [(first, surviving, "application-unhealthy", applications.port)]
+        change = cluster.agents[first]._failover_log.failovers()[-1]
+        assert str(applications.port) in describe_change(change)
+
+
+async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_returns(applications):
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        await cluster.make_leader(second := next(pod for pod in PODS if pod != first))
+        applications.stop()
+        await cluster.wait_blocked(second, "no-successor")
+        problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
+        assert [problem["code"] for problem in problems] == ["leader-application-unhealthy"]
+        applications.start(first)
+        await until(lambda: cluster.api.labelled() == {first}, "the label on the pod whose application returned")
+
+
+async def test_requested_transfer_avoids_a_pod_whose_application_has_just_crashed(applications):
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        crashed, surviving = (pod for pod in PODS if pod != first)
+        applications.stop(crashed)
+        await cluster.request(first, "/v1/transfer", "POST", json={})
+        assert await applications.transfers() == [(first, surviving, "requested", None)]
+
+
+async def test_leader_stays_without_the_api_and_if_its_application_returns(applications):
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        cluster.api.refuse = lambda request: 503
+        applications.stop(first)
+        await cluster.wait_blocked(first, "api-unavailable")
+        applications.start(first)
+        await applications.wait_listening(first)
+        cluster.api.refuse = lambda request: None
+        await cluster.wait_blocked(first, None)
+        assert await applications.transfers() == []
+
+
+async def test_wider_tolerance_covers_a_slow_reload(applications):
+    async with applications.agents(closed_port_tolerance_ms=60_000):
+        first = await applications.wait_listening(*PODS)
+        applications.stop(first)
+        await asyncio.sleep(MANY_CHECKS_S)
+        assert await applications.transfers() == []
+
+
+@pytest.mark.parametrize("settings", [{"closed_port_tolerance_ms": "unlimited"}, {"follow_pod_readiness": "off"}])
+async def test_setting_turns_the_check_off(applications, settings):
+    async with applications.agents(**settings) as cluster:
+        applications.stop(await cluster.wait_routed())
+        await asyncio.sleep(MANY_CHECKS_S)
+        assert await applications.transfers() == []
+        assert all(agent._listener_watch is None for agent in cluster.agents.values())
+
+
+async def test_agents_without_an_application_check_no_port_and_list_no_services_for_it(monkeypatch, tmp_path):
+    settings = {pod: {"pod_ips": address, "direct_route": "direct"} for pod, address in ADDRESSES.items()}
+    for each in settings.values():
+        each["namespace"] = "test"
+    async with three_agents(monkeypatch, tmp_path, settings) as cluster:
+        await cluster.wait_routed()
+        routed = [agent._operator.routed_ports for agent in cluster.agents.values()]
+        assert {(each.ports, each._lists) for each in routed} == {(frozenset(), 0)}
