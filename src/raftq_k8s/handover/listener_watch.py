@@ -1,11 +1,12 @@
 """Checks which routed ports of this pod have a listener, as often as `listeners.py` asks for."""
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from raftq_k8s.handover.listeners import ListenerHistory, Listeners
+from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, ListenerHistory, Listeners
 from raftq_k8s.util.control_loop import ControlLoop
 from raftq_k8s.util.socket_table import SocketTable
 
@@ -32,6 +33,7 @@ class ListenerWatch:
         self._pod_age_s = pod_age_s
         self._clock = clock
         self._history = ListenerHistory(clock(), tolerance_s)
+        self._is_open: dict[int, bool] = {}
         self._table: SocketTable | None = None
         self._loop = ControlLoop(log)
         self._subscribers: list[Callable[[], object]] = []
@@ -51,9 +53,10 @@ class ListenerWatch:
     def check(self) -> None:
         """Update `listeners` now."""
         history = self._history
-        lost, next_check_s = history.listeners.lost, history.next_check_s
-        history.observe(self._clock(), self._read(), leads=self._leads(), pod_age_s=self._pod_age_s())
-        if history.next_check_s < next_check_s:
+        was_open, lost, next_check_s = self._is_open, history.listeners.lost, history.next_check_s
+        self._is_open = self._read()
+        history.observe(self._clock(), self._is_open, leads=self._leads(), pod_age_s=self._pod_age_s())
+        if history.next_check_s != next_check_s or self._is_open != was_open:
             self._loop.enqueue()
         if history.listeners.lost != lost:
             for subscriber in self._subscribers:
@@ -65,9 +68,34 @@ class ListenerWatch:
             while True:
                 self.check()
                 self._loop.dequeue()
-                await self._loop.wait(self._history.next_check_s)
+                await self._wait()
         finally:
             self._close()
+
+    async def _wait(self) -> None:
+        """Sleep until the next check.
+
+        While all of a leader's ports are open, a check that finds them open again changes nothing. A plain timer makes
+        those checks, because waking this task for each would cost an idle leader much more processor time.
+        """
+        interval_s = self._history.next_check_s
+        if interval_s >= FOLLOWER_INTERVAL_S or not all(self._is_open.values()):
+            await self._loop.wait(interval_s)
+            return
+        call_later = asyncio.get_running_loop().call_later
+
+        def compare() -> None:
+            nonlocal timer
+            if self._read() == self._is_open:
+                timer = call_later(interval_s, compare)
+            else:
+                self._loop.enqueue()
+
+        timer = call_later(interval_s, compare)
+        try:
+            await self._loop.wait(None)
+        finally:
+            timer.cancel()
 
     def _read(self) -> dict[int, bool]:
         """Return whether each routed port is open. After an error, return no port, so that none counts as lost."""
