@@ -80,6 +80,14 @@ async def test_leader_stays_without_the_api_and_if_its_application_returns(appli
         assert await applications.transfers() == []
 
 
+async def test_target_of_the_proxy_is_checked_once_the_watch_shows_it(monkeypatch, tmp_path):
+    async with three_agents(monkeypatch, tmp_path, {}) as cluster:
+        leader = await cluster.wait_routed()
+        cluster.api.pods[leader]["spec"] = {"containers": [{"name": "raftq-proxy", "args": ["proxy", "--port=6379"]}]}
+        cluster.api.touch(leader)
+        await until(lambda: cluster.agents[leader]._operator.routed_ports.ports == {6379}, "the proxy's target")
+
+
 async def test_wider_tolerance_covers_a_slow_reload(applications):
     async with applications.agents(closed_port_tolerance_ms=60_000):
         first = await applications.wait_listening(*PODS)

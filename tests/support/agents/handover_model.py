@@ -258,6 +258,7 @@ class Cluster:
             previous.contact.succeeded(self.now)
         elif self._try_transfer(handover.successor):
             served = previous.works and previous.has_api and previous.seems_ready and not previous.drained
+            served &= previous.listens is not False
             if served or cause is TransferCause.POD_NOT_READY:
                 assert self.leader.works, "handed over to a pod that is no better"
             if has_crashed:

@@ -187,6 +187,20 @@ async def test_port_that_reopens_while_the_leader_decides_cancels_the_handover(c
     assert await crashed.reconcile() == ([], None)
 
 
+async def test_crash_as_a_follower_withdraws_the_earlier_handover(monkeypatch):
+    is_open = dict.fromkeys(PORTS, True)
+    watch = ListenerWatch([], 0.05, ports=lambda: PORTS, leads=lambda: False, pod_age_s=float)
+    monkeypatch.setattr(watch, "_read", is_open.copy)
+    member = Leader(listener_watch=watch)
+    await member.reconcile()
+    member.leadership = lambda: LeadershipState("follower", 2, "raftq-1", established=False)
+    member.pods.show("raftq-0", True)
+    member.now += 50
+    assert member.controller.peer_health().handover_ages_s == (50,)
+    is_open.update(dict.fromkeys(PORTS, False))
+    assert member.controller.peer_health().handover_ages_s == ()
+
+
 async def test_ready_leader_sends_no_request(leader):
     leader.pods.show("raftq-0", True)
     assert await leader.reconcile() == ([], None)

@@ -37,7 +37,9 @@ class Scenario:
             pod.priority, pod.nofailover = rng.randrange(3), rng.random() < 0.2
             pod.refuses_transfers, pod.in_zone = rng.random() < 0.1, rng.random() < 0.3
         self.cluster = Cluster(pods, rng.randint(1, 10), rng.randint(1, 3))
-        self.broken = set()
+        self.broken, self.crashed = set(), set()
+        self.has_port = seed % 3 == 1
+        """Whether the agents know a routed port. In the other scenarios, only the probes show a fault."""
         self.tenure, self.worked_until = None, -math.inf
         self.suspect_at = -math.inf
         """When the leadership last left a pod that may have been broken by leading, or went to a last resort."""
@@ -47,6 +49,7 @@ class Scenario:
     def play(self):
         self.wait(self.random.choice([0, 20, 100]))
         faults = [self.break_probe, self.break_check, self.cut_api, self.fill_volume, self.relabel, self.slow_down]
+        faults += [self.crash] * 2 * self.has_port
         moves = [self.drain, self.kill, self.elect, self.transfer, self.prefer, self.roll_out]
         for event in self.random.choices([*faults, *moves, self.fail_briefly, self.pause, *[self.repair] * 9], k=25):
             event(self.random.choice([self.cluster.leader, *self.cluster.pods]))
@@ -55,6 +58,9 @@ class Scenario:
 
     def break_probe(self, pod):
         self.broken.add(pod)
+
+    def crash(self, pod):
+        self.crashed.add(pod)
 
     def break_check(self, pod):
         pod.unhealthy_since = min(pod.unhealthy_since, self.cluster.now + 0.75)
@@ -86,6 +92,7 @@ class Scenario:
 
     def repair(self, pod):
         self.broken.discard(pod)
+        self.crashed.discard(pod)
         self.cluster.paused = False
         pod.unhealthy_since = pod.api_lost_at = math.inf
         pod.selected, pod.volume_full, pod.silent, pod.lagging = True, False, False, False
@@ -130,9 +137,15 @@ class Scenario:
     def wait(self, seconds):
         for _ in range(seconds):
             self._note_working_leader()
-            self.cluster.run(1, lambda pod, age_s: pod not in self.broken)
+            self.cluster.run(1, self._responds, self._listens if self.has_port else None)
             self._note_working_leader()
             self._judge()
+
+    def _listens(self, pod, age_s):
+        return pod not in self.crashed
+
+    def _responds(self, pod, age_s):
+        return pod not in self.broken and pod not in self.crashed
 
     def _note_working_leader(self):
         cluster, leader = self.cluster, self.cluster.leader
@@ -196,11 +209,12 @@ class Scenario:
 
 
 def seems_broken(pod, now):
-    return not (pod.ready or pod.seems_ready) or pod.unhealthy_since <= now
+    return not (pod.ready or pod.seems_ready) or pod.unhealthy_since <= now or pod.listens is False
 
 
 def can_serve(pod):
-    return pod.may_lead and pod.works and pod.has_api and not (pod.refuses_transfers or pod.lagging)
+    is_unable = pod.refuses_transfers or pod.lagging or pod.listens is False
+    return pod.may_lead and pod.works and pod.has_api and not is_unable
 
 
 @pytest.mark.parametrize(
