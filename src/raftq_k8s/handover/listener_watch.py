@@ -83,6 +83,7 @@ class ListenerWatch:
             await self._loop.wait(interval_s)
             return
         call_later = asyncio.get_running_loop().call_later
+        timer: asyncio.TimerHandle
 
         def compare() -> None:
             nonlocal timer
