@@ -34,6 +34,7 @@ from benchmarks import (
     web,
 )
 from benchmarks.cluster_failover import installation
+from benchmarks.cluster_failover.contender import MAIN_ROUTE
 from benchmarks.cluster_failover.events import EVENTS
 from benchmarks.connection_outcomes import Outcome, RouteOutcome
 from benchmarks.disruptions import Disruption
@@ -240,8 +241,8 @@ def _measure_plain_lease(event: str, stage: Stage) -> Iterator[Figure]:
     """Measure one event of `make bench-failover`, for a Kubernetes Lease with the usual timings."""
     with installation.installed(stage.access, stage.image, ["lease"]) as contenders:
         rounds = EVENTS[event].measure(contenders, stage.faults, stage.few_rounds)["lease"]
-    what = f"without raftq, with a Lease of 15 s: {EVENTS[event].title.lower()} → all traffic at the new leader"
-    yield figure(what, "s", "", [each.moved_s for each in rounds])
+    what = f"without raftq, with a Lease of 15 s: {EVENTS[event].title.lower()} → {EVENTS[event].first_figure}"
+    yield figure(what, "s", "", [each[MAIN_ROUTE].outcome.moved_s for each in rounds])
 
 
 def _measure_released_leases(stage: Stage) -> Iterator[Figure]:

@@ -13,9 +13,9 @@ import msgspec
 from benchmarks.cluster_failover import events, installation
 from benchmarks.cluster_failover.client import BenchmarkFailed
 from benchmarks.cluster_failover.contender import Contender
-from benchmarks.cluster_failover.events import EVENTS, LeftOut
+from benchmarks.cluster_failover.events import EVENTS, Event, LeftOut
 from benchmarks.cluster_failover.installation import CONTENDERS, LEASE_TIMINGS
-from benchmarks.cluster_failover.report import EventResult, Report, summary, table
+from benchmarks.cluster_failover.report import EventResult, Report, table
 from benchmarks.progress import say
 from tests.support.cluster import cluster_access, cluster_faults, images
 from tests.support.cluster.cluster_access import Image
@@ -78,11 +78,22 @@ def _run(options: argparse.Namespace, report: Report) -> None:
             result = EventResult(event.title, event.first_figure)
             say(event.title)
             try:
-                rounds = event.measure(installed, faults, max(1, options.rounds // event.divisor))
-                result.contenders = {contender: summary(outcomes) for contender, outcomes in rounds.items()}
+                for group, rounds in _plan(event, installed, options):
+                    result.add(event.measure(group, faults, rounds))
             except LeftOut as reason:
                 result.left_out = str(reason)
             report.events[name] = result
+
+
+def _plan(
+    event: Event, contenders: Sequence[Contender], options: argparse.Namespace
+) -> list[tuple[Sequence[Contender], int]]:
+    """Return the groups of contenders that run an event together, each with its number of rounds."""
+    rounds = max(1, options.rounds // event.divisor)
+    if not (event.is_crash and options.raftq_crashes):
+        return [(contenders, rounds)]
+    raftq, leases = events.raftq_and_leases(contenders)
+    return [(raftq, options.raftq_crashes), (leases, rounds)]
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
@@ -90,7 +101,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         prog="python -m benchmarks.cluster_failover",
         description="Measure what a client pod sees when the leader changes, with raftq and with a Kubernetes Lease. "
         "The benchmark creates and deletes a namespace in the cluster of KUBECONFIG, and takes about 7 minutes.",
-        epilog="For a first figure in about a minute: --contenders raftq --events kill --rounds 3",
+        epilog="For a first figure in about a minute: --contenders raftq --events crash --rounds 3",
     )
     for option, choices in (("--events", (_IDLE, *EVENTS)), ("--contenders", CONTENDERS)):
         explanation = f"some of {', '.join(choices)} (default: all)"
@@ -100,7 +111,13 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         type=int,
         default=3,
         metavar="N",
-        help="rounds of each event; rollout and node run half as many, and api a quarter (default: 3)",
+        help="rounds of each event; process, rollout and node run half as many, and api a quarter (default: 3)",
+    )
+    parser.add_argument(
+        "--raftq-crashes",
+        type=int,
+        metavar="N",
+        help="raftq's rounds of crash and process, which also compare its routes (default: as many as for a Lease)",
     )
     parser.add_argument(
         "--image",
@@ -113,6 +130,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
+    if options.raftq_crashes is not None and options.raftq_crashes < 1:
+        parser.error("--raftq-crashes must be at least 1")
     if options.output and not _can_write(options.output):
         parser.error(f"cannot write {options.output}: --output must name a file in an existing, writable folder")
     return options

@@ -1,4 +1,4 @@
-"""One StatefulSet with its Service, as the Kubernetes API and the client pod see it."""
+"""One StatefulSet with its Services, as the Kubernetes API and the client pod see it."""
 
 import base64
 import time
@@ -21,7 +21,11 @@ from tests.support.waiting import Unanswered
 REPLICAS = 3
 ELECTOR = "agent"
 """The name of the container that takes part in the election."""
-_STEADY_S = 2.0
+MAIN_ROUTE = "main"
+"""The route on which the contenders are compared: through the proxy for raftq, and the only Service of a Lease."""
+RAFTQ_ROUTES = {MAIN_ROUTE: "Proxy", "direct": "Direct alone", "label": "Label alone"}
+"""The heading of each route to raftq's pods."""
+_STEADY_S = 1.5
 """Longer than the second for which kube-proxy holds back a change."""
 _LONG_WAIT_S = 45.0
 
@@ -73,6 +77,10 @@ class Contender(NamedTuple):
     access: Access
     client: Client
 
+    @property
+    def routes(self) -> list[str]:
+        return list(RAFTQ_ROUTES) if self.name == NAME else [MAIN_ROUTE]
+
     def token(self) -> str:
         """Return the API token, which raftq's agents create after their first election. A Lease has none."""
         if self.name != NAME:
@@ -85,13 +93,24 @@ class Contender(NamedTuple):
         listed = self.access.get(f"/api/v1/namespaces/{self.namespace}/pods?labelSelector={label}={self.name}")
         return {pod.name: pod for pod in map(PodState.of, listed["items"])}
 
-    def records(self, since: float) -> Records:
-        return msgspec.convert(self.client.call("read", self.name, since), Records)
+    def records(self, since: float, route: str = MAIN_ROUTE) -> Records:
+        return msgspec.convert(self.client.call("read", self.name, route, since), Records)
 
     def steady_leader(self, since: float = 0.0) -> Answer | None:
-        """Return the latest answer, if one leader has been giving all answers for a while, and since that time."""
+        """Return the latest answer, if one leader has long been giving all answers on all routes, since that time."""
         recent = max(since, self.client.call("now") - 3 * _STEADY_S)
-        return outcomes.steady_leader(self.records(recent).answers, _STEADY_S)
+        latest = [outcomes.steady_leader(self.records(recent, route).answers, _STEADY_S) for route in self.routes]
+        leaders = {(each.pod, each.term) if each else None for each in latest}
+        return latest[0] if len(leaders) == 1 else None
+
+    def wait_successor(self, former: Answer) -> Answer:
+        """Wait until another pod is the leader and gets all traffic. The former leader's pod may still be broken."""
+
+        def successor() -> Answer | None:
+            answer = self.steady_leader()
+            return answer if answer and answer.pod != former.pod else None
+
+        return self.wait(successor, f"a successor of {former.pod}")
 
     def wait_settled(self, since: float = 0.0, other_than: Answer | None = None) -> tuple[PodState, Answer]:
         """Wait until all pods are Ready and all traffic reaches the leader. Return its pod and its latest answer."""
@@ -116,7 +135,7 @@ class Contender(NamedTuple):
                 if waited_s > _LONG_WAIT_S and not has_warned:
                     say(f"  {self.name}: still waiting for {what}{self._state()}")
                     has_warned = True
-            time.sleep(0.5)
+            time.sleep(0.25)
         raise BenchmarkFailed(f"{self.name}: timed out waiting for {what}{self._state()}")
 
     def _state(self) -> str:

@@ -5,17 +5,19 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import yaml
 
 from benchmarks.cluster_failover import client
 from benchmarks.cluster_failover.client import PYTHON, BenchmarkFailed
-from benchmarks.cluster_failover.contender import ELECTOR, REPLICAS, Contender, PodState
+from benchmarks.cluster_failover.contender import ELECTOR, MAIN_ROUTE, REPLICAS, Contender, PodState
+from benchmarks.cluster_failover.in_pods import supervisor
 from benchmarks.progress import say
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import CHART, Access, Image, Object, helm, kubectl
-from tests.support.cluster.raftq_release import NAME, namespace
-from tests.support.cluster.web_example import CONTAINER, EXAMPLE
+from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, namespace
+from tests.support.cluster.web_example import CONTAINER, EXAMPLE, PORT
 from tests.support.waiting import eventually
 
 LEASE_TIMINGS = {"lease": (15, 10, 2), "short-lease": (4, 3, 1)}
@@ -27,6 +29,23 @@ _ACCOUNT = "benchmark"
 _IMAGE_FAILURES = ("ImagePullBackOff", "InvalidImageName")
 _INSTANCE = "app.kubernetes.io/instance"
 _PROGRAMS = {"name": "programs", "configMap": {"name": "programs"}}
+_CRASHES = {"name": "crashes", "emptyDir": {}}
+_PLAIN = 81
+_PLAIN_PORT = {"name": "plain", "port": _PLAIN, "targetPort": PORT}
+"""A Service port that leads straight to the application."""
+_LABEL_ALONE = "label-alone"
+
+
+class _Route(NamedTuple):
+    service: str
+    port: int
+
+
+_RAFTQ_ROUTES = {
+    MAIN_ROUTE: _Route(BY_LABEL, PORT),
+    "direct": _Route(DIRECT, _PLAIN),
+    "label": _Route(_LABEL_ALONE, _PLAIN),
+}
 
 
 @contextmanager
@@ -35,34 +54,59 @@ def installed(access: Access, image: Image, names: Sequence[str]) -> Iterator[li
     with namespace("failover") as space:
         try:
             say(f"installing {', '.join(names)} with the image {image.name} in the namespace {space}")
-            services = _create(space, image, names)
+            _create(space, image, names)
             _wait_for_client_pod(access, space)
             with client.connected(space) as recorder:
                 recorder.call("watch_deletions")
                 for name in names:
-                    service = access.get(f"/api/v1/namespaces/{space}/services/{services[name]}")
-                    recorder.call("visit", name, service["spec"]["clusterIP"])
+                    routes = _RAFTQ_ROUTES if name == NAME else {MAIN_ROUTE: _Route(name, _PLAIN)}
+                    for route, (service, port) in routes.items():
+                        address = access.get(f"/api/v1/namespaces/{space}/services/{service}")["spec"]["clusterIP"]
+                        recorder.call("visit", name, route, address, port)
                 yield [Contender(name, space, access, recorder) for name in names]
         finally:
             say(f"deleting the namespace {space}")
 
 
-def _create(space: str, image: Image, names: Sequence[str]) -> dict[str, str]:
-    """Create all objects, and return the name of each contender's Service."""
+def _create(space: str, image: Image, names: Sequence[str]) -> None:
     create = partial(kubectl, "--namespace", space, "create")
     create("configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
     create("configmap", "programs", f"--from-file={IN_PODS}")
-    example = ("--values", str(EXAMPLE / "values.yaml"), "--set-string", f"extraContainers[0].image={image.name}")
-    release = (NAME, str(CHART), "--namespace", space, *image.settings, *example)
+    values = [f"--set-json={key}={json.dumps(value)}" for key, value in _chart_values(image).items()]
+    release = (NAME, str(CHART), "--namespace", space, *image.settings, *values)
     chart = yaml.safe_load(helm("template", *release, "--show-only", "templates/statefulset.yaml"))
-    pod, service = chart["spec"]["template"]["spec"], yaml.safe_load((EXAMPLE / "service.yaml").read_text())
+    pod = chart["spec"]["template"]["spec"]
     objects = [*_permissions(), _client_pod(pod)]
     for name in names:
-        objects += [service] if name == NAME else _lease_objects(name, pod, service)
+        objects += [_label_service(_LABEL_ALONE, NAME)] if name == NAME else _lease_objects(name, pod)
     create("--filename", "-", feed=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
     if NAME in names:
         helm("install", *release)
-    return {name: service["metadata"]["name"] if name == NAME else name for name in names}
+        # `service.extraPorts` would add the port to NAME-leader too, which then would not publish an unready pod.
+        patch = json.dumps([{"op": "add", "path": "/spec/ports/-", "value": _PLAIN_PORT}])
+        kubectl("--namespace", space, "patch", "service", DIRECT, "--type=json", "--patch", patch)
+
+
+def _chart_values(image: Image) -> Object:
+    """Return the example's values, with a server that can be killed and a readiness probe with the default timings."""
+    values = yaml.safe_load((EXAMPLE / "values.yaml").read_text())
+    (web,) = values["extraContainers"]
+    check = {"httpGet": web["readinessProbe"]["httpGet"]}
+    mounts = [
+        {"name": _PROGRAMS["name"], "mountPath": "/programs"},
+        {"name": _CRASHES["name"], "mountPath": supervisor.FOLDER},
+    ]
+    supervised = {
+        **web,
+        "image": image.name,
+        "command": [PYTHON, "/programs/supervisor.py", *web["command"]],
+        "readinessProbe": check,
+        # This only shortens the benchmark: a new pod would otherwise wait for the next period of its readiness probe.
+        "startupProbe": {**check, "periodSeconds": 1, "failureThreshold": 120},
+        "volumeMounts": [*web["volumeMounts"], *mounts],
+    }
+    volumes = [*values["extraVolumes"], _PROGRAMS, _CRASHES]
+    return {**values, "leaderPorts": [PORT], "extraContainers": [supervised], "extraVolumes": volumes}
 
 
 def _wait_for_client_pod(access: Access, space: str) -> None:
@@ -134,7 +178,12 @@ def _client_pod(chart_pod: Object) -> Object:
     return _object("v1", "Pod", client.POD, spec=spec)
 
 
-def _lease_objects(name: str, chart_pod: Object, example_service: Object) -> list[Object]:
+def _label_service(name: str, contender: str) -> Object:
+    spec = {"selector": {_INSTANCE: contender, "role": "leader"}, "ports": [_PLAIN_PORT]}
+    return _object("v1", "Service", name, spec=spec)
+
+
+def _lease_objects(name: str, chart_pod: Object) -> list[Object]:
     """Return a contender whose application, probe and placement are copied from the chart's pod."""
     labels, web = {_INSTANCE: name}, _container(chart_pod, CONTAINER)
     selector, retry_s = {"matchLabels": labels}, LEASE_TIMINGS[name][-1]
@@ -148,7 +197,7 @@ def _lease_objects(name: str, chart_pod: Object, example_service: Object) -> lis
         "securityContext": chart_pod["securityContext"],
         "topologySpreadConstraints": spread,
         "containers": [_like_the_agent(chart_pod, ELECTOR, "-m", "in_pods.lease_elector", *arguments), web],
-        "volumes": [_PROGRAMS, *(each for each in chart_pod["volumes"] if each["name"] == "web")],
+        "volumes": [_PROGRAMS, _CRASHES, *(each for each in chart_pod["volumes"] if each["name"] == "web")],
     }
     stateful_set = {
         "replicas": REPLICAS,
@@ -159,6 +208,6 @@ def _lease_objects(name: str, chart_pod: Object, example_service: Object) -> lis
     }
     return [
         _object("coordination.k8s.io/v1", "Lease", name, spec={}),
-        _object("v1", "Service", name, spec={**example_service["spec"], "selector": {**labels, "role": "leader"}}),
+        _label_service(name, name),
         _object("apps/v1", "StatefulSet", name, spec=stateful_set),
     ]

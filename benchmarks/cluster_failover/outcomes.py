@@ -19,10 +19,11 @@ class Answer(NamedTuple):
     """`None` if the request failed."""
     term: int | None
     """`None` unless the pod answered as the leader."""
+    took_s: float = 0.0
 
 
 class Departure(NamedTuple):
-    """The moment at which a pod was asked to hand over, was marked as terminating, or lost its elector."""
+    """The moment at which a pod was asked to hand over, was marked as terminating, or lost its elector or server."""
 
     at: float
     pod: str
@@ -35,14 +36,33 @@ class Outcome(NamedTuple):
     """The time until all new connections reached the new leader."""
     failing_s: float
     failed: int
+    disrupted_s: float = 0.0
+    """The time in which requests failed, together with the longest wait for an answer."""
+
+
+class Crash(NamedTuple):
+    """The additional figures of a round in which the leader's server was killed."""
+
+    successor_s: float
+    """From the kill until the first answer of another pod."""
+    failed_later: int
+    """The failed requests that began after the server had exited. The server may have accepted the others."""
+
+
+class Round(NamedTuple):
+    """What one route saw in one round."""
+
+    outcome: Outcome
+    crash: Crash | None = None
 
 
 class Usage(NamedTuple):
-    """The counters of one elector."""
+    """The counters of one elector, and the memory of the proxy beside it."""
 
     requests: float
     writes: float
     memory_mib: float
+    proxy_memory_mib: float = 0.0
 
 
 class Cost(NamedTuple):
@@ -50,7 +70,8 @@ class Cost(NamedTuple):
     """Of all electors together, including the writes."""
     writes_per_minute: float
     memory_mib: float
-    """The median of the electors."""
+    """The median of the pods, for the elector and the proxy together."""
+    proxy_memory_mib: float = 0.0
 
 
 def steady_leader(answers: Sequence[Answer], for_s: float) -> Answer | None:
@@ -78,6 +99,13 @@ def after_departures(answers: Sequence[Answer], departures: Iterable[Departure])
     return _with_failures(moved_s, answers)
 
 
+def after_crash(answers: Sequence[Answer], kill: Departure, exited_at: float) -> Crash:
+    """Evaluate the kill of a server. `answers` must include one from its successor."""
+    by_others = (each for each in answers if each.pod not in (None, kill.pod))
+    answered_at = min(at for each in by_others if (at := each.opened_at + each.took_s) > kill.at)
+    return Crash(answered_at - kill.at, sum(each.pod is None and each.opened_at > exited_at for each in answers))
+
+
 def after_silence(answers: Sequence[Answer], former: Answer) -> Outcome:
     """Evaluate a round that starts with the former leader's last answer, because nothing announces a lost node."""
     silent_at = max(each.opened_at for each in (former, *answers) if each.pod == former.pod)
@@ -90,29 +118,48 @@ def without_departure(answers: Sequence[Answer]) -> Outcome:
 
 
 def _leading(answers: Sequence[Answer], departure: Departure) -> Answer | None:
-    """Return the last answer of a leader before the departure, if the departing pod gave it.
+    """Return the departing pod's last answer as the leader, unless it had a successor well before the departure.
+
+    Through the proxy, the successor can answer a request that began just before the client learned of the departure.
 
     In a rollout, a pod can be deleted after its election but before it gets any traffic. That prolongs the change which
     is in progress, and does not start another.
     """
-    led = (each for each in reversed(answers) if each.opened_at <= departure.at and each.term is not None)
-    last = next(led, None)
-    return last if last and last.pod == departure.pod else None
+    for each in reversed(answers):
+        if each.opened_at <= departure.at and each.term is not None:
+            if each.pod == departure.pod:
+                return each
+            if each.opened_at < departure.at - _NOTICE_S:
+                break
+    return None
 
 
 def _moved_s(answers: Sequence[Answer], former: Answer, start: float, limit: float) -> float:
-    """Return the time from `start` until the request that follows the last one which missed the new leader."""
+    """Return the time from `start` until the request that follows the last one which missed the new leader.
+
+    A request that waits in the proxy misses nothing, so the time is at least that until the new leader's first answer.
+    """
+    has_resumed = answers[-1].term == former.term  # a restarted sidecar keeps its Lease
+    missing = (None,) if has_resumed else (None, former.term)
     missed_until = (
         following.opened_at
         for each, following in pairwise(answers)
-        if start < following.opened_at and each.opened_at < limit and each.term in (None, former.term)
+        if start < following.opened_at and each.opened_at < limit and each.term in missing
     )
-    return max(missed_until, default=start) - start
+    answered_at = (each.opened_at + each.took_s for each in answers if each.term not in missing)
+    first_answer_at = min((at for at in answered_at if at > start), default=start)
+    return max([first_answer_at, *missed_until]) - start
 
 
 def _with_failures(moved_s: float, answers: Sequence[Answer]) -> Outcome:
-    failing_s = sum(following.opened_at - each.opened_at for each, following in pairwise(answers) if each.pod is None)
-    return Outcome(moved_s, failing_s, sum(each.pod is None for each in answers))
+    failures = [(each.opened_at, following.opened_at) for each, following in pairwise(answers) if each.pod is None]
+    failing_s = sum(end - start for start, end in failures)
+    disrupted_s = failing_s
+    if slowest := max((each for each in answers if each.pod), key=lambda each: each.took_s, default=None):
+        answered_at = slowest.opened_at + slowest.took_s
+        overlap_s = sum(max(0.0, min(end, answered_at) - max(start, slowest.opened_at)) for start, end in failures)
+        disrupted_s += slowest.took_s - overlap_s
+    return Outcome(moved_s, failing_s, sum(each.pod is None for each in answers), disrupted_s)
 
 
 def usage(metrics: str) -> Usage:
@@ -129,4 +176,6 @@ def usage(metrics: str) -> Usage:
 def cost(before: Sequence[Usage], after: Sequence[Usage], seconds: float) -> Cost:
     requests = sum(each.requests for each in after) - sum(each.requests for each in before)
     writes = sum(each.writes for each in after) - sum(each.writes for each in before)
-    return Cost(60 * requests / seconds, 60 * writes / seconds, median(each.memory_mib for each in after))
+    memory_mib = median(each.memory_mib + each.proxy_memory_mib for each in after)
+    proxy_memory_mib = median(each.proxy_memory_mib for each in after)
+    return Cost(60 * requests / seconds, 60 * writes / seconds, memory_mib, proxy_memory_mib)

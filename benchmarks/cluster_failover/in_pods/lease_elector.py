@@ -1,7 +1,8 @@
 """A sidecar that elects a leader with a Kubernetes Lease, and labels its pod. `main` lists its arguments.
 
-The election follows client-go's `leaderelection` with `ReleaseOnCancel`. Like controller-runtime, each process has a
-new identity. The sidecar serves the few routes of a raftq agent that the example's server and the benchmark use.
+The election follows client-go's `leaderelection` with `ReleaseOnCancel`. The identity is the pod's name, so a restarted
+sidecar resumes its Lease. The sidecar watches its pod, and takes part only while Kubernetes reports the pod as Ready.
+It serves the few routes of a raftq agent that the example's server and the benchmark use.
 
 Where a design has a choice, this one takes what fails the fewest requests: a new holder labels its own pod before it
 removes the former label, only a new holder removes a label, and a holder that misses its deadline does not exit.
@@ -15,7 +16,6 @@ import signal
 import socket
 import sys
 import time
-import uuid
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -36,9 +36,16 @@ _INSTANCE = "app.kubernetes.io/instance"
 
 class Elector:
     def __init__(
-        self, api: aiohttp.ClientSession, namespace: str, name: str, duration_s: int, deadline_s: float, retry_s: float
+        self,
+        api: aiohttp.ClientSession,
+        namespace: str,
+        pod: str,
+        name: str,
+        duration_s: int,
+        deadline_s: float,
+        retry_s: float,
     ) -> None:
-        self.pod = socket.gethostname()
+        self.pod = pod
         self.term: int | None = None
         """The Lease's number of transitions while this process holds it, and otherwise `None`."""
         self._api = api
@@ -46,15 +53,42 @@ class Elector:
         self._duration_s, self._deadline_s, self._retry_s = duration_s, deadline_s, retry_s
         self._pods = f"/api/v1/namespaces/{namespace}/pods"
         self._path = f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}"
-        self._identity = f"{self.pod}_{uuid.uuid4()}"
+        self._is_ready = False
         self._lease: dict[str, Any] = {"spec": {}}
         self._changed_at = 0.0
         self._requests = Counter[str]()
         self._streams: list[asyncio.Queue[int | None]] = []
         self._campaign: asyncio.Task[None] | None = None
 
-    def start(self, after_s: float = 0.0) -> None:
-        self._campaign = asyncio.create_task(self._run(after_s))
+    async def follow_readiness(self) -> None:
+        """Watch this pod, and take part in the election while it is Ready."""
+        while True:
+            with suppress(*_API_ERRORS):
+                async with self._api.get(f"{self._pods}?watch=1&fieldSelector=metadata.name={self.pod}") as events:
+                    async for line in events.content:
+                        if (event := json.loads(line))["type"] != "ERROR":
+                            conditions = event["object"]["status"].get("conditions", [])
+                            ready = (each["status"] == "True" for each in conditions if each["type"] == "Ready")
+                            await self.set_ready(any(ready))
+            await asyncio.sleep(1)
+
+    async def set_ready(self, is_ready: bool) -> None:
+        """Join the election when the pod becomes Ready, and leave it when the pod stops being Ready.
+
+        A restarted sidecar finds its pod not Ready because of its own crash. It does not release the Lease for that
+        reason, because it can resume sooner than a candidate could take over.
+        """
+        if is_ready == self._is_ready:
+            return
+        self._is_ready = is_ready
+        if is_ready:
+            self._start()
+        else:
+            await self.release()
+
+    def _start(self, after_s: float = 0.0) -> None:
+        if self._is_ready and (self._campaign is None or self._campaign.done()):
+            self._campaign = asyncio.create_task(self._run(after_s))
 
     async def release(self) -> None:
         """Leave the election, and release the Lease if this process holds it."""
@@ -68,7 +102,7 @@ class Elector:
 
     async def _give_up_lease(self) -> None:
         await self._read()
-        if self._lease["spec"].get("holderIdentity") == self._identity:
+        if self._lease["spec"].get("holderIdentity") == self.pod:
             try:
                 await self._write(holderIdentity="", leaseDurationSeconds=1)
             except aiohttp.ClientResponseError as error:
@@ -84,12 +118,12 @@ class Elector:
                     return True
             await self._read()
             spec = self._lease["spec"]
-            if (holder := spec.get("holderIdentity")) == self._identity:
+            if (holder := spec.get("holderIdentity")) == self.pod:
                 await self._write()
                 return True
             if not holder or time.monotonic() > self._changed_at + spec["leaseDurationSeconds"]:
                 await self._write(
-                    holderIdentity=self._identity,
+                    holderIdentity=self.pod,
                     leaseDurationSeconds=self._duration_s,
                     leaseTransitions=spec.get("leaseTransitions", 0) + 1,
                 )
@@ -175,7 +209,7 @@ class Elector:
     async def serve_transfer(self, request: web.Request) -> web.Response:
         """Release the Lease, and stay out of the election until every other candidate has tried to acquire it."""
         await self.release()
-        self.start(after_s=self._retry_s * (1 + _JITTER) + 1)
+        self._start(after_s=self._retry_s * (1 + _JITTER) + 1)
         return web.Response()
 
     async def serve_metrics(self, request: web.Request) -> web.Response:
@@ -191,7 +225,8 @@ async def main(name: str, duration_s: str, deadline_s: str, retry_s: str, drain_
     terminated = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
     async with service_account.api_session() as api:
-        elector = Elector(api, service_account.namespace(), name, int(duration_s), float(deadline_s), float(retry_s))
+        timings = int(duration_s), float(deadline_s), float(retry_s)
+        elector = Elector(api, service_account.namespace(), socket.gethostname(), name, *timings)
         app = web.Application()
         app.router.add_get("/v1/leader/events", elector.serve_events)
         app.router.add_post("/v1/transfer", elector.serve_transfer)
@@ -199,10 +234,11 @@ async def main(name: str, duration_s: str, deadline_s: str, retry_s: str, drain_
         runner = web.AppRunner(app, access_log=None)
         await runner.setup()
         await web.TCPSite(runner, port=7480).start()
-        elector.start()
+        following = asyncio.create_task(elector.follow_readiness())
         await terminated.wait()
+        following.cancel()
         # A pod with an exited container stops serving, so the sidecar stays for as long as the application drains.
-        await asyncio.gather(elector.release(), asyncio.sleep(float(drain_s)))
+        await asyncio.gather(elector.set_ready(False), asyncio.sleep(float(drain_s)))
 
 
 if __name__ == "__main__":

@@ -12,51 +12,54 @@ import sys
 import time
 from collections import defaultdict
 from collections.abc import Coroutine
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 import aiohttp
 
-from . import service_account
+from raftq_k8s.handover.peer_health import HANDOVERS_HEADER
+
+from . import service_account, supervisor
 
 _INTERVAL_S = 0.04
 _CONNECT_S = 0.9
 """Shorter than the second after which TCP repeats a connection attempt, which would hide a failure."""
 _ANSWER_S = 5.0
 _AGENT_PORT = 7480
+_AGENT_TIMEOUT = aiohttp.ClientTimeout(total=15)
 
-Answer = tuple[float, str | None, int | None]
-"""When the connection was opened, the pod that answered, and its term if it answered as the leader."""
+Answer = tuple[float, str | None, int | None, float]
+"""When the connection was opened, the pod that answered, its term if it answered as the leader, and the duration."""
 
 
 class Recorder:
     def __init__(self) -> None:
-        self._answers: dict[str, list[Answer]] = defaultdict(list)
+        self._answers: dict[tuple[str, str], list[Answer]] = defaultdict(list)
         self._departures: list[tuple[float, str]] = []
         self._tasks: set[asyncio.Task[Any]] = set()
         # Connection tracking remembers an unanswered connection for two minutes, and would send a new connection from
         # the same port to the same pod. The kernel reuses a port sooner than this cycle does.
         self._ports = itertools.cycle(range(1024, 32768))
 
-    async def visit(self, contender: str, address: str) -> None:
-        """Start to send requests to port 80 of an address."""
+    async def visit(self, contender: str, route: str, address: str, port: int) -> None:
+        """Start to send requests on one route of a contender."""
         visits = asyncio.Queue[asyncio.Task[Answer]]()
 
         async def send() -> None:
             while True:
-                visits.put_nowait(asyncio.create_task(_request(address, next(self._ports))))
+                visits.put_nowait(asyncio.create_task(_request(address, port, next(self._ports))))
                 await asyncio.sleep(_INTERVAL_S)
 
         async def collect_in_order() -> None:
             while True:
-                self._answers[contender].append(await (await visits.get()))
+                self._answers[contender, route].append(await (await visits.get()))
 
         self._start(send())
         self._start(collect_in_order())
 
-    async def read(self, contender: str, since: float) -> dict[str, object]:
-        """Return a contender's answers and departures from a time on."""
-        newest_first = itertools.takewhile(lambda each: each[0] >= since, reversed(self._answers[contender]))
+    async def read(self, contender: str, route: str, since: float) -> dict[str, object]:
+        """Return the answers on one route of a contender, and the contender's departures, from a time on."""
+        newest_first = itertools.takewhile(lambda each: each[0] >= since, reversed(self._answers[contender, route]))
         departures = [(at, pod) for at, pod in self._departures if at >= since and pod.rpartition("-")[0] == contender]
         return {"answers": list(newest_first)[::-1], "departures": departures}
 
@@ -78,6 +81,23 @@ class Recorder:
             writer.close()
 
         self._start(wait())
+
+    async def crash(self, pod: str, address: str, victim: str) -> float:
+        """Record a departure, and have the pod's supervisor kill its server. Return when the server had exited."""
+        async with asyncio.timeout(_ANSWER_S):
+            reader, writer = await asyncio.open_connection(address, supervisor.PORT)
+            with closing(writer):
+                self._departures.append((time.monotonic(), pod))
+                writer.write(f"{victim}\n".encode())
+                if not await reader.readline():
+                    raise ConnectionError(f"the supervisor of {pod} did not confirm the kill")
+                return time.monotonic()
+
+    async def remembers_handover(self, address: str) -> bool:
+        """Return whether a raftq agent remembers a handover that can delay the next one."""
+        url = _agent_url(address, "/is-application-healthy")
+        async with aiohttp.request("GET", url, timeout=_AGENT_TIMEOUT) as response:
+            return bool(response.headers.get(HANDOVERS_HEADER))
 
     async def transfer(self, pod: str, address: str, token: str, successor: str | None) -> None:
         """Record a departure, and ask the pod's elector to give up the leadership."""
@@ -105,14 +125,14 @@ class Recorder:
         self._tasks.add(asyncio.create_task(work))
 
 
-async def _request(address: str, source_port: int) -> Answer:
+async def _request(address: str, port: int, source_port: int) -> Answer:
     loop, opened_at = asyncio.get_running_loop(), time.monotonic()
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as connection:
         connection.setblocking(False)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             connection.bind(("", source_port))
-            await asyncio.wait_for(loop.sock_connect(connection, (address, 80)), _CONNECT_S)
+            await asyncio.wait_for(loop.sock_connect(connection, (address, port)), _CONNECT_S)
             async with asyncio.timeout(_ANSWER_S):
                 await loop.sock_sendall(connection, b"GET / HTTP/1.0\r\n\r\n")
                 response = b""
@@ -120,14 +140,17 @@ async def _request(address: str, source_port: int) -> Answer:
                     response += chunk
             body = json.loads(response.partition(b"\r\n\r\n")[2])
         except (OSError, ValueError):
-            return opened_at, None, None
-    return opened_at, body["pod"], body["term"] if body["role"] == "leader" else None
+            return opened_at, None, None, time.monotonic() - opened_at
+    return opened_at, body["pod"], body["term"] if body["role"] == "leader" else None, time.monotonic() - opened_at
+
+
+def _agent_url(address: str, path: str) -> str:
+    return f"http://[{address}]:{_AGENT_PORT}{path}" if ":" in address else f"http://{address}:{_AGENT_PORT}{path}"
 
 
 async def _ask(method: str, address: str, path: str, **options: Any) -> str:
-    url = f"http://[{address}]:{_AGENT_PORT}" if ":" in address else f"http://{address}:{_AGENT_PORT}"
-    timeout = aiohttp.ClientTimeout(total=15)
-    async with aiohttp.request(method, url + path, timeout=timeout, raise_for_status=True, **options) as response:
+    url = _agent_url(address, path)
+    async with aiohttp.request(method, url, timeout=_AGENT_TIMEOUT, raise_for_status=True, **options) as response:
         return await response.text()
 
 

@@ -10,9 +10,10 @@ import pytest
 from benchmarks.cluster_failover import __main__ as command
 from benchmarks.cluster_failover import events, installation, outcomes
 from benchmarks.cluster_failover.client import BenchmarkFailed, Client
+from benchmarks.cluster_failover.contender import RAFTQ_ROUTES
 from benchmarks.cluster_failover.events import EVENTS
-from benchmarks.cluster_failover.outcomes import Answer, Cost, Departure, Outcome, Usage
-from benchmarks.cluster_failover.report import EventResult, Report, summary, table
+from benchmarks.cluster_failover.outcomes import Answer, Cost, Crash, Departure, Outcome, Round, Usage
+from benchmarks.cluster_failover.report import EventResult, Report, table
 from tests.support import processes, timeouts
 from tests.support.cluster import images
 
@@ -31,8 +32,9 @@ def answers(text: str) -> list[Answer]:
         pytest.param("a1 a1 b2 b2", Outcome(0.5, 0, 0), id="immediately"),
         pytest.param("a1 a1 b2 a b2 b2", Outcome(2.5, 0, 0), id="both pods get connections"),
         pytest.param("a1 a1 a1 a1 b2", Outcome(2.5, 0, 0), id="former leader still believes that it leads"),
-        pytest.param("a1 a1 - b2 - - b2", Outcome(4.5, 3, 3), id="failures"),
+        pytest.param("a1 a1 - b2 - - b2", Outcome(4.5, 3, 3, 3), id="failures"),
         pytest.param("a1 a1 a a a2 a2", Outcome(2.5, 0, 0), id="same pod leads again"),
+        pytest.param("a1 a1 - a a1 a1", Outcome(2.5, 1, 1, 1), id="same pod resumes its term"),
     ],
 )
 def test_traffic_has_moved_after_the_last_request_that_missed_the_new_leader(seen: str, expected: Outcome) -> None:
@@ -42,12 +44,30 @@ def test_traffic_has_moved_after_the_last_request_that_missed_the_new_leader(see
 def test_slowest_change_of_a_rollout_counts_and_a_departing_follower_does_not() -> None:
     seen = answers("b1 b1 b1 - a2 a2 a2 a - a c3")
     departures = [Departure(0.5, "c"), Departure(2.5, "b"), Departure(6.5, "a")]
-    assert outcomes.after_departures(seen, departures) == Outcome(3.5, 2, 2)
+    assert outcomes.after_departures(seen, departures) == Outcome(3.5, 2, 2, 2)
 
 
 def test_handover_just_before_the_client_sees_the_deletion_does_not_prolong_the_previous_change() -> None:
     departures = [Departure(0.5, "a"), Departure(5.25, "b")]
     assert outcomes.after_departures(answers("a1 b2 b2 b2 b2 b c3"), departures).moved_s == 0.75
+
+
+def test_successor_may_answer_a_request_that_began_before_the_crash() -> None:
+    seen = [Answer(0, "a", 1), Answer(1, "b", 2, took_s=0.5), Answer(2, "b", 2)]
+    kill = Departure(1.25, "a")
+    assert outcomes.after_departures(seen, [kill]) == Outcome(0.25, 0, 0, 0.5)
+    assert outcomes.after_crash(seen, kill, exited_at=1.3) == Crash(0.25, 0)
+
+
+@pytest.mark.parametrize(("waited_s", "expected_s"), [(0.5, 2.5), (1.5, 3), (3.5, 3.5)])
+def test_failures_and_the_longest_wait_count_once_where_they_overlap(waited_s: float, expected_s: float) -> None:
+    seen = answers("a1 b2 - - b2")
+    seen[1] = seen[1]._replace(took_s=waited_s)
+    assert outcomes.after_departures(seen, [Departure(0.5, "a")]).disrupted_s == expected_s
+
+
+def test_request_that_the_dying_server_may_have_accepted_is_counted_apart() -> None:
+    assert outcomes.after_crash(answers("a1 - - - b2"), Departure(0.75, "a"), exited_at=1.25) == Crash(3.25, 2)
 
 
 def test_round_in_which_no_leader_departed_has_no_figure() -> None:
@@ -57,11 +77,11 @@ def test_round_in_which_no_leader_departed_has_no_figure() -> None:
 
 def test_lost_node_counts_from_the_last_answer_of_its_pod() -> None:
     seen = answers("a1 a1 a1 - - b2 - b2")
-    assert outcomes.after_silence(seen, seen[0]) == Outcome(5, 3, 3)
+    assert outcomes.after_silence(seen, seen[0]) == Outcome(5, 3, 3, 3)
 
 
 def test_pause_of_the_api_counts_the_time_in_which_no_leader_answers() -> None:
-    assert outcomes.without_departure(answers("a1 a a - a1 a1")) == Outcome(3, 1, 1)
+    assert outcomes.without_departure(answers("a1 a a - a1 a1")) == Outcome(3, 1, 1, 1)
 
 
 @pytest.mark.parametrize(
@@ -82,16 +102,24 @@ process_resident_memory_bytes {50 << 20}
     assert outcomes.cost([Usage(2, 1, 0)] * 3, after, 30) == Cost(28, 4, 50)
 
 
+def test_memory_includes_the_proxy() -> None:
+    assert outcomes.cost([], [Usage(0, 0, 60, 40)] * 3, 30) == Cost(0, 0, 100, 40)
+
+
 def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
     report = Report("", "", {name: command._heading(name) for name in command.CONTENDERS})
-    found = summary([Outcome(10, 10, 100), Outcome(120, 120, 3000), Outcome(20, 20, 500)])
+    found = [Outcome(10, 10, 100, 10), Outcome(120, 120, 3000, 120), Outcome(20, 20, 500, 20)]
     for name, event in EVENTS.items():
-        report.events[name] = EventResult(event.title, event.first_figure, dict.fromkeys(report.contenders, found))
+        crash = Crash(20, 500) if event.is_crash else None
+        rounds = [dict.fromkeys(RAFTQ_ROUTES, Round(each, crash)) for each in found]
+        report.events[name] = EventResult(event.title, event.first_figure)
+        report.events[name].add(dict.fromkeys(report.contenders, rounds))
     report.events["node"] = EventResult("Node lost", "", left_out="no faults")
     report.add_idle(dict.fromkeys(report.contenders, Cost(100, 60, 63)))
     lines = table(report).splitlines()
     assert max(map(len, lines)) <= 80
     assert [cell.strip() for cell in lines[3].split("|")[2:5]] == ["20.0, 120.0 s"] * 3
+    assert sum("successor answers in" in line for line in lines) == 2
     assert lines[-1] == "Node lost: left out (no faults)"
 
 
@@ -101,6 +129,7 @@ def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
         (["--events", "kill,reboot"], "unknown name: 'reboot' (choose from idle, transfer,"),
         (["--contenders", ""], "unknown name: '' (choose from raftq,"),
         (["--rounds", "0"], "at least 1"),
+        (["--raftq-crashes", "0"], "at least 1"),
         (["--output", "."], "--output must"),
         (["--output", f"{__file__}/result.json"], "--output must"),
     ],
@@ -143,6 +172,24 @@ def test_preparation_of_a_round_gives_up_if_no_suitable_pod_ever_leads() -> None
     contender: Any = SimpleNamespace(name="lease", wait_settled=lambda other_than=None: ("lease-0", None))
     with pytest.raises(BenchmarkFailed, match="no pod that suits"):
         events._change_leader(contender, lambda *_: None, until=lambda pod: False)
+
+
+def test_pod_that_remembers_a_handover_is_replaced_before_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
+    pods = {name: SimpleNamespace(name=name, address=name) for name in ("raftq-0", "raftq-1", "raftq-2")}
+    remembering = {"raftq-1", "raftq-2"}
+    client = SimpleNamespace(call=lambda method, address: address in remembering)
+    contender: Any = SimpleNamespace(name="raftq", wait_settled=lambda: None, pods=lambda: pods, client=client)
+    monkeypatch.setattr(events, "_replace", lambda _, pod: remembering.remove(pod.name))
+    events._wait_without_back_off(contender)
+    assert not remembering
+
+
+def test_only_raftq_runs_more_crashes_on_request() -> None:
+    raftq, lease = SimpleNamespace(name="raftq"), SimpleNamespace(name="lease")
+    both: Any = [raftq, lease]
+    options = command._parse(["--rounds", "4", "--raftq-crashes", "20"])
+    assert command._plan(EVENTS["crash"], both, options) == [([raftq], 20), ([lease], 4)]
+    assert command._plan(EVENTS["node"], both, options) == [(both, 2)]
 
 
 def test_image_that_cannot_be_pulled_ends_the_wait_with_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
