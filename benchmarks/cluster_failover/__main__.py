@@ -100,7 +100,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.cluster_failover",
         description="Measure what a client pod sees when the leader changes, with raftq and with a Kubernetes Lease. "
-        "The benchmark creates and deletes a namespace in the cluster of KUBECONFIG, and takes about 7 minutes.",
+        "The benchmark creates and deletes a namespace in the cluster of KUBECONFIG, and takes about 10 minutes.",
         epilog="For a first figure in about a minute: --contenders raftq --events crash --rounds 3",
     )
     for option, choices in (("--events", (_IDLE, *EVENTS)), ("--contenders", CONTENDERS)):
