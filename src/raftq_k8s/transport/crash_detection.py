@@ -30,6 +30,12 @@ The peer counts as crashed if its port refuses a connection within this time.
 An exiting process closes its listening socket within milliseconds of its connections. A longer test would gain little,
 because the followers start an election after their election timeout anyway.
 """
+SECOND_CHECK_AFTER_S = 0.02
+"""Seconds after which a second check starts beside the first, if that has no result yet.
+
+If a handshake coincides with the closing of the listening socket, Linux can drop the connection without a reset. The
+first check would then wait in vain. It still continues, because it may only be waiting for a slow network.
+"""
 
 
 class AnsweredDial(NamedTuple):
@@ -43,17 +49,30 @@ async def is_refused_soon(address: HostPort) -> bool:
     """Try to connect to `address`, and return whether a connection is refused within `CHECK_TIMEOUT_S`.
 
     The host in `address` must be an IP address.
+    """
+    checks = [asyncio.create_task(_check(address, after_s)) for after_s in (0.0, SECOND_CHECK_AFTER_S)]
+    try:
+        done, _ = await asyncio.wait(checks, timeout=CHECK_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
+        return any(check.result() for check in done)
+    finally:
+        for check in checks:
+            check.cancel()
+        await asyncio.wait(checks)
+
+
+async def _check(address: HostPort, after_s: float) -> bool:
+    """Wait for `after_s`, and then connect until a connection is refused. Return `False` after a local error.
 
     The kernel may accept a connection at first, because the sockets of an exiting process are closed one after another.
     Such a connection is reset when the listening socket closes, and this function then connects again.
     """
+    await asyncio.sleep(after_s)
     delay_s = 0.0
-    with contextlib.suppress(OSError):  # includes the timeout and a lack of file descriptors
-        async with asyncio.timeout(CHECK_TIMEOUT_S):
-            while await _connect_until_closed(address) != errno.ECONNREFUSED:
-                await asyncio.sleep(delay_s)
-                delay_s = 2 * delay_s + 0.001
-            return True
+    with contextlib.suppress(OSError):  # such as a lack of file descriptors
+        while await _connect_until_closed(address) != errno.ECONNREFUSED:
+            await asyncio.sleep(delay_s)
+            delay_s = 2 * delay_s + 0.001
+        return True
     return False
 
 

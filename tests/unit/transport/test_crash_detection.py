@@ -181,6 +181,19 @@ async def test_listener_that_closes_after_first_dial_refuses_next(monkeypatch: p
         assert await refused
 
 
+async def test_refusal_is_found_although_the_first_dial_is_never_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Linux can forget a connection whose handshake coincides with the closing of the listener."""
+    monkeypatch.setattr(crash_detection, "CHECK_TIMEOUT_S", 3600.0)
+    listener = socket.create_server(("127.0.0.1", 0))
+    refused = asyncio.create_task(is_refused_soon(HostPort(*listener.getsockname())))
+    await until(lambda: select.select([listener], [], [], 0.0)[0], "a dial")
+    silent, _ = listener.accept()
+    listener.close()
+    with silent:
+        async with asyncio.timeout(DEADLINE_S):
+            assert await refused
+
+
 async def test_listening_address_is_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(crash_detection, "CHECK_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as listener:
