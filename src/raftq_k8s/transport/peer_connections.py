@@ -60,6 +60,10 @@ class PeerState:
         """
         self.dial_needed.set()
         self.address_changed = asyncio.Event()
+        """An event that ends the wait for the next dial.
+
+        It is set when discovery reports the peer, and when a process connects that this node has not reached yet.
+        """
         self.dials = 0
         """Number of recent attempts to connect to the peer. The back-off delay grows with this number.
 

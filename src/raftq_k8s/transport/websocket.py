@@ -248,13 +248,14 @@ class WebsocketTransport:
     async def _keep_dialing(self, session: aiohttp.ClientSession, member: MemberId, peer: PeerState) -> None:
         """Try to connect to the peer whenever a connection is needed (`peer.dial_needed`).
 
-        The delay between attempts grows. This runs until it is cancelled.
+        The delay between attempts grows. A connected peer is dialed without delay, because its crash cannot be detected
+        until it has answered. This runs until it is cancelled.
         """
         while True:
             await peer.dial_needed.wait()
             if peer.crash_check is not None:
                 await asyncio.wait({peer.crash_check}, timeout=MIN_DELAY_S)
-            delay_s = dial_delay_s(peer.dials)
+            delay_s = 0.0 if peer.connections else dial_delay_s(peer.dials)
             peer.dials += 1
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay_s):
@@ -498,6 +499,8 @@ class WebsocketTransport:
         websocket.send_accepted()
         self._choose_connection(peer)
         peer.update_dial_needed()
+        if peer.dial_needed.is_set():
+            peer.address_changed.set()  # ends the back-off from the time in which the peer was down
         return connection
 
     async def _handle_frame(self, connection: PeerConnection, frame: Frame) -> None:

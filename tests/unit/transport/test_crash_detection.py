@@ -61,13 +61,14 @@ async def test_dial_for_address_disturbs_no_connection(start_node: StartNode) ->
     assert a.lost_peers == b.lost_peers == []
 
 
-async def test_process_that_connects_between_two_dials_is_still_dialed(
+async def test_process_that_connects_during_the_back_off_is_dialed_at_once(
     start_node: StartNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Until that dial, a crash of the process would leave no evidence, and cost an election timeout."""
     b, a = await start_node(B), SimulatedNode(A)
     with socket.create_server(("127.0.0.1", 0)) as unused:
         a.transport.port = unused.getsockname()[1]
-    monkeypatch.setattr(websocket, "dial_delay_s", lambda dials: 0.5 if dials else 0.0)
+    monkeypatch.setattr(websocket, "dial_delay_s", lambda dials: 3600.0 if dials else 0.0)
     b.discover(a)
     await until(lambda: b.transport._peers[A].dials == 2, "the first dial to fail")
     await a.start()
@@ -75,6 +76,7 @@ async def test_process_that_connects_between_two_dials_is_still_dialed(
     await until(lambda: a.connected(b) and b.connected(a), "connected")
     await until(lambda: knows_address(b, a), "the peer to answer a dial")
     await a.transport.close()
+    await until(lambda: b.crashed_peers, "the evidence")
 
 
 async def test_failed_dial_of_connected_peer_is_repeated_after_discovery(start_node: StartNode) -> None:
@@ -104,8 +106,11 @@ class SlowResolver(ChangingResolver):
         return await super().resolve(host, port, family)
 
 
-async def test_peer_that_connects_is_dialed_back_although_dns_does_not_know_it(start_node: StartNode) -> None:
+async def test_peer_that_connects_is_dialed_back_although_dns_does_not_know_it(
+    start_node: StartNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """DNS has the new address of a restarted pod late, and a dial to the old one takes a second to fail."""
+    monkeypatch.setattr(websocket, "dial_delay_s", lambda dials: 3600.0 if dials else 0.0)
     names = SlowResolver()
     a, b = await start_node(A), await start_node(B, resolver=names)
     b.transport.peer_discovered(A, "raftq-a.raftq", a.transport.port)
