@@ -5,6 +5,9 @@ import socket
 
 import pytest
 
+from raftq_k8s.handover import listeners
+from raftq_k8s.handover.listeners import NEW_LEADER_S
+from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.models.change_reasons import describe_change
 from tests.support.agents.listening_pods import ADDRESSES, ListeningPods
 from tests.support.agents.three_agents import PODS, three_agents
@@ -78,6 +81,43 @@ async def test_leader_stays_without_the_api_and_if_its_application_returns(appli
         cluster.api.refuse = lambda request: None
         await cluster.wait_blocked(first, None)
         assert await applications.transfers() == []
+
+
+async def test_new_leader_survives_a_restart_but_not_a_crash(applications, monkeypatch):
+    monkeypatch.setattr(listeners, "NEW_LEADER_S", NEW_LEADER_S)
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        await cluster.make_leader(second := next(pod for pod in PODS if pod != first))
+        applications.stop(second)
+        await asyncio.sleep(MANY_CHECKS_S)
+        applications.start(second)
+        assert await applications.wait_listening(second) == second
+        applications.stop(second)
+        await until(lambda: cluster.api.labelled() - {second}, "a successor")
+        assert [port for *_, port in await applications.transfers()] == [None, applications.port]
+
+
+async def test_port_of_a_deleted_service_causes_no_handover(applications):
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        del cluster.api.services["web"]
+        applications.stop(first)
+        await until(lambda: not cluster.agents[first]._operator.routed_ports.ports, "a new list of the Services")
+        assert await applications.transfers() == []
+
+
+@pytest.mark.parametrize("problem", ["refused", "hanging"])
+async def test_failed_list_of_the_services_does_not_block_the_handover(applications, monkeypatch, problem):
+    async def fail():
+        if problem == "hanging":
+            await asyncio.Event().wait()
+        raise KubeUnreachable("no route")
+
+    async with applications.agents() as cluster:
+        first = await applications.wait_listening(*PODS)
+        monkeypatch.setattr(cluster.agents[first]._operator.routed_ports._label_services, "list", fail)
+        applications.stop(first)
+        await until(lambda: cluster.api.labelled() - {first}, "a successor")
 
 
 async def test_target_of_the_proxy_is_checked_once_the_watch_shows_it(monkeypatch, tmp_path):

@@ -45,6 +45,8 @@ _POLL_S: Final = 1.0
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 0.25
 _MAX_RETRY_S: Final = 4.0
+_FRESH_S: Final = 0.05
+"""The age up to which a member's answer shows that it still listens. Normally, a decision takes less time."""
 
 log = logging.getLogger(__name__)
 
@@ -110,8 +112,12 @@ class HandoverController:
 
     @property
     def closed_port(self) -> int | None:
-        """The port whose lost listener shows that this pod's application has crashed. Normally `None`."""
-        return self._successors.own_listeners.crashed_port(self._successors.counting_ports)
+        """A port whose lost listener shows that this pod's application has crashed. Normally `None`.
+
+        A port on which another member listens is preferred, because only such a port can cause a handover.
+        """
+        closed = self._closed_ports()
+        return min(closed & self._successors.open_ports or closed, default=None)
 
     def peer_health(self) -> PeerHealth:
         """Return this member's health. The leader queries this from each member to choose its successor."""
@@ -186,12 +192,18 @@ class HandoverController:
             self._stay(None if decision is None else decision.reason)
 
     async def _ask_and_decide(self, leader: LeaderHealth) -> HandOver | KeepLeadership | None:
-        answers = await self._ask(leader)
+        asked_at = self._clock()
+        answers = await self._ask(leader, partial(self._finds_holder, leader))
         decision = self._decide(answers)
         if not isinstance(decision, HandOver):
             return decision
         may_lack_answers = self._finds_holder(leader, answers)
         await self._confirm(decision.cause)
+        leader = self._leader_health()
+        if leader.has_crashed and not leader.drained and self._clock() - asked_at > _FRESH_S:
+            # Whatever crashed this application may have crashed the others meanwhile.
+            answered = set(answers)
+            answers = await self._ask(leader, answered.issubset)
         if may_lack_answers and not self._finds_holder(self._leader_health(), answers):
             return await self._ask_and_decide(self._leader_health())
         return self._decide(answers)
@@ -199,23 +211,26 @@ class HandoverController:
     def _finds_holder(self, leader: LeaderHealth, answers: Answers) -> bool:
         return holder_to_return_to(leader, self._successors.peers(answers)) is not None
 
-    async def _ask(self, leader: LeaderHealth) -> Answers:
+    async def _ask(self, leader: LeaderHealth, is_enough: Callable[[Answers], bool]) -> Answers:
         if leader.drained:
             return await self._successors.ask_quickly()
         needs_answers = self._health_check is not None or leader.has_lost_api
         timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
-        return await self._successors.ask(
-            timeout_s, check_api=leader.has_lost_api, is_enough=partial(self._finds_holder, leader)
-        )
+        return await self._successors.ask(timeout_s, check_api=leader.has_lost_api, is_enough=is_enough)
 
     async def _confirm(self, cause: TransferCause) -> None:
-        """List the pods again if the handover rests on the Kubernetes API. Raises `KubeError`."""
+        """List the pods again if the handover rests on the Kubernetes API. Raises `KubeError`.
+
+        For a closed port, also list the Services, which may no longer route to that port.
+        """
         if self._readiness is None or cause is TransferCause.SHUTDOWN:
             return
         if cause is TransferCause.APPLICATION_UNHEALTHY and not rests_on_closed_port(cause, self._leader_health()):
             return
         if cause is TransferCause.API_UNREACHABLE:  # the API may have just returned for all members
             await self._readiness.test_contact()
+        elif cause is TransferCause.APPLICATION_UNHEALTHY and self._listener_watch is not None:
+            await asyncio.gather(self._readiness.refresh(), self._listener_watch.confirm_ports())
         elif self.follows_readiness or cause is TransferCause.POD_NOT_SELECTED:
             await self._readiness.refresh()  # the watch may be behind, and without the API no label could move
 
@@ -238,8 +253,11 @@ class HandoverController:
     def _record_history(self) -> None:
         pod, leads = self._own_pod(), self._node.leadership().role == "leader"
         age_s = math.inf if self._readiness is None else self._readiness.age_s(self._member)
-        ready = pod is not None and pod.ready and self._successors.own_listeners.crashed_port() is None
+        ready = pod is not None and pod.ready and not self._successors.own_listeners.crashed_ports()
         self._history.observe(self._clock(), ready=ready, leads=leads, pod_age_s=age_s)
+
+    def _closed_ports(self) -> frozenset[int]:
+        return self._successors.own_listeners.crashed_ports(self._successors.counting_ports)
 
     def _own_pod(self) -> PodHealth | None:
         return None if self._readiness is None else self._readiness.health(self._member)
@@ -251,7 +269,7 @@ class HandoverController:
         return LeaderHealth(
             pod=self._successors.pod(self._member),
             application_failed=self._health_check is not None and self._health_check.has_failed,
-            closed_port=self.closed_port,
+            closed_ports=self._closed_ports(),
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
             volume_full=self._node.status().volume_full,
             handed_back_by=self._full_volume.handed_back_by(self._clock()),

@@ -13,8 +13,8 @@ Rules:
     always hands over.
  2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays. A
     leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
-    member again soon because of a full volume. For a closed port, the successor must be able to serve, and must
-    have just reported a listener on that port.
+    member again soon because of a full volume. For closed ports, the successor must be able to serve, and must
+    have just reported a listener on at least one of them.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
     Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, an unready
     leader therefore does not hand over to a pod that *resigned*, by a transfer, in the last `ROLE_CHANGE_S`. An
@@ -73,8 +73,8 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """State of the leader's pod. See `Peer.pod`."""
     application_failed: bool = False
     """Whether the application's health check has been failing for longer than the configured tolerance."""
-    closed_port: int | None = None
-    """See `Listeners.crashed_port`."""
+    closed_ports: frozenset[int] = frozenset()
+    """See `Listeners.crashed_ports`."""
     has_lost_api: bool = False
     volume_full: bool = False
     handed_back_by: frozenset[MemberId] = frozenset()
@@ -86,7 +86,7 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     ready_as_follower: bool = False
     """See `ReadinessHistory.ready_as_follower`."""
     unhealthy_for_s: float = 0.0
-    """Seconds since the application began to fail its health check, or closed `closed_port`. Otherwise 0."""
+    """Seconds since the application began to fail its health check, or closed a port. Otherwise 0."""
     unready_for_s: float = 0.0
     """Seconds since the leader's pod was last Ready. Infinite if this process has never seen the pod Ready."""
     label_holder: MemberId | None = None
@@ -105,7 +105,7 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def has_crashed(self) -> bool:
         """Whether the application has closed a port, although its pod is not terminating."""
-        return self.closed_port is not None and not (self.pod is not None and self.pod.terminating)
+        return bool(self.closed_ports) and not (self.pod is not None and self.pod.terminating)
 
     @property
     def worked_for_s(self) -> float:
@@ -246,7 +246,7 @@ def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
 
 
 def _can_replace_listener(peer: Peer, leader: LeaderHealth) -> bool:
-    return peer.can_serve and leader.closed_port in peer.open_ports
+    return peer.can_serve and bool(leader.closed_ports & peer.open_ports)
 
 
 def _awaits_first_probe(leader: LeaderHealth) -> bool:

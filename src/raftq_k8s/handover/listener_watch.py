@@ -1,9 +1,10 @@
 """Checks which routed ports of this pod have a listener, as often as `listeners.py` asks for."""
 
 import asyncio
+import errno
 import logging
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
 from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, ListenerHistory, Listeners
@@ -11,6 +12,10 @@ from raftq_k8s.util.control_loop import ControlLoop
 from raftq_k8s.util.socket_table import SocketTable
 
 _ALL_ADDRESSES: Final = "0.0.0.0"
+_NOT_OFFERED: Final = frozenset(
+    {errno.ENOSYS, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EPERM, errno.EACCES}
+)
+"""The errors with which a kernel or a sandbox refuses the socket table permanently."""
 
 log = logging.getLogger(__name__)
 
@@ -22,6 +27,7 @@ class ListenerWatch:
         tolerance_s: float,
         *,
         ports: Callable[[], Collection[int]],
+        refresh_ports: Callable[[], Awaitable[None]] | None = None,
         leads: Callable[[], bool],
         pod_age_s: Callable[[], float],
         clock: Callable[[], float] = time.monotonic,
@@ -29,12 +35,14 @@ class ListenerWatch:
         """A port is open if it has a listener on any of the pod's `addresses`, or without those, on all addresses."""
         self._addresses = addresses or [_ALL_ADDRESSES]
         self._ports = ports
+        self._refresh_ports = refresh_ports
         self._leads = leads
         self._pod_age_s = pod_age_s
         self._clock = clock
         self._history = ListenerHistory(clock(), tolerance_s)
         self._is_open: dict[int, bool] = {}
         self._table: SocketTable | None = None
+        self._is_table_offered = True
         self._loop = ControlLoop(log)
         self._subscribers: list[Callable[[], object]] = []
 
@@ -49,6 +57,16 @@ class ListenerWatch:
 
     def closed_for_s(self, port: int | None) -> float:
         return self._history.closed_for_s(port, self._clock())
+
+    def remember(self, ports: Collection[int]) -> None:
+        """Keep these ports if they are lost, because another member listens on them."""
+        self._history.remember(ports, self._clock())
+
+    async def confirm_ports(self) -> None:
+        """Find the routed ports again, and check them."""
+        if self._refresh_ports is not None:
+            await self._refresh_ports()
+        self.check()
 
     def check(self) -> None:
         """Update `listeners` now."""
@@ -75,11 +93,11 @@ class ListenerWatch:
     async def _wait(self) -> None:
         """Sleep until the next check.
 
-        While all of a leader's ports are open, a check that finds them open again changes nothing. A plain timer makes
-        those checks, because waking this task for each would cost an idle leader much more processor time.
+        Unless the leader is measuring a gap, a check with the same result as before changes nothing. A plain timer
+        makes those checks, because waking this task for each would cost an idle leader much more processor time.
         """
         interval_s = self._history.next_check_s
-        if interval_s >= FOLLOWER_INTERVAL_S or not all(self._is_open.values()):
+        if interval_s >= FOLLOWER_INTERVAL_S or self._history.tolerates_gap:
             await self._loop.wait(interval_s)
             return
         call_later = asyncio.get_running_loop().call_later
@@ -94,19 +112,20 @@ class ListenerWatch:
 
         timer = call_later(interval_s, compare)
         try:
-            await self._loop.wait(None)
+            await self._loop.wait(FOLLOWER_INTERVAL_S if self.listeners.lost else None)  # a lost port expires
         finally:
             timer.cancel()
 
     def _read(self) -> dict[int, bool]:
         """Return whether each routed port is open. After an error, return no port, so that none counts as lost."""
-        if not (ports := self._ports()):
+        if not self._is_table_offered or not (ports := self._ports()):
             return {}
         try:
             table = self._table = self._table or SocketTable()
             return {port: any(table.has_listener(address, port) for address in self._addresses) for port in ports}
         except (OSError, ValueError) as error:
             self._close()
+            self._is_table_offered = not (isinstance(error, OSError) and error.errno in _NOT_OFFERED)
             self._loop.report(
                 "cannot read the kernel's socket table, so a crash of the application causes a handover only when "
                 "Kubernetes reports the pod as not Ready",

@@ -94,6 +94,8 @@ class Successors:
         self.listener_watch = listener_watch
         self.counting_ports: frozenset[int] = frozenset()
         """The ports that count according to the members' latest answers (rule 3 in `listeners.py`)."""
+        self.open_ports: frozenset[int] = frozenset()
+        """The ports on which any other member listens, according to the same answers."""
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._starts_application = starts_application
         self._ask = ask
@@ -153,6 +155,9 @@ class Successors:
             for task in pending:
                 task.cancel()
         self.counting_ports = counting_ports(answer.listeners for answer in answers.values())
+        self.open_ports = frozenset(port for answer in answers.values() for port in answer.listeners.open)
+        if self.listener_watch is not None:
+            self.listener_watch.remember(self.open_ports)
         return answers
 
     def peers(self, answers: Answers, *, prefers_ready: bool = False) -> list[Peer]:
@@ -171,7 +176,7 @@ class Successors:
 
         def complete(peer: Peer) -> Peer:
             answer = answers.get(peer.name, self._unanswered)
-            has_crashed = self.listener_watch is not None and answer.listeners.crashed_port(counting) is not None
+            has_crashed = self.listener_watch is not None and bool(answer.listeners.crashed_ports(counting))
             return msgspec.structs.replace(
                 peer,
                 may_lead=answer.may_lead,

@@ -174,7 +174,7 @@ class Cluster:
     def _observe(self, pod):
         if pod.listens is not None:
             self._check_port(pod)
-        ready = bool(pod.seems_ready) and pod.ports.listeners.crashed_port() is None
+        ready = bool(pod.seems_ready) and not pod.ports.listeners.crashed_ports()
         pod.history.observe(self.now, ready=ready, leads=pod.leads, pod_age_s=self.now - pod.created_at)
 
     def _check_port(self, pod):
@@ -197,7 +197,7 @@ class Cluster:
         ready = pod.ready if self.leader.has_api else None if pod.silent else pod.seems_ready
         health = None if ready is None else PodHealth(ready, pod.terminating)
         listeners = Listeners() if pod.silent else pod.ports.listeners
-        has_crashed = bool(listeners.lost) and listeners.crashed_port(self._counting_ports()) is not None
+        has_crashed = bool(listeners.lost) and bool(listeners.crashed_ports(self._counting_ports()))
         return Peer(
             name=pod.name,
             caught_up=not pod.lagging,
@@ -220,11 +220,12 @@ class Cluster:
         pod, self.decision = self.leader, None
         pod.full_volume.observe(is_full=pod.volume_full)
         health = PodHealth(pod.seems_ready, pod.terminating) if pod.seems_selected else UNSELECTED
-        closed_port = pod.ports.listeners.crashed_port(self._counting_ports()) if pod.ports.listeners.lost else None
+        closed_ports = pod.ports.listeners.lost and pod.ports.listeners.crashed_ports(self._counting_ports())
+        closed_for_s = pod.ports.closed_for_s(min(closed_ports, default=None), self.now)
         leader = LeaderHealth(
             pod=None if pod.seems_ready is None else health,
             application_failed=self.now - pod.unhealthy_since >= UNHEALTHY_AFTER_S,
-            closed_port=closed_port,
+            closed_ports=closed_ports,
             has_lost_api=pod.contact.is_lost(self.now),
             volume_full=pod.volume_full,
             handed_back_by=pod.full_volume.handed_back_by(self.now),
@@ -232,7 +233,7 @@ class Cluster:
             drained=pod.drained,
             paused=self.paused,
             ready_as_follower=pod.history.ready_as_follower,
-            unhealthy_for_s=max(0, self.now - pod.unhealthy_since, pod.ports.closed_for_s(closed_port, self.now)),
+            unhealthy_for_s=max(0, self.now - pod.unhealthy_since, closed_for_s),
             unready_for_s=pod.history.unready_for_s(self.now),
             label_holder=self.label_holder and self.label_holder.name,
             leader_for_s=self.now - self.elected_at - 0.5,  # within a step, the election comes after the probes
@@ -244,7 +245,9 @@ class Cluster:
             each.must_list |= leader.has_lost_api
         histories = [each.history for each in self.pods if each.leads or not each.silent]
         ages_s = [self.now - at for history in histories for at in history.handovers]
-        self.decision = decide_handover(leader, self._peers(), ages_s)
+        peers = self._peers()
+        pod.ports.remember((port for peer in peers for port in peer.open_ports), self.now)
+        self.decision = decide_handover(leader, peers, ages_s)
         if isinstance(self.decision, HandOver):
             self._hand_over(self.decision)
 

@@ -4,6 +4,7 @@ import contextlib
 from datetime import UTC, datetime
 
 from raftq_k8s.cli.demo.local_cluster import free_ports
+from raftq_k8s.handover import listeners
 from tests.support.agents.three_agents import PODS, three_agents
 from tests.support.waiting import until
 
@@ -11,10 +12,14 @@ ADDRESSES = {pod: f"127.0.0.{number}" for number, pod in enumerate(PODS, 11)}
 
 
 class ListeningPods:
-    """A Service selects the label, and names the application's port `port`. The test opens that port."""
+    """A Service selects the label, and names the application's port `port`. The test opens that port.
+
+    A new leader gets no wider tolerance, so that a test need not wait before it closes the port.
+    """
 
     def __init__(self, monkeypatch, tmp_path):
         (self.port,) = free_ports(1)
+        monkeypatch.setattr(listeners, "NEW_LEADER_S", 0.0)
         self._fixtures = monkeypatch, tmp_path
 
     @contextlib.asynccontextmanager

@@ -159,6 +159,7 @@ def crashed(monkeypatch):
     leader.history = (Failover(time.time() - 100, None, "raftq-0", 1, "first", 1.0),)
     for second in range(10, 101):
         state.now = second
+        watch.remember(PORTS)
         watch.check()
     leader.answers["raftq-2"] = PeerHealth(listeners=Listeners(open=PORTS, as_follower=PORTS))
     return leader
@@ -185,6 +186,30 @@ async def test_port_that_reopens_while_the_leader_decides_cancels_the_handover(c
 
     crashed.pods.refresh = reopen
     assert await crashed.reconcile() == ([], None)
+
+
+async def test_successor_that_crashes_during_a_slow_list_does_not_take_over(crashed):
+    async def crash_successor():
+        crashed.now += 1
+        crashed.answers["raftq-2"] = PeerHealth(listeners=Listeners(lost=PORTS, as_follower=PORTS))
+
+    crashed.pods.refresh = crash_successor
+    assert await crashed.reconcile() == ([], "no-successor")
+
+
+async def test_fast_list_needs_no_second_query(crashed):
+    await crashed.reconcile()
+    assert crashed.asked == len(crashed.answers)
+
+
+@pytest.mark.parametrize(("open_ports", "blocked"), [(PORTS, "paused"), (frozenset(), None)])
+async def test_blocked_leader_keeps_a_closed_port_only_while_another_member_listens(crashed, open_ports, blocked):
+    crashed.state.paused = object()
+    crashed.answers["raftq-2"] = PeerHealth(listeners=Listeners(open=open_ports, as_follower=PORTS))
+    for _ in range(100):
+        crashed.application.now += 1
+        await crashed.reconcile()
+    assert crashed.controller.blocked == blocked
 
 
 async def test_crash_as_a_follower_withdraws_the_earlier_handover(monkeypatch):

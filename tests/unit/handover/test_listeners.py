@@ -1,5 +1,6 @@
 """When a closed port shows that the application has crashed, and what the leader then does."""
 
+import asyncio
 import errno
 import logging
 
@@ -10,9 +11,10 @@ from raftq_k8s.handover import listener_watch
 from raftq_k8s.handover.decision import HandOver, KeepLeadership, LeaderHealth, decide_handover
 from raftq_k8s.handover.health_history import ROLE_CHANGE_S
 from raftq_k8s.handover.listener_watch import ListenerWatch
-from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, FORGET_AFTER_S, ListenerHistory, Listeners
+from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, FORGET_AFTER_S, NEW_LEADER_S, ListenerHistory, Listeners
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.transfer_target import READY, Peer, PodHealth
+from tests.support.waiting import until
 
 PORT = 8080
 PORTS = frozenset({PORT})
@@ -33,9 +35,15 @@ class Member:
         self.history.observe(self.now, {PORT: is_open}, leads=leads, pod_age_s=self.pod_age_s)
         return self.history.listeners
 
-    def loses_port(self, closes_at, gap_s):
+    def settle(self):
+        """Lead for so long that the tolerance of a new leader has ended."""
+        self.check(True)
+        self.check(True, after_s=NEW_LEADER_S)
+        return self
+
+    def loses_port(self, after_s, gap_s):
         """Lead, and check punctually until a gap has ended. Return whether the port was ever lost."""
-        listeners = self.check(True)
+        listeners, closes_at = self.check(True), self.now + after_s
         while self.now < closes_at + gap_s and not listeners.lost:
             at = self.now + self.history.next_check_s
             listeners = self.check(not closes_at <= at < closes_at + gap_s, after_s=self.history.next_check_s)
@@ -47,28 +55,28 @@ PHASES_S = [1 + step / 1000 for step in range(0, 50, 7)]
 
 @pytest.mark.parametrize("tolerance_s", [0.001, DEFAULT_S, 0.3, 5.0])
 def test_gap_within_the_tolerance_is_ignored_whenever_it_begins(tolerance_s):
-    assert not any(Member(tolerance_s).loses_port(at, 0.99 * tolerance_s) for at in PHASES_S)
+    assert not any(Member(tolerance_s).settle().loses_port(at, 0.99 * tolerance_s) for at in PHASES_S)
 
 
 @pytest.mark.parametrize(("tolerance_s", "gap_s"), [(DEFAULT_S, 0.115), (0.3, 0.41), (5.0, 5.11)])
 def test_longer_gap_is_a_loss_whenever_it_begins(tolerance_s, gap_s):
-    assert all(Member(tolerance_s).loses_port(at, gap_s) for at in PHASES_S)
+    assert all(Member(tolerance_s).settle().loses_port(at, gap_s) for at in PHASES_S)
 
 
 def test_short_gaps_do_not_add_up():
-    member = Member()
-    assert not any(member.loses_port(member.now + 0.04, 0.045) for _ in range(20))
+    member = Member().settle()
+    assert not any(member.loses_port(0.04, 0.045) for _ in range(20))
 
 
 def test_stall_during_a_gap_is_no_evidence():
-    member = Member()
+    member = Member().settle()
     member.check(False)
     assert not member.check(False, after_s=10.0).lost
     assert not member.check(True, after_s=0.01).lost
 
 
 def test_slow_agent_still_finds_a_port_that_stays_closed():
-    member = Member()
+    member = Member().settle()
     assert [bool(member.check(False, after_s=1.0).lost) for _ in range(5)] == [False] * 4 + [True]
 
 
@@ -79,23 +87,46 @@ def test_port_that_has_never_listened_is_not_lost():
 
 def test_follower_loses_a_port_immediately_and_forgets_it_later():
     member = Member()
-    assert member.check(False, leads=False).crashed_port() == PORT
-    assert member.check(False, after_s=FORGET_AFTER_S - 1, leads=False).crashed_port() == PORT
+    assert member.check(False, leads=False).crashed_ports() == PORTS
+    assert member.check(False, after_s=FORGET_AFTER_S - 1, leads=False).crashed_ports() == PORTS
     assert member.check(False, after_s=1, leads=False) == Listeners()
 
 
-def test_leader_remembers_a_lost_port_until_it_listens_again():
+def test_new_leader_tolerates_a_restart_but_loses_a_port_that_stays_closed():
+    assert not Member().loses_port(0.1, NEW_LEADER_S - 0.2)
+    assert Member().loses_port(0.1, NEW_LEADER_S)
+
+
+def test_port_that_was_lost_before_the_election_gets_no_wider_tolerance():
     member = Member()
+    member.check(False, leads=False)
+    assert [member.check(False, after_s=0.02).lost for _ in range(5)][-1] == PORTS
+
+
+def test_leader_forgets_a_lost_port():
+    member = Member().settle()
     assert member.loses_port(1, 1)
-    assert member.check(False, after_s=10 * FORGET_AFTER_S).crashed_port() == PORT
+    assert member.check(False, after_s=FORGET_AFTER_S) == Listeners()
+
+
+def test_leader_does_not_forget_a_port_while_it_tolerates_the_gap():
+    assert Member(2 * FORGET_AFTER_S).loses_port(1, 3 * FORGET_AFTER_S)
+
+
+def test_leader_remembers_a_lost_port_while_another_member_listens_on_it():
+    member = Member().settle()
+    assert member.loses_port(1, 1)
+    for _ in range(10):
+        member.history.remember(PORTS, member.now)
+        assert member.check(False, after_s=FORGET_AFTER_S - 1).crashed_ports() == PORTS
     assert member.check(True) == Listeners(open=PORTS, as_follower=PORTS)
 
 
 def test_port_that_has_listened_only_in_the_leader_counts_if_another_member_says_so():
-    member = Member(has_followed=False)
+    member = Member(has_followed=False).settle()
     assert member.loses_port(1, 1)
-    assert member.history.listeners.crashed_port() is None
-    assert member.history.listeners.crashed_port(PORTS) == PORT
+    assert member.history.listeners.crashed_ports() == set()
+    assert member.history.listeners.crashed_ports(PORTS) == PORTS
 
 
 def test_listener_of_a_recent_leader_does_not_make_the_port_count():
@@ -112,12 +143,12 @@ def test_restarted_agent_assumes_that_its_pod_has_just_led():
     assert member.check(True, after_s=ROLE_CHANGE_S + 1, leads=False).as_follower == PORTS
 
 
-def test_only_a_leader_with_a_routed_port_checks_often():
+def test_only_a_leader_with_an_open_port_checks_often():
     member = Member()
     assert member.history.next_check_s == FOLLOWER_INTERVAL_S
     member.check(True)
     assert member.history.next_check_s < FOLLOWER_INTERVAL_S
-    member.history.observe(1.0, {}, leads=True, pod_age_s=0.0)
+    member.history.observe(1.0, {9090: False}, leads=True, pod_age_s=0.0)
     assert (member.history.listeners, member.history.next_check_s) == (Listeners(), FOLLOWER_INTERVAL_S)
 
 
@@ -125,7 +156,7 @@ LISTENING = Peer(name="raftq-2", open_ports=PORTS)
 
 
 def decide(*peers, handovers=(), **leader):
-    return decide_handover(LeaderHealth(**{"pod": READY, "closed_port": PORT, **leader}), peers, handovers)
+    return decide_handover(LeaderHealth(**{"pod": READY, "closed_ports": PORTS, **leader}), peers, handovers)
 
 
 @pytest.mark.parametrize(
@@ -138,6 +169,10 @@ def test_successor_is_ready_and_listens_on_the_closed_port(other):
     assert decide(peer, LISTENING) == HandOver("raftq-2", "application-unhealthy")
     assert decide(peer) == KeepLeadership("no-successor")
     assert decide(peer, label_holder="raftq-1") == KeepLeadership("no-successor")
+
+
+def test_any_closed_port_on_which_the_successor_listens_causes_the_handover():
+    assert decide(LISTENING, closed_ports=PORTS | {80}) == HandOver("raftq-2", "application-unhealthy")
 
 
 def test_unready_pod_with_a_closed_port_hands_over_to_a_member_of_an_earlier_version():
@@ -159,13 +194,30 @@ def test_listeners_reach_the_leader_in_headers_that_are_absent_without_ports():
     assert not any("Ports" in name for name in PeerHealth().headers())
 
 
-def test_kernel_without_a_socket_table_is_reported_once_and_loses_no_port(monkeypatch, caplog):
+@pytest.mark.parametrize(("code", "expected_attempts"), [(errno.EPROTONOSUPPORT, 1), (errno.EMFILE, 10)])
+def test_socket_table_is_retried_only_after_a_temporary_error(monkeypatch, caplog, code, expected_attempts):
+    attempts = []
+
     def refuse():
-        raise OSError(errno.EPROTONOSUPPORT, "Protocol not supported")
+        attempts.append(code)
+        raise OSError(code, "refused")
 
     monkeypatch.setattr(listener_watch, "SocketTable", refuse)
     watch = ListenerWatch([], DEFAULT_S, ports=lambda: PORTS, leads=lambda: True, pod_age_s=lambda: 0.0)
     for _ in range(10):
         watch.check()
     assert watch.listeners == Listeners()
+    assert len(attempts) == expected_attempts
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
+
+
+async def test_port_that_has_never_listened_does_not_wake_the_task_of_an_idle_leader(monkeypatch):
+    reads, checks = [], []
+    watch = ListenerWatch([], DEFAULT_S, ports=set, leads=lambda: True, pod_age_s=lambda: checks.append(1) or 0.0)
+    monkeypatch.setattr(watch, "_read", lambda: reads.append(1) or {PORT: True, 9090: False})
+    task = asyncio.create_task(watch.run())
+    try:
+        await until(lambda: len(reads) > 3, "several reads of the socket table")
+    finally:
+        task.cancel()
+    assert len(checks) == 1

@@ -305,11 +305,11 @@ def test_application_that_crashes_whenever_it_leads_ends_at_one_handover_a_minut
 
 @few_examples
 @given(clusters(), st.integers(1, 9))
-def test_application_that_reopens_its_port_when_it_is_elected_comes_to_rest(cluster, restart_s):
+def test_application_that_reopens_its_port_when_it_is_elected_keeps_the_leader_or_comes_to_rest(cluster, restart_s):
     run_with_port(cluster, 100, healthy)
     cluster.elect(cluster.pods[1])
     cluster.run(200, healthy, lambda pod, age_s: not pod.leads or age_s > restart_s)
-    assert len(cluster.handovers) == 1
+    assert len(cluster.handovers) == (0 if restart_s < listeners.NEW_LEADER_S else 1)
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,8 @@ need a request. They are usually created together with the pods, so the lists be
 pod without another container has no application, and its agent lists nothing.
 """
 
+import asyncio
+import contextlib
 import logging
 import re
 from collections.abc import Iterable, Sequence
@@ -22,6 +24,7 @@ from raftq_k8s.util.control_loop import backoff
 
 FIRST_INTERVAL_S: Final = 5.0
 LONGEST_INTERVAL_S: Final = 300.0
+_REFRESH_TIMEOUT_S: Final = 0.5
 _PROXY_TARGET: Final = re.compile(r"(?:^| )--port[= ]([0-9]{1,5})(?= |$)")
 
 log = logging.getLogger(__name__)
@@ -69,6 +72,13 @@ class RoutedPorts(Reconciler):
         self._lists += 1
         self._update()
         return Result(requeue_after=backoff(self._lists, FIRST_INTERVAL_S, LONGEST_INTERVAL_S))
+
+    async def refresh(self) -> None:
+        """List the Services now, before a handover. If the list fails or is slow, keep the ports of the last one."""
+        with contextlib.suppress(KubeError, TimeoutError):
+            async with asyncio.timeout(_REFRESH_TIMEOUT_S):
+                self._services = await self._label_services.list()
+            self._update()
 
     def describe_failure(self, error: KubeError) -> str | None:
         if not isinstance(error, KubeForbidden):
