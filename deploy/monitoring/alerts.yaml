@@ -184,8 +184,8 @@ groups:
       severity: critical
   - alert: RaftqLeaderPodNotReady
     annotations:
-      description: For more than 1 of the last 3 minutes, the leader's pod was not Ready or its application failed
-        the health check. Leadership has not moved to a pod that stays healthy. Run `raftq status` to see why.
+      description: For more than 1 of the last 3 minutes, the leader's pod was not Ready or its application was
+        unhealthy. Leadership has not moved to a pod that stays healthy. Run `raftq status` to see why.
       runbook_url: docs/runbooks/RaftqLeaderPodNotReady.md
       summary: The leader's pod of raftq cluster {{ $labels.namespace }}/raftq is not ready
     expr: |

@@ -57,6 +57,7 @@ async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_r
         await cluster.wait_blocked(second, "no-successor")
         problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
         assert [problem["code"] for problem in problems] == ["leader-application-unhealthy"]
+        assert str(applications.port) in problems[0]["message"]
         applications.start(first)
         await until(lambda: cluster.api.labelled() == {first}, "the label on the pod whose application returned")
 

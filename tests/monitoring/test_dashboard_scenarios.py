@@ -117,7 +117,7 @@ UNREADY_LEADER = cluster(*THREE, raftq_leader_endpoints=1) | agent(
 
 
 @pytest.mark.parametrize(
-    ("column", "shown"), [("Readiness", ("not ready", "ready", "ready")), ("Health check", ("failing",))]
+    ("column", "shown"), [("Readiness", ("not ready", "ready", "ready")), ("Application", ("unhealthy",))]
 )
 def test_unready_leader_is_shown_in_the_table(shows, column, shown):
     shows(UNREADY_LEADER, target(panel("Pods"), column), as_values(by_pod(*shown), panel("Pods"), column))

@@ -150,10 +150,10 @@ def _pods() -> Table:
             "Readiness", 95, query="min by (pod) (raftq_pod_ready)", states={1: ("ready", GOOD), 0: ("not ready", BAD)}
         ),
         Column(
-            "Health check",
+            "Application",
             110,
             query="min by (pod) (raftq_application_healthy)",
-            states={1: ("passing", GOOD), 0: ("failing", BAD)},
+            states={1: ("healthy", GOOD), 0: ("unhealthy", BAD)},
         ),
         Column("Term", 60, query="max by (pod) (raftq_term)"),
         Column("Restarts (1 h)", 115, query=restarts, colours={3: WARNING}),

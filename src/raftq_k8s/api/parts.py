@@ -66,11 +66,12 @@ class AgentParts(NamedTuple):
         if is_unready_leader and self.handover is not None and not self.handover.follows_readiness:
             blocked = blocked or StayReason.DISABLED
         is_healthy = None if self.health_watch is None else self.health_watch.is_healthy
-        has_crashed = self.handover is not None and self.handover.closed_port is not None
+        closed_port = None if self.handover is None else self.handover.closed_port
         return HealthReport(
             pod_ready=is_ready,
-            application_healthy=False if has_crashed else is_healthy,
+            application_healthy=is_healthy if closed_port is None else False,
             leader_endpoints=None if readiness is None else readiness.ready_leaders(),
             handover_blocked=blocked,
             outage=None if readiness is None else readiness.outage(),
+            closed_port=closed_port,
         )

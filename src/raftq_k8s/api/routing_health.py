@@ -41,6 +41,8 @@ class HealthReport(msgspec.Struct, frozen=True):
     """
     outage: Outage | None = None
     """For how long `leader_endpoints` has been empty. `None` if it is not empty, or is unknown."""
+    closed_port: int | None = None
+    """The routed port whose lost listener makes `application_healthy` false. `None` if there is no such port."""
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):
@@ -69,7 +71,8 @@ def find_routing_problems(
         yield RoutingProblem(POD_NOT_READY, f"The leader's pod {leader} is not ready.{stays}", health.handover_blocked)
         stays = ""
     if health.application_healthy is False:
-        message = f"The application on the leader {leader} is unhealthy.{stays}"
+        state = "is unhealthy" if health.closed_port is None else f"has closed its port {health.closed_port}"
+        message = f"The application on the leader {leader} {state}.{stays}"
         yield RoutingProblem(APPLICATION_UNHEALTHY, message, health.handover_blocked)
     if leader_endpoints is not None and not leader_endpoints:
         yield RoutingProblem(NO_ENDPOINT, "Services that select the leader label have no endpoint.")

@@ -219,7 +219,7 @@ _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "  member": lambda member: f"{_SYMBOLS.get(member.role, ' ')[0]} {member.name}",
     "role": lambda member: member.role,
     "ready": lambda member: {True: "yes", False: "no", None: "-"}[member.pod_ready],
-    "health check": lambda member: {True: "passing", False: "failing", None: "-"}[member.application_healthy],
+    "application": lambda member: {True: "healthy", False: "unhealthy", None: "-"}[member.application_healthy],
     "label": lambda member: member.label or "-",
     "node": lambda member: member.node or "-",
     "lag": lambda member: "-" if member.lag is None else f"{member.lag:,}",
@@ -233,6 +233,6 @@ _COLUMNS: dict[str, Callable[[MemberView], str]] = {
 
 A narrow terminal drops the last ones.
 """
-_OPTIONAL = {"ready", "health check", "label", "node"}
+_OPTIONAL = {"ready", "application", "label", "node"}
 """Columns that are left out if no member has a value, for example outside of Kubernetes."""
 _MIN_COLUMNS = 2

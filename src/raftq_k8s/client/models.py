@@ -116,6 +116,8 @@ class HealthStatus(msgspec.Struct, frozen=True):
     """Why this unhealthy leader has not transferred its leadership, for example `no-successor`."""
     outage: Outage | None = None
     """For how long `leader_endpoints` has been empty."""
+    closed_port: int | None = None
+    """The routed port whose lost listener makes `application_healthy` false."""
 
 
 class AgentStatus(NodeStatus, frozen=True):

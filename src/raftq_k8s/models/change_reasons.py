@@ -25,7 +25,7 @@ CHANGE_REASONS: Final[Mapping[str, ChangeReason]] = {
     TransferCause.PREFERENCE: ChangeReason("handover: preferred leader", is_fault=False),
     TransferCause.POD_NOT_READY: ChangeReason("handover: pod not ready", is_fault=True),
     TransferCause.POD_NOT_SELECTED: ChangeReason("handover: pod labels changed", is_fault=True),
-    TransferCause.APPLICATION_UNHEALTHY: ChangeReason("handover: health check failed", is_fault=True),
+    TransferCause.APPLICATION_UNHEALTHY: ChangeReason("handover: application failed", is_fault=True),
     TransferCause.DISK_FULL: ChangeReason("handover: disk full", is_fault=True),
     TransferCause.API_UNREACHABLE: ChangeReason("handover: no Kubernetes API", is_fault=True),
 }

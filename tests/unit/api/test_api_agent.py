@@ -255,6 +255,7 @@ async def test_status_has_the_health_of_the_pod(http: ClientSession) -> None:
         "application_healthy": None,
         "leader_endpoints": [ME],
         "handover_blocked": None,
+        "closed_port": None,
         "outage": None,
     }
 

@@ -161,7 +161,7 @@ def test_unready_leader_is_shown_above_the_members(snapshot):
     own = {"raftq-0": status("raftq-0", health=HealthReport(pod_ready=True, application_healthy=False))}
     text = picture(own=own, health=health)
     snapshot(text)
-    assert re.search(r"raftq-0 +follower +yes +failing.*\n.*raftq-1 +leader +no +-.*\n.*raftq-2 +follower +- ", text)
+    assert re.search(r"raftq-0 +follower +yes +unhealthy.*\n.*raftq-1 +leader +no +-.*\n.*raftq-2 +follower +- ", text)
 
 
 def test_routing_problem_of_a_later_release_is_shown_as_text():

@@ -105,8 +105,8 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
             )
         case routing_health.APPLICATION_UNHEALTHY:
             advice = (
-                f"check the application's log in {leader}, and the Helm value applicationHealthCheck; the leader "
-                "normally hands over to a healthy pod after applicationHealthCheckToleranceSeconds"
+                f"check the application's log in {leader}, and that the application listens on its ports; if you use "
+                "applicationHealthCheck, a failing check causes a handover after applicationHealthCheckToleranceSeconds"
             )
             return "\n".join([advice, *handover])
         case routing_health.NO_ENDPOINT:
@@ -154,6 +154,6 @@ def _check_standbys(
     remaining = f"healthy standbys: {', '.join(standbys) or 'none'}"
     advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
-        advice += "; also check that the application listens on its ports, and the Helm value applicationHealthCheck"
+        advice += "; also check that the application listens on its ports, and passes its health check if it has one"
     commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
     yield Finding.warning("standby", f"{', '.join(states)}; {remaining}", with_commands(advice, commands))
