@@ -265,6 +265,21 @@ def test_follower_that_closed_its_port_long_ago_replaces_an_unready_leader(clust
     check_closed_ports_in_ready_pods(cluster)
 
 
+def check_port_closed_on_purpose(cluster):
+    run_with_port(cluster, 100, healthy)
+    cluster.transfer(cluster.pods[1])
+    cluster.run(50, healthy, lambda pod, age_s: pod.leads)
+    cluster.run(50, healthy, lambda pod, age_s: False)
+    assert cluster.handovers == [], "handed over although no other pod listens"
+    assert cluster.decision is None
+
+
+@few_examples
+@given(clusters())
+def test_leader_is_healthy_again_after_all_pods_have_closed_a_port_on_purpose(cluster):
+    check_port_closed_on_purpose(cluster)
+
+
 def check_listening_only_while_leading(cluster, delay_s=20):
     """The port is open if the pod led `delay_s` ago, so a leader's port can close while a follower's is open."""
     leaders = {}
@@ -323,7 +338,7 @@ def test_application_that_reopens_its_port_when_it_is_elected_keeps_the_leader_o
         ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),
         ("UNRELATED_AFTER_S", math.inf, check_restarts_of_a_dependency),
-        ("_can_replace_listener", lambda peer, leader: True, check_crash_of_all_applications),
+        ("_can_replace_listener", lambda peer, leader: True, check_port_closed_on_purpose),
         ("FORGET_AFTER_S", 0.0, check_crash_of_all_applications),
         ("FORGET_AFTER_S", math.inf, check_closed_ports_in_ready_pods),
         ("ROLE_CHANGE_S", 0.0, check_listening_only_while_leading),
