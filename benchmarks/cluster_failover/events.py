@@ -14,6 +14,7 @@ from benchmarks.cluster_failover.contender import ELECTOR, MAIN_ROUTE, REPLICAS,
 from benchmarks.cluster_failover.installation import IN_PODS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Round
 from benchmarks.progress import say
+from raftq_k8s.handover.listeners import NEW_LEADER_S
 from tests.support.cluster.cluster_access import CommandFailed, kubectl
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import NAME
@@ -140,7 +141,9 @@ def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -
 
 def _crash_round(victim: str, contender: Contender) -> ByRoute:
     """Kill the leader's server, and then replace its pod. `victim` is a request to `in_pods.supervisor`."""
+    established_at = contender.client.call("now") + NEW_LEADER_S  # until then, a new leader tolerates a closed port
     _wait_without_back_off(contender)
+    _pause(contender, established_at - _CALM_S - contender.client.call("now"))
     lease_scatter_s = _PROBE_PERIOD_S if victim == "process" else _SCATTER_S
     _pause(contender, _CALM_S + random.uniform(0, _KUBELET_PERIOD_S if contender.name == NAME else lease_scatter_s))
     leader, former = contender.wait_settled()
