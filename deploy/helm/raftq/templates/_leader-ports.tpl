@@ -5,8 +5,8 @@ Each entry becomes a route, which is a map with these keys:
 - name, port, protocol, appProtocol: the port of the Services NAME-leader and NAME-leader-direct
 - target: the number of the application's port
 - hasProxy: whether the clients pass the proxy
-- entry: the number of the port on which the pod receives the clients, which is the proxy's or else `target`
-- targetPort: how NAME-leader refers to `entry`
+- podPort: the number of the port on which the pod receives the clients, which is the proxy's or else `target`
+- targetPort: how NAME-leader refers to `podPort`
 - targetName: the name that the container gives to `target`, if any
 - given: the entry of leaderPorts, for messages
 */}}
@@ -61,7 +61,9 @@ declare its number for several. Arguments: context, entry.
 {{- $port := include "raftq.text" $entry.port | trim -}}
 {{- $target := kindIs "invalid" $entry.targetPort | ternary $port (include "raftq.text" $entry.targetPort | trim) -}}
 {{- $isNamed := regexMatch "^[-0-9]*[a-zA-Z]" $target -}}
-{{- range $isNamed | ternary (without (list $port) $target) (list $port $target) -}}
+{{- $numbers := list $port $target -}}
+{{- if $isNamed }}{{ $numbers = without $numbers $target }}{{ end -}}
+{{- range $numbers -}}
 {{- if not (and (regexMatch "^[1-9][0-9]{0,4}$" .) (le (atoi .) 65535)) -}}
 {{- fail (printf "%s has the invalid port %s; use a number from 1 to 65535" $invalid .) -}}
 {{- end -}}
@@ -103,7 +105,7 @@ declare its number for several. Arguments: context, entry.
   "appProtocol" ($entry.appProtocol | default "" | toString)
   "target" .number
   "hasProxy" (and (eq .protocol "TCP") (ne "false" (toString $entry.proxy)))
-  "entry" .number
+  "podPort" .number
   "targetPort" ($isNamed | ternary .name .number)
 ) -}}
 {{- end -}}
@@ -166,8 +168,9 @@ Kubernetes refuses connections for a moment after a rename. A new port gets the 
 {{- end -}}
 {{- range .Values.routes -}}
 {{- if not .name -}}
-{{- $isFree := and .targetName (not (has .targetName $taken)) | empty | not -}}
-{{- $_ := set . "name" ($isFree | ternary .targetName (printf "%s-%d" (lower .protocol) (int .port))) -}}
+{{- $name := .targetName -}}
+{{- if or (not $name) (has $name $taken) }}{{ $name = printf "%s-%d" (lower .protocol) (int .port) }}{{ end -}}
+{{- $_ := set . "name" $name -}}
 {{- if has .name $taken -}}
 {{- fail (printf
   "leaderPorts: the entry %s would get the name %s, which another port has; give the entry a `name`"
@@ -203,17 +206,31 @@ from the running pods, because Services and NetworkPolicies refer to it. Argumen
 {{- end -}}
 {{- $used = append $used (int .port) -}}
 {{- end -}}
-{{- range until (add1 (len $used) | int) -}}
-{{- $number := add 17000 (mod (int $route.target) 1000) . | int -}}
-{{- if not (or $chosen (has $number $used)) -}}
-{{- $name := printf "raftq-tcp-%d" (int $route.target) -}}
-{{- $chosen = dict "name" $name "port" $number "targetPort" (int $route.target) -}}
-{{- end -}}
+{{- if not $chosen -}}
+{{- $chosen = include "raftq.newProxyPort" (list $root $route $used) | fromJson -}}
 {{- end -}}
 {{- $_ := set $proxy "ports" (append $proxy.ports $chosen) -}}
 {{- end -}}
-{{- $_ := set $route "entry" $chosen.port -}}
+{{- $_ := set $route "podPort" $chosen.port -}}
 {{- $_ := set $route "targetPort" $chosen.name -}}
+{{- end -}}
+
+{{/*
+Return a new item of proxy.ports as JSON. Its number is 17000 plus the last three digits of the target, or else the next
+free one. Arguments: context, route, the numbers that are in use.
+*/}}
+{{- define "raftq.newProxyPort" -}}
+{{- $route := index . 1 -}}
+{{- $used := index . 2 -}}
+{{- $target := int $route.target -}}
+{{- $number := add 17000 (mod $target 1000) | int -}}
+{{- /* Templates have no `while`. Each number in use can be in the way only once. */ -}}
+{{- range $used -}}
+{{- if has $number $used -}}
+{{- $number = add1 $number | int -}}
+{{- end -}}
+{{- end -}}
+{{- dict "name" (printf "raftq-tcp-%d" $target) "port" $number "targetPort" $target | toJson -}}
 {{- end -}}
 
 {{/*
@@ -246,10 +263,10 @@ then keeps an unready leader, whose proxy holds new connections until an applica
 {{/* Return "true" if an item of service.extraPorts leads to the proxy, or else nothing. Arguments: context, item. */}}
 {{- define "raftq.leadsToProxy" -}}
 {{- $port := index . 1 -}}
-{{- $entries := list -}}
+{{- $proxyPorts := list -}}
 {{- range (index . 0).Values.proxy.ports -}}
-{{- $entries = concat $entries (list .name (toString (int .port))) -}}
+{{- $proxyPorts = concat $proxyPorts (list .name (toString (int .port))) -}}
 {{- end -}}
 {{- $target := $port.targetPort | default $port.port | toString -}}
-{{- if and (eq "TCP" ($port.protocol | default "TCP")) (has $target $entries) }}true{{ end -}}
+{{- if and (eq "TCP" ($port.protocol | default "TCP")) (has $target $proxyPorts) }}true{{ end -}}
 {{- end -}}

@@ -62,15 +62,15 @@ Kubernetes, it therefore creates no policy, and the members' authentication prot
   "the chart's NetworkPolicy admits every client, which defeats your policies for the same pods: %s. Allow your "
   "clients on the pods' ports %s in your policies, and set networkPolicy.allowExternal=false. To keep admitting every "
   "client, set networkPolicy.allowExternal=true (docs/network-policies.md)"
-) (join ", " .) (include "raftq.entryPorts" $)) -}}
+) (join ", " .) (include "raftq.podPorts" $)) -}}
 {{- end -}}
 {{- end -}}
 
 {{/* Return the ports on which the pods receive the clients of leaderPorts, for messages. */}}
-{{- define "raftq.entryPorts" -}}
+{{- define "raftq.podPorts" -}}
 {{- $ports := list -}}
 {{- range .Values.routes -}}
-{{- $ports = append $ports (printf "%d/%s" (int .entry) .protocol | trimSuffix "/TCP") -}}
+{{- $ports = append $ports (printf "%d/%s" (int .podPort) .protocol | trimSuffix "/TCP") -}}
 {{- end -}}
 {{- uniq $ports | join ", " -}}
 {{- end -}}
@@ -152,7 +152,7 @@ range. A container that declares the Raft port does not open it.
 */}}
 {{- define "raftq.clientPorts" -}}
 {{- $known := list (dict "port" 7480) -}}
-{{- $routed := include "raftq.routePorts" (list . "entry") | fromJsonArray -}}
+{{- $routed := include "raftq.routePorts" (list . "podPort") | fromJsonArray -}}
 {{- range concat (.Values.service.extraPorts | default list) $routed -}}
 {{- $known = append $known (dict "port" (.targetPort | default .port) "protocol" .protocol) -}}
 {{- end -}}
@@ -202,7 +202,7 @@ To admit every client on all ports except 7400 instead, set networkPolicy.allowE
 If the namespace also restricts egress, set networkPolicy.egress.enabled=true, so that the agents can elect a leader.
 {{- end }}
 {{- else if .Values.routes }}
-{{- $ports := include "raftq.entryPorts" . }}
+{{- $ports := include "raftq.podPorts" . }}
 
 Before you restrict these pods with NetworkPolicies of your own, set networkPolicy.allowExternal=false, and allow your
 clients on the pods' port{{ if contains "," $ports }}s{{ end }} {{ $ports }} (docs/network-policies.md).

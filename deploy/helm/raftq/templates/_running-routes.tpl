@@ -111,7 +111,7 @@ spec of the pod.
   "%s sends the clients of the Service port %d to the proxy's port %s, which not all running pods have, so requests "
   "would fail during the rollout. First upgrade with your previous values and {name: %[3]s, port: %[4]d, targetPort: "
   "%[5]d} in proxy.ports, wait for the rollout, and then repeat this upgrade"
-) $change (int $route.port) $route.targetPort (int $route.entry) (int $route.target)) -}}
+) $change (int $route.port) $route.targetPort (int $route.podPort) (int $route.target)) -}}
 {{- else if not $after -}}
 {{- fail (printf (print
   "%s uses the port name %s, which not all running pods have, so requests would fail during the rollout. Use the "

@@ -95,7 +95,7 @@ Arguments: context, component.
 {{- end -}}
 {{- $ports = append $ports $port -}}
 {{- end -}}
-{{- concat $ports (include "raftq.routePorts" (list . "entry") | fromJsonArray) | default list | toJson -}}
+{{- concat $ports (include "raftq.routePorts" (list . "podPort") | fromJsonArray) | default list | toJson -}}
 {{- end -}}
 
 {{/*
