@@ -109,7 +109,18 @@ def test_entries_are_accepted_as_people_type_them(deployment: Deployment, entrie
     assert render(deployment, *entries) == render(deployment, 8080)
 
 
-@pytest.mark.parametrize("entries", [None, [], [""]])
+@pytest.mark.parametrize("entry", [8080, "8080", "web"])
+def test_single_port_needs_no_list(deployment: Deployment, entry: object) -> None:
+    assert render(deployment, leaderPorts=entry) == render(deployment, 8080)
+
+
+def test_port_named_http_is_rejected_with_a_name_that_works(deployment: Deployment) -> None:
+    with pytest.raises(Refused) as refused:
+        render(deployment, "http", extraContainers=[WEB | {"ports": [PORTS[0] | {"name": "http"}]}])
+    assert '"web"' in refused.value.chart_message
+
+
+@pytest.mark.parametrize("entries", [None, "", [], [""]])
 def test_empty_list_changes_nothing(deployment: Deployment, entries: object) -> None:
     assert render(deployment, leaderPorts=entries) == deployment.template(extraContainers=[WEB])
 
@@ -127,6 +138,7 @@ def test_empty_list_changes_nothing(deployment: Deployment, entries: object) -> 
         {"port": 80, "protocol": "http"},
         {"port": "web", "protocol": "UDP"},
         {"port": 80, "proxy": "no"},
+        {"port": 80, "appProtocol": "not valid!"},
         {"port": "syslog", "proxy": True},
         *({"port": 80, "name": name} for name in ("http", "metrics", "Web")),
     ],

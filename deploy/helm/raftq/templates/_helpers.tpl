@@ -258,7 +258,11 @@ omitted, because Kubernetes would default it to 1.
 {{- $container := .name -}}
 {{- range .ports -}}
 {{- if has .name (list "http" "raft") -}}
-{{- fail (printf "extraContainers or extraInitContainers: the container %[1]s has a port named %[2]q, but the Services and probes use that name for the agent's port; rename your port" $container .name) -}}
+{{- fail (printf (print
+  "extraContainers or extraInitContainers: the container %[1]s has a port named %[2]q, but the Services and probes use "
+  "that name for the agent's port; rename your port, for example to \"web\", also in the container's probes and in "
+  "leaderPorts. Its number can stay"
+) $container .name) -}}
 {{- end -}}
 {{- end -}}
 {{- if eq .name "agent" -}}

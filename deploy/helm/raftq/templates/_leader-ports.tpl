@@ -14,8 +14,14 @@ Each entry becomes a route, which is a map with these keys:
 {{/* Store the routes in `.Values.routes`, and add their ports to proxy.ports. */}}
 {{- define "raftq.deriveRoutes" -}}
 {{- $routes := list -}}
+{{- $entries := list -}}
+{{- if kindIs "slice" .Values.leaderPorts -}}
+{{- $entries = .Values.leaderPorts -}}
+{{- else if not (kindIs "invalid" .Values.leaderPorts) -}}
+{{- $entries = list .Values.leaderPorts -}}
+{{- end -}}
 {{- /* `--set 'leaderPorts={}'` produces an empty string. */ -}}
-{{- range without .Values.leaderPorts "" -}}
+{{- range without $entries "" -}}
 {{- range $route := include "raftq.parseLeaderPort" (list $ .) | fromJsonArray -}}
 {{- $isRepeated := false -}}
 {{- range $routes -}}
@@ -75,6 +81,11 @@ declare its number for several. Arguments: context, entry.
 {{- if not (or (kindIs "invalid" $entry.proxy) (kindIs "bool" $entry.proxy)) -}}
 {{- fail (printf "%s has an invalid value for proxy; use true or false, without quotes" $invalid) -}}
 {{- end -}}
+{{- $appProtocol := $entry.appProtocol | default "" | toString -}}
+{{- $labelKey := "^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[a-zA-Z0-9]([-_.a-zA-Z0-9]{0,61}[a-zA-Z0-9])?$" -}}
+{{- if and $appProtocol (not (regexMatch $labelKey $appProtocol)) -}}
+{{- fail (printf "%s has an invalid appProtocol; use a name such as http or kubernetes.io/h2c" $invalid) -}}
+{{- end -}}
 {{- $found := list -}}
 {{- $names := list -}}
 {{- range include "raftq.applicationPorts" (index . 0) | fromJsonArray -}}
@@ -102,7 +113,7 @@ declare its number for several. Arguments: context, entry.
   "targetName" .name
   "port" (atoi $port | default .number)
   "protocol" .protocol
-  "appProtocol" ($entry.appProtocol | default "" | toString)
+  "appProtocol" $appProtocol
   "target" .number
   "hasProxy" (and (eq .protocol "TCP") (ne "false" (toString $entry.proxy)))
   "podPort" .number
