@@ -1,11 +1,13 @@
 """The value `leaderPorts` routes an application by the rules of `raftq sidecar`, and brings safe defaults."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
 import pytest
+import yaml
 
 from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
 from tests.support.deploy.fake_cluster import fake_cluster
@@ -64,7 +66,9 @@ def test_chart_and_filter_route_the_same_ports_alike(deployment: Deployment, cho
     store.pod()["spec"]["containers"][0]["ports"] = PORTS
     store.one("Service")["spec"]["ports"] = []
     filtered = Objects(add_sidecar(store, SidecarOptions("raftq:1", ports=chosen, proxy=proxy))[0])
-    chart = render(deployment, *(each if proxy else {"port": each, "proxy": False} for each in chosen))
+    entries = [each if proxy else {"port": each, "proxy": False} for each in chosen]
+    with fake_cluster() as cluster:
+        chart = render(deployment, *entries, cluster=cluster)
     assert routing(chart, "raftq") == routing(filtered, "store")
 
 
@@ -78,7 +82,18 @@ def test_chart_and_filter_route_other_service_ports_alike(deployment: Deployment
     store.pod()["spec"]["containers"][0]["ports"] = PORTS
     store.one("Service")["spec"]["ports"] = ports
     filtered = Objects(add_sidecar(store, SidecarOptions("raftq:1"))[0])
-    assert routing(render(deployment, *ports), "raftq") == routing(filtered, "store")
+    with fake_cluster() as cluster:
+        assert routing(render(deployment, *ports, cluster=cluster), "raftq") == routing(filtered, "store")
+
+
+def test_order_of_the_entries_never_chooses_a_port_of_the_proxy_without_a_cluster(deployment: Deployment) -> None:
+    with pytest.raises(Refused) as refused:
+        render(deployment, 8080, 9080)
+    [item] = re.findall(r"\{name: .*?\}", refused.value.chart_message)
+    for entries in ([8080, 9080], [9080, 8080], [9080]):
+        chart = render(deployment, *entries, proxy={"ports": [yaml.safe_load(item)]})
+        for port in chart.one("Service", "raftq-leader-direct")["spec"]["ports"]:
+            assert port["targetPort"] == {8080: 17080, 9080: 17081}[port["port"]]
 
 
 @pytest.mark.parametrize(
