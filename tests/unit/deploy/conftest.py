@@ -18,7 +18,7 @@ from tests.support import processes
 from tests.support.deploy.fake_cluster import ServedCluster
 from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, copy_with_notes, parse
 from tests.support.paths import REPOSITORY
-from tests.support.prerequisites import HELM, KUBECTL, Prerequisite
+from tests.support.prerequisites import HELM, HELM_3, KUBECTL, Prerequisite
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
@@ -34,7 +34,10 @@ def find_program(name: str, installed: Prerequisite) -> str:
 
 
 @pytest.fixture(scope="session")
-def helm() -> str:
+def helm(request: pytest.FixtureRequest) -> str:
+    """Return the path of Helm. A test can ask for Helm 3 with the indirect parameter `helm3`."""
+    if getattr(request, "param", None) == "helm3":
+        return find_program("helm3", HELM_3)
     return find_program("helm", HELM)
 
 
@@ -97,7 +100,7 @@ def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
         if cluster:
             options += ["--dry-run=server", "--disable-openapi-validation", "--kube-apiserver", cluster.url]
         server = (apis, kubernetes, cluster and cluster.responses)
-        inputs = (release, namespace, tests, text, server, *map(identity, (chart, *files)))
+        inputs = (helm, release, namespace, tests, text, server, *map(identity, (chart, *files)))
         known = rendered / hashlib.sha256(repr(inputs).encode()).hexdigest()
         if not known.exists():
             given, result = tmp_path / "values.json", tmp_path / "objects.pickle"

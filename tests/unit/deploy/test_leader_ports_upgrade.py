@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tests.support.deploy.fake_cluster import fake_cluster
-from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused
+from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused, allowed
 
 pytestmark = pytest.mark.slow
 
@@ -157,3 +157,22 @@ def test_policy_that_was_added_later_is_not_defeated_silently(deployment: Deploy
     message = rejection(deployment, objects, leaderPorts=[SITE])
     assert all(each in message for each in ("deny-all", "17080", "networkPolicy.allowExternal=false"))
     upgrade(deployment, objects, leaderPorts=[SITE], networkPolicy={"allowExternal": False})
+
+
+def test_named_port_gets_a_new_number_only_beside_the_old_one(deployment: Deployment) -> None:
+    objects = running(install(deployment, leaderPorts=["web"]))
+    moved = [WEB | {"ports": [PORTS[0] | {"containerPort": 8090}]}]
+    message = rejection(deployment, objects, leaderPorts=["web"], extraContainers=moved)
+    [entry] = re.findall(r"\{port: .*?\}", message)
+    after = upgrade(deployment, objects, leaderPorts=["web", yaml.safe_load(entry)], extraContainers=moved)
+    upgrade(deployment, running(after), leaderPorts=["web"], extraContainers=moved)
+
+
+@pytest.mark.parametrize("helm", ["helm3"], indirect=True)
+def test_helm_3_changes_the_protocols_of_a_port_only_by_removing_its_number(deployment: Deployment) -> None:
+    tcp, both = [8080, 53], [8080, 53, {"port": 53, "protocol": "UDP"}]
+    for before, after in ((tcp, both), (both, tcp)):
+        objects = running(install(deployment, leaderPorts=before), ready=0)
+        assert "Helm 4" in rejection(deployment, objects, leaderPorts=after)
+        upgrade(deployment, objects, leaderPorts=before[::-1])
+        upgrade(deployment, running(upgrade(deployment, objects, leaderPorts=[8080])), leaderPorts=after)

@@ -122,8 +122,9 @@ spec of the pod.
 {{- end -}}
 
 {{/*
-Reject a new Service port that replaces another one for the same port of the application, because the clients still use
-the old one. A port that is only removed passes, because that is deliberate. Arguments: context, route.
+Reject a new Service port that replaces another one for the same port of the application, by number or by name, because
+the clients still use the old one. A port that is only removed passes, because that is deliberate. Arguments: context,
+route.
 */}}
 {{- define "raftq.validateNewPort" -}}
 {{- $values := (index . 0).Values -}}
@@ -132,15 +133,55 @@ the old one. A port that is only removed passes, because that is deliberate. Arg
 {{- range concat $values.routes ($values.service.extraPorts | default list) -}}
 {{- if eq $route.protocol (.protocol | default "TCP") }}{{ $kept = append $kept (int .port) }}{{ end -}}
 {{- end -}}
+{{- $former := 0 -}}
+{{- with $route.targetName }}{{ $former = include "raftq.reachedPort" (list $values.running.pod .) | int }}{{ end -}}
 {{- range $values.running.leaderPorts -}}
 {{- $reached := include "raftq.reachedPort" (list $values.running.pod .targetPort) | int -}}
-{{- $isSameTarget := and (eq $route.protocol (.protocol | default "TCP")) (eq $reached (int $route.target)) -}}
-{{- if and $isSameTarget (not (has (int .port) $kept)) -}}
+{{- $isRemoved := and (eq $route.protocol (.protocol | default "TCP")) (not (has (int .port) $kept)) -}}
+{{- if and $isRemoved (eq $reached (int $route.target)) -}}
 {{- fail (printf (print
   "leaderPorts: the entry %s replaces the Service port %d with %d, so the requests of its clients would fail. Add "
   "{port: %[2]d, targetPort: %[4]d, protocol: %[5]s} to leaderPorts. You can remove that entry in a later upgrade, "
   "when the clients have moved"
 ) $route.given (int .port) (int $route.port) $reached $route.protocol) -}}
+{{- else if and $isRemoved $former (eq $reached $former) -}}
+{{- fail (printf (print
+  "leaderPorts: the entry %s replaces the Service port %d with %d, because the container's port %s has a new number, "
+  "so the requests of its clients would fail. Let your application also listen on %d, and add {port: %[2]d, "
+  "targetPort: %[5]d, protocol: %[6]s} to leaderPorts until the clients have moved. To accept an outage instead, set "
+  "replicaCount=0 for this upgrade, and restore it afterwards"
+) $route.given (int .port) (int $route.port) $route.targetName $reached $route.protocol) -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/*
+Under Helm 3, reject a change of the protocols of a Service port whose number stays. Helm 3 merges the ports by number
+alone, so it would remove both protocols instead of one, or add none.
+*/}}
+{{- define "raftq.validateProtocols" -}}
+{{- if and .Values.routes (hasPrefix "v3." .Capabilities.HelmVersion.Version) -}}
+{{- $running := include "raftq.protocolsByPort" .Values.running.leaderPorts | fromJson -}}
+{{- $ports := include "raftq.ports" (list . "leader") | fromYamlArray -}}
+{{- range $number, $wanted := include "raftq.protocolsByPort" $ports | fromJson -}}
+{{- $current := get $running $number -}}
+{{- if and $current (not (deepEqual $current $wanted)) -}}
+{{- fail (printf (print
+  "leaderPorts: the Service port %s would change from %s to %s, which Helm 3 cannot apply, because it merges ports by "
+  "number alone. Use Helm 4, or remove all entries for the port %[1]s in one upgrade, and add them in the next"
+) $number (join " and " $current) (join " and " $wanted)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Return the sorted protocols of each number in a list of Service ports, as a JSON object. */}}
+{{- define "raftq.protocolsByPort" -}}
+{{- $protocols := dict -}}
+{{- range . -}}
+{{- $number := toString (int .port) -}}
+{{- $known := get $protocols $number | default list -}}
+{{- $_ := set $protocols $number (append $known (.protocol | default "TCP") | sortAlpha) -}}
+{{- end -}}
+{{- toJson $protocols -}}
 {{- end -}}
