@@ -17,6 +17,7 @@ SKIPPED_CHECKS = {
     "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],
     "raftq.validateHighestFirst": ["break the quorum"],
     "raftq.validateKeptPort": ["`leaderPorts`"] * 4,
+    "raftq.validateKeptUser": ["keep the user 65532"],
     "raftq.validateLeaderPort": ["to a proxy port"],
     "raftq.validateNewPort": ["`leaderPorts`", "`containerPort`"],
     "raftq.validateOpenPolicy": ["`networkPolicy.allowExternal`"],

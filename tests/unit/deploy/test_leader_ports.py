@@ -211,10 +211,13 @@ def test_only_raftqs_containers_get_raftqs_user(deployment: Deployment) -> None:
 @pytest.mark.parametrize(
     ("given", "added"), [({}, {"runAsNonRoot": True}), ({"runAsUser": 0}, {}), ({"runAsNonRoot": False}, {})]
 )
-def test_restricted_container_stays_restricted(deployment: Deployment, given: Object, added: Object) -> None:
+def test_restricted_container_stays_restricted(
+    deployment: Deployment, chart_with_notes: Path, given: Object, added: Object
+) -> None:
     web = WEB | {"securityContext": RESTRICTED | given}
     setup = {"name": "setup", "image": "web", "securityContext": RESTRICTED | given}
-    chart = render(deployment, 8080, extraContainers=[web], extraInitContainers=[setup])
+    chart = render(deployment, 8080, extraContainers=[web], extraInitContainers=[setup], chart=chart_with_notes)
+    assert ("runAsNonRoot" in chart.notes()) == bool(added)
     for each in (containers(chart)["web"], *chart.pod()["spec"]["initContainers"]):
         assert each["securityContext"] == RESTRICTED | given | added
 

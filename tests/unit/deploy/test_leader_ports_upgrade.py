@@ -176,3 +176,23 @@ def test_helm_3_changes_the_protocols_of_a_port_only_by_removing_its_number(depl
         assert "Helm 4" in rejection(deployment, objects, leaderPorts=after)
         upgrade(deployment, objects, leaderPorts=before[::-1])
         upgrade(deployment, running(upgrade(deployment, objects, leaderPorts=[8080])), leaderPorts=after)
+
+
+def test_container_that_had_its_own_user_does_not_get_raftqs(deployment: Deployment) -> None:
+    before = install(deployment, extraContainers=[WEB | {"securityContext": {"runAsUser": 999}}], **PROXIED)
+    assert "runAsUser" not in upgrade(deployment, running(before), leaderPorts=[SITE]).pod()["spec"]["securityContext"]
+
+
+def test_new_application_does_not_get_the_user_of_a_running_init_container(deployment: Deployment) -> None:
+    setup = {"name": "setup", "image": "setup"}
+    objects = running(install(deployment, extraContainers=[], extraInitContainers=[setup]))
+    assert "runAsUser: 65532" in rejection(deployment, objects, leaderPorts=[SITE], extraInitContainers=[setup])
+    pinned = setup | {"securityContext": {"runAsUser": 65532}}
+    after = upgrade(deployment, objects, leaderPorts=[SITE], extraInitContainers=[pinned])
+    assert "runAsUser" not in after.pod()["spec"]["securityContext"]
+
+
+def test_renamed_container_keeps_raftqs_user(deployment: Deployment) -> None:
+    moved = upgrade(deployment, running(install(deployment, **PROXIED)), leaderPorts=[SITE])
+    renamed = upgrade(deployment, running(moved), leaderPorts=[SITE], extraContainers=[WEB | {"name": "site"}])
+    assert renamed.pod()["spec"]["securityContext"]["runAsUser"] == 65532

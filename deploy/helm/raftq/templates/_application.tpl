@@ -76,7 +76,10 @@ from version 1.30.
 {{- if has .name $names }}{{ $_ := set . "lifecycle" (set (.lifecycle | default dict) "preStop" $hook) }}{{ end -}}
 {{- end -}}
 {{- end -}}
-{{- include "raftq.keepRestricted" (list $root $containers) -}}
+{{- $restricted := include "raftq.restrictedContainers" $root | fromJsonArray -}}
+{{- range $containers -}}
+{{- if has .name $restricted }}{{ $_ := set .securityContext "runAsNonRoot" true }}{{ end -}}
+{{- end -}}
 {{- include "raftq.containers" $containers -}}
 {{- end -}}
 

@@ -21,28 +21,51 @@ remove a default.
 {{- end -}}
 
 {{/*
-Return "true" if the application already runs as raftq's user and keeps that user despite leaderPorts, or else nothing.
-Another user could not write the application's files.
+Return the names of the containers that already run as the pod's user 65532 and keep it despite leaderPorts, as a JSON
+list. Another user could not write their files. A new name counts as a rename if such a container has left its list.
 */}}
-{{- define "raftq.keepsUser" -}}
+{{- define "raftq.keptContainers" -}}
 {{- $pod := .Values.running.pod | default dict -}}
+{{- $names := list -}}
 {{- $user := (.Values.podSecurityContext).runAsUser | int -}}
-{{- $hasDefault := and (eq $user 65532) (eq $user (($pod.securityContext).runAsUser | int)) -}}
-{{- if and $hasDefault (include "raftq.inheritingContainers" . | fromJsonArray) }}true{{ end -}}
+{{- if and .Values.routes (eq $user 65532) (eq $user (($pod.securityContext).runAsUser | int)) -}}
+{{- $names = include "raftq.inheritingContainers" . | fromJsonArray -}}
+{{- range $field, $value := dict "containers" "extraContainers" "initContainers" "extraInitContainers" -}}
+{{- $running := get $pod $field | default list -}}
+{{- $wanted := get $.Values $value | default list -}}
+{{- $removed := without (include "raftq.namesWithoutUser" $running | fromJsonArray) "agent" "raftq-proxy" -}}
+{{- range $wanted }}{{ $removed = without $removed .name }}{{ end -}}
+{{- $added := include "raftq.namesWithoutUser" $wanted | fromJsonArray -}}
+{{- range $running }}{{ $added = without $added .name }}{{ end -}}
+{{- if $removed }}{{ $names = concat $names $added }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- uniq $names | toJson -}}
 {{- end -}}
 
-{{/* Return the names of the user's containers that already run and have no runAsUser, as a JSON list. */}}
+{{/* Return the names of the user's containers that have no runAsUser, and already run without one, as a JSON list. */}}
 {{- define "raftq.inheritingContainers" -}}
 {{- $pod := .Values.running.pod | default dict -}}
-{{- $running := list -}}
-{{- range concat ($pod.containers | default list) ($pod.initContainers | default list) -}}
-{{- $running = append $running .name -}}
-{{- end -}}
+{{- $containers := concat ($pod.containers | default list) ($pod.initContainers | default list) -}}
+{{- $running := include "raftq.namesWithoutUser" $containers | fromJsonArray -}}
 {{- $names := list -}}
-{{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
-{{- if and (has .name $running) (kindIs "invalid" (.securityContext).runAsUser) -}}
-{{- $names = append $names .name -}}
+{{- range include "raftq.extraNamesWithoutUser" . | fromJsonArray -}}
+{{- if has . $running }}{{ $names = append $names . }}{{ end -}}
 {{- end -}}
+{{- toJson $names -}}
+{{- end -}}
+
+{{/* Return the names of the user's containers that have no runAsUser, as a JSON list. */}}
+{{- define "raftq.extraNamesWithoutUser" -}}
+{{- $containers := concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
+{{- include "raftq.namesWithoutUser" $containers -}}
+{{- end -}}
+
+{{/* Return the names of those containers in a list that have no runAsUser, as a JSON list. */}}
+{{- define "raftq.namesWithoutUser" -}}
+{{- $names := list -}}
+{{- range . -}}
+{{- if kindIs "invalid" (.securityContext).runAsUser }}{{ $names = append $names .name }}{{ end -}}
 {{- end -}}
 {{- toJson $names -}}
 {{- end -}}
@@ -55,7 +78,7 @@ the default was chosen for the whole pod.
 {{- $context := include "raftq.podSecurityContext" . | fromYaml -}}
 {{- $own := dict -}}
 {{- $isChosen := and (not (kindIs "invalid" $context.runAsUser)) (ne (int $context.runAsUser) 65532) -}}
-{{- if and .Values.routes (not $isChosen) (not (include "raftq.keepsUser" .)) -}}
+{{- if and .Values.routes (not $isChosen) (not (include "raftq.keptContainers" . | fromJsonArray)) -}}
 {{- $own = pick $context "runAsNonRoot" "runAsUser" -}}
 {{- if eq (int $context.runAsGroup) 65532 }}{{ $_ := set $own "runAsGroup" 65532 }}{{ end -}}
 {{- end -}}
@@ -77,19 +100,37 @@ the default was chosen for the whole pod.
 {{- end -}}
 
 {{/*
-Give runAsNonRoot back to each of the user's containers that meets the other rules of the `restricted` Pod Security
-Standard, which requires that field. Other containers may run as root. Arguments: context, containers.
+Return the names of the user's containers that get runAsNonRoot back, as a JSON list. They meet the other rules of the
+`restricted` Pod Security Standard, which requires that field. Other containers may run as root.
 */}}
-{{- define "raftq.keepRestricted" -}}
-{{- if (include "raftq.ownIdentity" (index . 0) | fromJson).runAsNonRoot -}}
-{{- range index . 1 -}}
+{{- define "raftq.restrictedContainers" -}}
+{{- $names := list -}}
+{{- if (include "raftq.ownIdentity" . | fromJson).runAsNonRoot -}}
+{{- range $container := concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
 {{- with .securityContext -}}
 {{- $dropsAll := has "ALL" ((.capabilities).drop | default list) -}}
 {{- $isRestricted := and $dropsAll (eq "false" (toString .allowPrivilegeEscalation)) -}}
 {{- if and $isRestricted (kindIs "invalid" .runAsNonRoot) (ne "0" (toString .runAsUser)) -}}
-{{- $_ := set . "runAsNonRoot" true -}}
+{{- $names = append $names $container.name -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $names -}}
+{{- end -}}
+
+{{/* Reject keeping the user 65532 for the whole pod if a container that never had that user would get it too. */}}
+{{- define "raftq.validateKeptUser" -}}
+{{- if .Values.running.pod -}}
+{{- $kept := include "raftq.keptContainers" . | fromJsonArray -}}
+{{- $others := include "raftq.extraNamesWithoutUser" . | fromJsonArray -}}
+{{- range $kept }}{{ $others = without $others . }}{{ end -}}
+{{- if and $kept $others -}}
+{{- fail (printf (print
+  "with leaderPorts, these containers should run as the user of their image: %s. But they would get the pod's user "
+  "65532, which these containers still need for their files: %s. Set runAsUser: 65532 and runAsGroup: 65532 in the "
+  "securityContext of the latter, or set podSecurityContext.runAsUser=null to give all containers their image's user"
+) (join ", " $others) (join ", " $kept)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -115,12 +156,17 @@ Arguments: context, running StatefulSet.
 {{- end -}}
 {{- end -}}
 
-{{/* Render the part of NOTES.txt about a user that only the running pods record. */}}
+{{/* Render the part of NOTES.txt about the users and restrictions that the values do not show. */}}
 {{- define "raftq.userNotes" -}}
-{{- if and .Values.routes (include "raftq.keepsUser" .) }}
+{{- with include "raftq.restrictedContainers" . | fromJsonArray }}
+
+NOTE: The chart adds `runAsNonRoot: true` to these containers, so each needs a runAsUser or an image with a numeric,
+non-root user: {{ join ", " . }}.
+{{- end }}
+{{- with include "raftq.keptContainers" . | fromJsonArray }}
 
 NOTE: These containers keep the user 65532, which may own their files:
-{{ include "raftq.inheritingContainers" . | fromJsonArray | join ", " }}.
+{{ join ", " . }}.
 A new installation would use the user of their image. To keep 65532 there too, set runAsUser and runAsGroup in each
 container's securityContext. To use the image's user now, set podSecurityContext.runAsUser=null.
 {{- end }}
