@@ -14,6 +14,7 @@ DOCS = REPOSITORY / "docs"
 SKIPPED_CHECKS = {
     "raftq.chooseIngress": ["adds the chart's NetworkPolicy"],
     "raftq.validateClaims": ["cannot shrink", "resize the volumes", "`persistence`", "`persistence`"],
+    "raftq.validateExposure": ["`service.leaderType`"],
     "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],
     "raftq.validateHighestFirst": ["break the quorum"],
     "raftq.validateKeptPort": ["`leaderPorts`"] * 4,

@@ -295,3 +295,8 @@ def test_notes_give_the_leader_service_and_warn_only_of_a_probable_typo(
     assert render(deployment, 8008, chart=chart_with_notes).notes().count("WARNING") == 1
     portless = {key: value for key, value in WEB.items() if key != "ports"}
     assert "WARNING" not in render(deployment, 8008, chart=chart_with_notes, extraContainers=[portless]).notes()
+
+
+def test_notes_warn_that_service_type_exposes_the_agents(deployment: Deployment, chart_with_notes: Path) -> None:
+    notes = render(deployment, 8080, chart=chart_with_notes, service={"type": "NodePort"}).notes()
+    assert "service.leaderType=NodePort" in notes

@@ -33,7 +33,8 @@ def running(chart: Objects, *, pods_of: Objects | None = None, ready: int = 3) -
     statefulset = chart.one("StatefulSet") | {"status": {"readyReplicas": ready, **revisions}}
     spec = (pods_of or chart).pod()["spec"]
     pods = [{"kind": "Pod", "metadata": {"name": f"raftq-{each}"}, "spec": spec} for each in range(3)]
-    objects = [statefulset, chart.one("Service", "raftq-leader"), chart.one("NetworkPolicy")]
+    services = [chart.one("Service", name) for name in ("raftq", "raftq-leader")]
+    objects = [statefulset, *services, chart.one("NetworkPolicy", "raftq")]
     owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
     for each in objects:
         each["metadata"]["annotations"] = each["metadata"].get("annotations", {}) | owner
@@ -196,3 +197,18 @@ def test_renamed_container_keeps_raftqs_user(deployment: Deployment) -> None:
     moved = upgrade(deployment, running(install(deployment, **PROXIED)), leaderPorts=[SITE])
     renamed = upgrade(deployment, running(moved), leaderPorts=[SITE], extraContainers=[WEB | {"name": "site"}])
     assert renamed.pod()["spec"]["securityContext"]["runAsUser"] == 65532
+
+
+def test_only_the_move_notes_the_addresses_that_it_removes(deployment: Deployment, chart_with_notes: Path) -> None:
+    moved = upgrade(deployment, running(install(deployment, **PROXIED)), leaderPorts=[SITE], chart=chart_with_notes)
+    assert all(each in moved.notes() for each in ("raftq:80", "raftq-followers:80"))
+    assert "raftq:80" not in upgrade(deployment, running(moved), leaderPorts=[SITE], chart=chart_with_notes).notes()
+
+
+@pytest.mark.parametrize("field", ["leaderType", "directType"])
+def test_removal_does_not_expose_the_agents(deployment: Deployment, field: str) -> None:
+    exposed = {field: "LoadBalancer"}
+    objects = running(install(deployment, leaderPorts=[SITE], service=exposed))
+    assert f"service.{field}=ClusterIP" in rejection(deployment, objects, extraContainers=[], service=exposed)
+    removed = upgrade(deployment, objects, extraContainers=[])
+    upgrade(deployment, running(removed), extraContainers=[], service=exposed)

@@ -76,6 +76,10 @@ StatefulSet has been deleted to change its volumes.
 {{- lookup "v1" "Service" .Release.Namespace (printf "%s-leader" (include "raftq.name" .)) | toJson -}}
 {{- end -}}
 
+{{- define "raftq.lookUpMembersService" -}}
+{{- lookup "v1" "Service" .Release.Namespace (include "raftq.name" .) | toJson -}}
+{{- end -}}
+
 {{- define "raftq.lookUpOwnPolicy" -}}
 {{- lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace (include "raftq.name" .) | toJson -}}
 {{- end -}}

@@ -51,6 +51,16 @@ For an Ingress or Gateway, use the Service {{ $name }}-leader-direct instead.
 {{- end }}
 {{- end -}}
 
+{{/* Render the warning in NOTES.txt about service.type, which is easily mistaken for service.leaderType. */}}
+{{- define "raftq.exposureNotes" -}}
+{{- if and .Values.routes (ne .Values.service.type "ClusterIP") }}
+
+WARNING: service.type={{ .Values.service.type }} exposes the agents' HTTP API outside the cluster, and not the ports of
+leaderPorts. To expose only your application, set service.type=ClusterIP and
+service.leaderType={{ .Values.service.type }}.
+{{- end }}
+{{- end -}}
+
 {{/*
 Break the paragraphs and the list items ("  - ") of a text at 80 columns. Other indented lines stay as they are, because
 they are commands. The notes contain names of any length, so their lines cannot be broken in the source.

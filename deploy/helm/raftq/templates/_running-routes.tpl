@@ -185,3 +185,52 @@ alone, so it would remove both protocols instead of one, or add none.
 {{- end -}}
 {{- toJson $protocols -}}
 {{- end -}}
+
+{{/*
+Return "true" if the running Helm release has leaderPorts, or else nothing. Only that value gives NAME-leader a port
+that NAME lacks.
+*/}}
+{{- define "raftq.hadLeaderPorts" -}}
+{{- with include "raftq.lookUpMembersService" . | fromJson | dig "spec" "ports" list -}}
+{{- $ports := $.Values.running.leaderPorts -}}
+{{- if not $ports }}{{ $ports = include "raftq.lookUpLeaderService" $ | fromJson | dig "spec" "ports" list }}{{ end -}}
+{{- $names := list -}}
+{{- range $ports }}{{ $names = append $names .name }}{{ end -}}
+{{- range . }}{{ $names = without $names .name }}{{ end -}}
+{{- if $names }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Reject the removal of leaderPorts if an exposed Service would get the port of the agents' HTTP API back. */}}
+{{- define "raftq.validateExposure" -}}
+{{- if and .Values.running.statefulSet (not .Values.routes) -}}
+{{- range .Values.directRoute.enabled | ternary (list "leader" "direct") (list "leader") -}}
+{{- $type := get $.Values.service (print . "Type") -}}
+{{- if and (ne $type "ClusterIP") (include "raftq.hasApiPort" (list $ .)) (include "raftq.hadLeaderPorts" $) -}}
+{{- fail (printf (print
+  "without leaderPorts, service.%sType=%s would expose the agents' HTTP API outside the cluster. Set "
+  "service.%[1]sType=ClusterIP in this upgrade. If you want to expose that API, change the type in a later upgrade"
+) . $type) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Render the part of NOTES.txt about the ports that NAME and NAME-followers lose in the move to leaderPorts. */}}
+{{- define "raftq.moveNotes" -}}
+{{- if and .Values.routes .Values.running.leaderPorts (not (include "raftq.hadLeaderPorts" .)) -}}
+{{- $name := include "raftq.name" . -}}
+{{- $lost := list -}}
+{{- range $component, $service := dict "members" $name "followers" (print $name "-followers") -}}
+{{- $ports := include "raftq.ports" (list $ $component) | fromYamlArray -}}
+{{- $kept := include "raftq.protocolsByPort" $ports | fromJson -}}
+{{- range $number, $_ := include "raftq.protocolsByPort" $.Values.running.leaderPorts | fromJson -}}
+{{- if not (hasKey $kept $number) }}{{ $lost = append $lost (print $service ":" $number) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- with $lost }}
+
+NOTE: This upgrade removes these addresses: {{ join ", " . }}. Move their clients to the Service {{ $name }}-leader.
+{{- end }}
+{{- end }}
+{{- end -}}

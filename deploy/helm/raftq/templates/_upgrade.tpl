@@ -19,6 +19,7 @@ remedy. If the chart is rendered without access to Kubernetes, the lookups find 
 {{- include "raftq.validateSize" . -}}
 {{- end -}}
 {{- include "raftq.validateProtocols" . -}}
+{{- include "raftq.validateExposure" . -}}
 {{- include "raftq.validateKeptUser" . -}}
 {{- /* Changing NAME would replace the running raftq cluster with an empty one. */ -}}
 {{- range include "raftq.lookUpStatefulSets" . | fromJsonArray -}}
