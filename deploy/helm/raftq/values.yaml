@@ -251,7 +251,7 @@ networkPolicy:
   # it admits only the members, and your own policies must admit the clients. Default: false if the installation finds
   # other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this value yourself if
   # you may not list NetworkPolicies, or if you render the chart without access to the cluster, as Argo CD does. With
-  # `leaderPorts`, an upgrade asks you to set it once you have added a policy for these pods.
+  # `leaderPorts`, policies in `extraObjects` count too, and each upgrade lists the policies to warn of defeated ones.
   allowExternal: null
   # Service meshes whose tunnel, probes and control plane the policies allow: a list of `istio` and `linkerd`, or `[]`
   # for none. Default: the meshes that are installed in the cluster. Set this value yourself if you render the chart

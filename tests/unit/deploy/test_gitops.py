@@ -21,7 +21,6 @@ SKIPPED_CHECKS = {
     "raftq.validateKeptUser": ["keep the user 65532"],
     "raftq.validateLeaderPort": ["to a proxy port"],
     "raftq.validateNewPort": ["`leaderPorts`", "`containerPort`"],
-    "raftq.validateOpenPolicy": ["`networkPolicy.allowExternal`"],
     "raftq.validatePeersSecret": ["`peers.secretName`"],
     "raftq.validateProtocols": ["Helm 3"],
     "raftq.validateProxyUpgrade": ["removes a proxy port"],

@@ -255,9 +255,11 @@ def test_policy_closes_the_raft_port_and_opens_nothing_that_is_closed(
     ],
 )
 def test_chart_that_cannot_see_the_users_policies_creates_none_by_default(
-    deployment: Deployment, values: Object, has_policy: bool
+    deployment: Deployment, chart_with_notes: Path, values: Object, has_policy: bool
 ) -> None:
-    assert (("NetworkPolicy", "raftq") in render(deployment, 8080, **values).names()) == has_policy
+    chart = render(deployment, 8080, chart=chart_with_notes, **values)
+    assert (("NetworkPolicy", "raftq") in chart.names()) == has_policy
+    assert ("shared secret" in " ".join(chart.notes().split())) != has_policy
 
 
 UNPROBED = {"name": "web", "image": "web", "ports": PORTS}

@@ -147,17 +147,28 @@ def test_removal_is_rejected_if_the_application_would_change_its_user(deployment
     upgrade(deployment, objects, extraContainers=[])
 
 
-def test_policy_that_was_added_later_is_not_defeated_silently(deployment: Deployment) -> None:
-    def policy(name: str, **labels: str) -> Object:
-        spec = {"podSelector": {"matchLabels": labels}, "policyTypes": ["Ingress"]}
-        return {"kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec}
+def policy(name: str, **spec: object) -> Object:
+    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec}
 
-    objects = [*running(install(deployment, leaderPorts=[SITE])), policy("database", app="database")]
-    upgrade(deployment, objects, leaderPorts=[SITE])
-    objects.append(policy("deny-all"))
-    message = rejection(deployment, objects, leaderPorts=[SITE])
-    assert all(each in message for each in ("deny-all", "17080", "networkPolicy.allowExternal=false"))
-    upgrade(deployment, objects, leaderPorts=[SITE], networkPolicy={"allowExternal": False})
+
+def test_notes_warn_only_of_a_later_policy_that_is_defeated(deployment: Deployment, chart_with_notes: Path) -> None:
+    objects = [
+        *running(install(deployment, leaderPorts=[SITE])),
+        policy("database", podSelector={"matchLabels": {"app": "database"}}, policyTypes=["Ingress"]),
+        policy("everyone", ingress=[{}], policyTypes=["Ingress"]),
+        policy("nobody", policyTypes=["Ingress"]),
+    ]
+    extra = [policy("bundled")]
+    notes = upgrade(deployment, objects, leaderPorts=[SITE], extraObjects=extra, chart=chart_with_notes).notes()
+    assert [each for each in ("database", "everyone", "nobody", "bundled") if each in notes] == ["nobody", "bundled"]
+    assert all(each in notes for each in ("17080", "networkPolicy.allowExternal=false"))
+
+
+def test_policy_in_extra_objects_is_not_defeated(deployment: Deployment) -> None:
+    values: Object = {"leaderPorts": [SITE], "extraObjects": [policy("mine", podSelector={})]}
+    installed = install(deployment, **values)
+    upgraded = upgrade(deployment, running(installed), **values)
+    assert not any(allowed(each.one("NetworkPolicy", "raftq"), 17080, {}) for each in (installed, upgraded))
 
 
 def test_named_port_gets_a_new_number_only_beside_the_old_one(deployment: Deployment) -> None:

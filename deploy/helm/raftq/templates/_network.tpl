@@ -21,15 +21,16 @@ Kubernetes, it therefore creates no policy, and the members' authentication prot
 {{- $isOpen := true -}}
 {{- with include "raftq.lookUpOwnPolicy" . | fromJson -}}
 {{- $isOpen = ne "members-only" (dig "annotations" "raftq.io/ingress" "" .metadata) -}}
-{{- if and $isOpen $.Values.routes }}{{ include "raftq.validateOpenPolicy" $ }}{{ end -}}
+{{- if and $isOpen $.Values.routes }}{{ include "raftq.findDefeatedPolicies" $ }}{{ end -}}
 {{- else -}}
 {{- $policies := include "raftq.lookUpPolicies" . | fromJson -}}
 {{- if and .Values.routes (not $policies) (ne .Values.peers.authentication "none") -}}
 {{- $_ := set $values "enabled" $values.isRequested -}}
+{{- $_ := set $running "isPolicyOmitted" (not $values.enabled) -}}
 {{- end -}}
 {{- $egress := list -}}
 {{- $isolated := list -}}
-{{- range $policies.items -}}
+{{- range concat ($policies.items | default list) (include "raftq.extraPolicies" . | fromJsonArray) -}}
 {{- $selector := .spec.podSelector | default dict -}}
 {{- $applies := include "raftq.selectedRoles" (list $ $selector) | fromJsonArray -}}
 {{- if has "Ingress" .spec.policyTypes }}{{ $isolated = concat $isolated $applies | uniq }}{{ end -}}
@@ -42,28 +43,47 @@ Kubernetes, it therefore creates no policy, and the members' authentication prot
 {{- if and $running.statefulSet (eq 1 (len $isolated)) -}}
 {{- fail (printf "this upgrade adds the chart's NetworkPolicy, but your policies restrict only the pods with the label %s=%s, so the new policy would either weaken yours or lock out the clients of the other pods. Allow those clients in a policy of your own and set networkPolicy.allowExternal=false, or set networkPolicy.enabled=false to add no policy (docs/network-policies.md)" .Values.roleLabel (first $isolated)) -}}
 {{- end -}}
-{{- $_ := set $running "egressPolicies" $egress -}}
+{{- $_ := set $running "egressPolicies" (uniq $egress) -}}
 {{- end -}}
 {{- $_ := set $values "allowExternal" $isOpen -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Reject keeping the chart's open policy once the user has added policies that it defeats. */}}
-{{- define "raftq.validateOpenPolicy" -}}
+{{/*
+Return the NetworkPolicies in extraObjects as a JSON list, with the policyTypes that Kubernetes would give them. They
+count only with leaderPorts, so that other Helm releases keep their policy.
+*/}}
+{{- define "raftq.extraPolicies" -}}
+{{- $policies := list -}}
+{{- if and .Values.routes .Values.extraObjects -}}
+{{- range regexSplit "(?m)^---" (include (print .Template.BasePath "/extra-objects.yaml") .) -1 -}}
+{{- $object := fromYaml . -}}
+{{- $isPolicy := eq "networking.k8s.io/v1 NetworkPolicy" (print $object.apiVersion " " $object.kind) -}}
+{{- $namespace := ($object.metadata).namespace | default $.Release.Namespace | toString -}}
+{{- if and $isPolicy (eq $namespace $.Release.Namespace) -}}
+{{- $spec := $object.spec | default dict -}}
+{{- $types := empty $spec.egress | ternary (list "Ingress") (list "Ingress" "Egress") -}}
+{{- $_ := set $spec "policyTypes" ($spec.policyTypes | default $types) -}}
+{{- $policies = append $policies (set $object "spec" $spec) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $policies -}}
+{{- end -}}
+
+{{/* Store the names of the user's policies that the chart's open policy defeats in `.Values.running.defeated`. */}}
+{{- define "raftq.findDefeatedPolicies" -}}
 {{- $defeated := list -}}
-{{- range (include "raftq.lookUpPolicies" . | fromJson).items -}}
+{{- $existing := (include "raftq.lookUpPolicies" . | fromJson).items | default list -}}
+{{- range concat $existing (include "raftq.extraPolicies" . | fromJsonArray) -}}
 {{- $applies := include "raftq.selectedRoles" (list $ (.spec.podSelector | default dict)) | fromJsonArray -}}
-{{- if and $applies (has "Ingress" .spec.policyTypes) (ne .metadata.name (include "raftq.name" $)) -}}
+{{- $restricts := has "Ingress" .spec.policyTypes -}}
+{{- range .spec.ingress }}{{ if not (or .from .ports) }}{{ $restricts = false }}{{ end }}{{ end -}}
+{{- if and $applies $restricts (ne .metadata.name (include "raftq.name" $)) -}}
 {{- $defeated = append $defeated .metadata.name -}}
 {{- end -}}
 {{- end -}}
-{{- with $defeated -}}
-{{- fail (printf (print
-  "the chart's NetworkPolicy admits every client, which defeats your policies for the same pods: %s. Allow your "
-  "clients on the pods' ports %s in your policies, and set networkPolicy.allowExternal=false. To keep admitting every "
-  "client, set networkPolicy.allowExternal=true (docs/network-policies.md)"
-) (join ", " .) (include "raftq.podPorts" $)) -}}
-{{- end -}}
+{{- $_ := set .Values.running "defeated" (uniq $defeated) -}}
 {{- end -}}
 
 {{/* Return the ports on which the pods receive the clients of leaderPorts, for messages. */}}
@@ -201,6 +221,18 @@ To admit every client on all ports except 7400 instead, set networkPolicy.allowE
 {{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}
 If the namespace also restricts egress, set networkPolicy.egress.enabled=true, so that the agents can elect a leader.
 {{- end }}
+{{- else if .Values.running.defeated }}
+
+WARNING: The chart's NetworkPolicy admits every client, which defeats your policies for the same pods:
+{{ join ", " .Values.running.defeated }}.
+Allow your clients on the pods' ports {{ include "raftq.podPorts" . }} in your policies, and set
+networkPolicy.allowExternal=false. To keep admitting every client, set it to true (docs/network-policies.md).
+{{- else if .Values.running.isPolicyOmitted }}
+
+NOTE: The chart was rendered without access to the cluster, so it creates no ingress NetworkPolicy, and only the
+members' {{ eq .Values.peers.authentication "tls" | ternary "certificates guard" "shared secret guards" }} the Raft port
+7400. To close that port, set networkPolicy.allowExternal=true. If you have policies of your own, set it to false
+instead, and allow your clients on the pods' ports {{ include "raftq.podPorts" . }} (docs/network-policies.md).
 {{- else if .Values.routes }}
 {{- $ports := include "raftq.podPorts" . }}
 
