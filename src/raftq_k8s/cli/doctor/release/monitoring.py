@@ -25,13 +25,21 @@ class MonitoringKind(NamedTuple):
     prefix: str
     """Beginning of the names of the two selectors in the `spec` of a Prometheus."""
     purpose: str
+    labels_value: str
+    """Helm value for the labels of this kind. Every version of the chart has it, and it overrides monitoring.labels."""
 
 
 POD_MONITOR: Final = MonitoringKind(
-    Resource(_API, "PodMonitor", "podmonitors", ObjectMeta), "podMonitor", "scrapes the agents"
+    Resource(_API, "PodMonitor", "podmonitors", ObjectMeta),
+    "podMonitor",
+    "scrapes the agents",
+    "monitoring.podMonitor.labels",
 )
 RULE: Final = MonitoringKind(
-    Resource(_API, "PrometheusRule", "prometheusrules", ObjectMeta), "rule", "evaluates the alerts"
+    Resource(_API, "PrometheusRule", "prometheusrules", ObjectMeta),
+    "rule",
+    "evaluates the alerts",
+    "monitoring.prometheusRule.labels",
 )
 
 
@@ -69,8 +77,12 @@ def _needs(
     if (selector := spec.get(f"{kind.prefix}Selector")) is None:
         yield f"set its {kind.prefix}Selector"
     elif unmet := _unmet(selector, metadata.labels):
-        is_sidecar = SIDECAR_LABEL in metadata.labels
-        yield f"{unmet} in the {kind.resource.kind if is_sidecar else 'Helm value monitoring.labels'}"
+        if SIDECAR_LABEL in metadata.labels:
+            yield f"{unmet} in the {kind.resource.kind}"
+        elif any(each["operator"] in {"NotIn", "DoesNotExist"} for each in _failed(selector, metadata.labels)):
+            yield f"{unmet} in the Helm value {kind.labels_value}, and in monitoring.labels if you have set that"
+        else:
+            yield f"{unmet} in the Helm value {kind.labels_value}"
     if (selector := spec.get(f"{kind.prefix}NamespaceSelector")) is None:
         if server["metadata"]["namespace"] != metadata.namespace:
             yield f"set its {kind.prefix}NamespaceSelector to include the namespace {metadata.namespace}"
@@ -79,7 +91,11 @@ def _needs(
 
 
 def _unmet(selector: Mapping[str, Any], labels: Mapping[str, str]) -> str:
-    return " and ".join(_remedy(each) for each in requirements_of(selector) if not holds(each, labels))
+    return " and ".join(_remedy(each) for each in _failed(selector, labels))
+
+
+def _failed(selector: Mapping[str, Any], labels: Mapping[str, str]) -> list[Mapping[str, Any]]:
+    return [each for each in requirements_of(selector) if not holds(each, labels)]
 
 
 def _remedy(requirement: Mapping[str, Any]) -> str:

@@ -34,7 +34,8 @@ def test_one_selecting_prometheus_is_enough(server):
     ("server", "named"),
     [
         (prometheus(), "release=stack"),
-        (prometheus(), "monitoring.labels"),
+        (prometheus(), "monitoring.podMonitor.labels"),
+        (prometheus({"matchExpressions": [{"key": "release", "operator": "DoesNotExist"}]}), "monitoring.labels"),
         (prometheus(None), "podMonitorSelector"),
         (prometheus({}, None), "podMonitorNamespaceSelector"),
         (prometheus({}, {"matchLabels": {"monitored": "yes"}}), "monitored=yes"),
