@@ -66,7 +66,12 @@ def find_defeated_policies(network: Network, name: str) -> list[str]:
     if not any(not rule.get("from") for each in own for rule in each["spec"].get("ingress") or ()):
         return []
     restrictions = (Restriction(network.policies, _as_peer(pod), "ingress") for pod in network.pods)
-    return sorted({policy for each in restrictions for policy in each.names} - {name})
+    harmless = {each["metadata"]["name"] for each in network.policies if _admits_everyone(each)}
+    return sorted({policy for each in restrictions for policy in each.names} - harmless - {name})
+
+
+def _admits_everyone(policy: Policy) -> bool:
+    return any(not rule.get("from") and not rule.get("ports") for rule in policy["spec"].get("ingress") or ())
 
 
 def _is_from_chart(policy: Policy) -> bool:

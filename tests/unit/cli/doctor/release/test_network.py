@@ -176,3 +176,10 @@ def test_policy_that_the_charts_open_policy_defeats_is_reported(rule, labels, is
     pods = [ready_pod(number) for number in range(3)]
     findings = diagnosed(Network([own, policy(kind="Ingress", labels=labels)], pods, API_SERVER), pods)
     assert ["deny" in each.found and each.state is Severity.WARNING for each in findings] == [True] * is_reported
+
+
+def test_policy_that_admits_everyone_is_not_reported_as_defeated():
+    own = policy({}, name="raftq", kind="Ingress", labels=LABELS)
+    own["metadata"]["labels"] = LABELS
+    pods = [ready_pod(number) for number in range(3)]
+    assert not diagnosed(Network([own, policy({}, kind="Ingress")], pods, API_SERVER), pods)
