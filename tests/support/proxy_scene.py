@@ -37,7 +37,7 @@ class Scene(ExitStack):
         for host in hosts:
             await self.start_application(host)
         self.slots = ConnectionSlots(limit)
-        self.memory = SharedMemory(BUDGET, self.slots.count_free)
+        self.memory = SharedMemory(BUDGET, self.slots.relays, limit)
         self.forwarder = Forwarder(
             self.port,
             wait_s=wait_s,

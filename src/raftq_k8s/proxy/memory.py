@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -31,6 +31,8 @@ class Connection(Protocol):
 
     def held_bytes(self) -> int: ...
 
+    def apply_locks(self) -> None: ...
+
     def report_slowed(self) -> None: ...
 
     def close_for_memory(self) -> None: ...
@@ -56,12 +58,14 @@ class ReceiveBuffer:
 
 
 class SharedMemory:
-    def __init__(self, budget: Budget, free_slots: Callable[[], int]) -> None:
-        """`free_slots` returns how many more connections the proxy could open."""
+    def __init__(self, budget: Budget, connections: Collection[Connection], max_connections: int) -> None:
+        """The caller keeps `connections` up to date."""
         self.budget = budget
         self.available_bytes = budget.supply_bytes
         self.chunk_bytes = budget.chunk_bytes(0)
-        self._free_slots = free_slots
+        self.locks_all = False
+        self._connections = connections
+        self._max_connections = max_connections
         self._active: dict[ReceiveBuffer, int] = {}
         """What each buffer has taken from the supply."""
         self._idle: dict[ReceiveBuffer, int] = {}
@@ -77,11 +81,14 @@ class SharedMemory:
             del self._blocked[sink]
         self.chunk_bytes = self.budget.chunk_bytes(len(self._blocked))
 
+    def stays_locked(self, buffer: ReceiveBuffer | None) -> bool:
+        return self.locks_all or (buffer is not None and buffer.locked_for_bytes > 0)
+
     def needs_lock_for_reading(self, buffer: ReceiveBuffer | None) -> bool:
         """Return whether the caller must lock a buffer while it reads, so that the kernel does not enlarge it."""
-        if not buffers.ARE_RESIZABLE:
+        if not buffers.ARE_RESIZABLE or self.stays_locked(buffer):
             return False
-        return buffer is None or not (buffer.locked_for_bytes or self._may_grow(buffer))
+        return buffer is None or not self._may_grow(buffer)
 
     def count(self, buffer: ReceiveBuffer, carried_bytes: int) -> None:
         """Count bytes that were just read from a buffer, and review its size."""
@@ -89,9 +96,11 @@ class SharedMemory:
         if buffers.ARE_RESIZABLE:
             self._accept_size(buffer)
             self._grow(buffer)
-            if buffer.locked_for_bytes:
-                buffer.locked_for_bytes = max(0, buffer.locked_for_bytes - carried_bytes)
-                self._unlock_if_safe(buffer)
+            if self.stays_locked(buffer):
+                window_bytes = buffer.locked_for_bytes - carried_bytes
+                buffer.locked_for_bytes = window_bytes if window_bytes > buffer.size_bytes else 0
+                buffers.set_locked(buffer.socket, self.stays_locked(buffer))
+                buffer.connection.report_slowed()
         if memory_rules.are_chunks_too_small(self.chunk_bytes, buffer.rate):
             buffer.connection.report_slowed()
 
@@ -100,7 +109,7 @@ class SharedMemory:
         self._idle.pop(buffer, None)
 
     def check(self, now: float) -> None:
-        """Close blocked connections if they hold more than the budget. Then find the idle and the stalled buffers."""
+        """Apply the rules that depend on all connections together."""
         blocked = {each: Holding(each.held_bytes(), each.silent_s or 0.0) for each in {*self._blocked.values()}}
         for connection in memory_rules.connections_to_close(blocked, self.budget):
             connection.close_for_memory()
@@ -108,10 +117,17 @@ class SharedMemory:
             if buffer.connection not in blocked and not buffers.usage(buffer.socket).received_bytes:
                 self.release(buffer)
                 self._idle[buffer] = buffer.size_bytes
-        for buffer in memory_rules.windows_to_take_back(self._idle, self.available_bytes, self._free_slots()):
+        free_slots = self._max_connections - len(self._connections)
+        for buffer in memory_rules.windows_to_take_back(self._idle, self.available_bytes, free_slots):
             self._take_back_window(buffer)
         stalled = (each for each in self._active if each.connection in blocked and each.has_stalled)
         self._stalled = sorted(stalled, key=lambda each: each.size_bytes)
+        is_crowded = len(self._connections) > free_slots
+        locks_all = is_crowded and self.budget.is_used_up(self.available_bytes, was_used_up=self.locks_all)
+        if locks_all != self.locks_all:
+            self.locks_all = locks_all
+            for connection in self._connections:
+                connection.apply_locks()
 
     async def keep_checking(self) -> None:
         while True:
@@ -171,9 +187,3 @@ class SharedMemory:
         buffer.locked_for_bytes = max(buffer.locked_for_bytes, buffer.size_bytes)
         buffer.size_bytes = buffers.resize(buffer.socket, BASE_BYTES)
         buffers.set_locked(buffer.socket, True)
-
-    def _unlock_if_safe(self, buffer: ReceiveBuffer) -> None:
-        if buffer.locked_for_bytes <= buffer.size_bytes:
-            buffer.locked_for_bytes = 0
-        buffers.set_locked(buffer.socket, bool(buffer.locked_for_bytes))
-        buffer.connection.report_slowed()

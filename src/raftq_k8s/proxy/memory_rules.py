@@ -12,8 +12,10 @@ retract a window, so a receive buffer counts with its size and not with its cont
    When an active direction needs more than is left, stalled connections are closed before it is slowed down.
 4. A direction whose receiver does not keep up is *blocked*, and holds one more chunk. Chunks are smaller while many
    directions are blocked.
-5. Small segments can take more memory than their window, and a small container has no room for all base buffers. If
-   the blocked connections really hold more than the budget, some are closed, beginning with the stalled ones.
+5. Small segments can take twice the memory of their window, and Linux then enlarges the buffer. While the supply is
+   used up and more than half of all connections are open, there is no room for that, so all buffers are locked.
+6. If the blocked connections still hold more than the budget, as they can in a small container, some are closed,
+   beginning with the stalled ones.
 """
 
 import math
@@ -63,6 +65,10 @@ class Budget(NamedTuple):
         total = max(limit_bytes - _PROCESS_BYTES, limit_bytes // 4)
         shared = max(total - 2 * max_connections * _DIRECTION_BYTES, total * 3 // 10)
         return cls(limit_bytes, total, supply_bytes=shared * 5 // 8, chunks_bytes=shared // 10)
+
+    def is_used_up(self, available_bytes: int, *, was_used_up: bool) -> bool:
+        """Return whether the supply is nearly empty, or has not recovered since it was."""
+        return available_bytes < self.supply_bytes // (2 if was_used_up else 8)
 
     def chunk_bytes(self, blocked_directions: int) -> int:
         """Return how much to read at once."""

@@ -132,6 +132,8 @@ class Relay:
         self.is_closed = False
         self.silent_s: float | None = None
         """How long nothing has been forwarded. The owner counts this time, and any progress sets it to `None`."""
+        if memory.locks_all:
+            self.apply_locks()
         self._watch()
 
     @property
@@ -159,6 +161,10 @@ class Relay:
     def held_bytes(self) -> int:
         """Return the memory that the connection's data takes, in the kernel and in the process."""
         return sum(usage(end.socket).total_bytes + len(end.held) for end in (self._client, self._leader))
+
+    def apply_locks(self) -> None:
+        for end in self._client, self._leader:
+            set_locked(end.socket, self._memory.stays_locked(end.buffer))
 
     def report_slowed(self) -> None:
         if not self._was_slowed:

@@ -80,7 +80,7 @@ async def serve(
     raise_open_file_limit()
     limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
     slots, close_after_s = ConnectionSlots(limit), options.close_after_s or 0.0
-    memory = SharedMemory(Budget.within(container_limit_bytes() or DEFAULT_LIMIT_BYTES, limit), slots.count_free)
+    memory = SharedMemory(Budget.within(container_limit_bytes() or DEFAULT_LIMIT_BYTES, limit), slots.relays, limit)
     report = print_event if options.json else log_event
     token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
     trust = ServerTrust(

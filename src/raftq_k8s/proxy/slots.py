@@ -26,9 +26,6 @@ class ConnectionSlots:
     def open(self) -> int:
         return self.waiting + len(self.relays)
 
-    def count_free(self) -> int:
-        return self.limit - self.open
-
     def make_room(self) -> bool:
         """Return whether there is a slot for a new client. At the limit, close a replaceable connection to get one."""
         while self.open >= self.limit:

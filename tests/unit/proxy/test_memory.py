@@ -185,8 +185,34 @@ async def test_idle_window_is_taken_back_if_the_open_connections_need_all_memory
     assert buffers.usage(relay._leader.socket).received_bytes <= BASE_BYTES + (64 << 10) + BOOKKEEPING_BYTES
     assert size_of(relay._leader) == BASE_BYTES
     scene.memory.available_bytes = BUDGET.supply_bytes
+    scene.memory.check(0)
+    assert is_locked(relay._leader)
     await until(lambda: not is_locked(relay._leader), "that the active buffer gets its size back")
     assert (size_of(relay._leader) > USUAL_BYTES, scene.forwarder.slowed) == (True, 1)
+
+
+@pytest.mark.usefixtures("near")
+@scenario(["linux"], limit=4)
+async def test_all_buffers_are_locked_only_while_the_supply_is_used_up_by_a_crowd(scene):
+    def locks():
+        return {is_locked(end) for relay in scene.slots.relays for end in (relay._client, relay._leader)}
+
+    def locks_with(available_bytes):
+        scene.memory.available_bytes = available_bytes
+        let_time_pass(scene)
+        return locks()
+
+    await connect(scene)
+    await connect(scene)
+    assert locks_with(0) == {False}
+    await connect(scene)
+    assert locks_with(BUDGET.supply_bytes // 4) == {False}
+    assert locks_with(0) == {True}
+    client, application, _ = await connect(scene)
+    await transfer(application, client, 100_000)
+    assert (locks(), scene.forwarder.slowed) == ({True}, 1)
+    assert locks_with(BUDGET.supply_bytes // 4) == {True}
+    assert locks_with(BUDGET.supply_bytes) == {False}
 
 
 @pytest.mark.usefixtures("distant")
