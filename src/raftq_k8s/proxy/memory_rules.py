@@ -6,10 +6,10 @@ retract a window, so a receive buffer counts with its size and not with its cont
 1. Every direction of a connection has a receive buffer of `BASE_BYTES`. That is enough for a sender on the same node,
    and for the first round trip of any other.
 2. The kernel enlarges the buffer of an active direction as it does without a proxy, for as long as that can make
-   the sender faster. The growth comes from a supply that all connections share.
+   the sender faster. The growth comes from a supply that all connections share. If it runs short, stalled
+   connections are closed before an active one is slowed down.
 3. An idle direction takes nothing from the supply, and keeps its window. Only if so many do that their windows would
    not fit beside the open connections are the oldest windows taken back.
-   When an active direction needs more than is left, stalled connections are closed before it is slowed down.
 4. A direction whose receiver does not keep up is *blocked*, and holds one more chunk. Chunks are smaller while many
    directions are blocked.
 5. Small segments can take twice the memory of their window, and Linux then enlarges the buffer. While the supply is
