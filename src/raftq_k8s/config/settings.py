@@ -155,7 +155,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "the leader hands over. Raise it if a reload of the application closes the port for longer. The value "
             "unlimited turns the check off, and so does follow_pod_readiness=off. Use the same value on all members"
         ),
-    ] = 50
+    ] = 30
     max_voters: Annotated[
         int,
         _doc(
