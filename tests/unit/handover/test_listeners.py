@@ -65,7 +65,7 @@ def test_longer_gap_is_a_loss_whenever_it_begins(tolerance_s, gap_s):
 
 def test_short_gaps_do_not_add_up():
     member = Member().settle()
-    assert not any(member.loses_port(0.04, 0.045) for _ in range(20))
+    assert not any(member.loses_port(0.04, 0.9 * DEFAULT_S) for _ in range(20))
 
 
 def test_stall_during_a_gap_is_no_evidence():
