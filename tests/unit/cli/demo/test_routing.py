@@ -24,7 +24,7 @@ def test_each_violation_fails_the_demo_and_is_marked(harm):
 
 def test_only_failover_time_in_the_result_is_the_benchmark_on_kubernetes():
     page = (REPOSITORY / "docs/benchmarks.md").read_text()
-    (median,) = re.findall(r"^\| `kill` \|.*through `NAME-leader` [^|]*\| \d+ \| ([\d.]+) s", page, re.MULTILINE)
+    (median,) = re.findall(r"^\| Label \|.*\| ([\d.]+) s, [\d.]+ s \|$", page, re.MULTILINE)  # the column `kill`
     assert re.findall(r"([\d.]+) s\b", " ".join(GOOD.lines())) == [f"{float(median):.1f}"]
 
 
