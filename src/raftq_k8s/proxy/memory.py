@@ -118,8 +118,8 @@ class SharedMemory:
                 self.release(buffer)
                 self._idle[buffer] = buffer.size_bytes
         free_slots = self._max_connections - len(self._connections)
-        for buffer in memory_rules.windows_to_take_back(self._idle, self.available_bytes, free_slots):
-            self._take_back_window(buffer)
+        for buffer in memory_rules.windows_to_revoke(self._idle, self.available_bytes, free_slots):
+            self._revoke_window(buffer)
         stalled = (each for each in self._active if each.connection in blocked and each.has_stalled)
         self._stalled = sorted(stalled, key=lambda each: each.size_bytes)
         is_crowded = len(self._connections) > free_slots
@@ -177,7 +177,7 @@ class SharedMemory:
             self._active[buffer] = growth_bytes
             self.available_bytes -= growth_bytes
 
-    def _take_back_window(self, buffer: ReceiveBuffer) -> None:
+    def _revoke_window(self, buffer: ReceiveBuffer) -> None:
         """Shrink and lock an idle buffer. If its next burst uses the former window, the sender must retransmit."""
         if buffers.usage(buffer.socket).received_bytes:
             self._book(buffer)

@@ -9,7 +9,7 @@ retract a window, so a receive buffer counts with its size and not with its cont
    the sender faster. The growth comes from a supply that all connections share. If it runs short, stalled
    connections are closed before an active one is slowed down.
 3. An idle direction takes nothing from the supply, and keeps its window. Only if so many do that their windows would
-   not fit beside the open connections are the oldest windows taken back.
+   not fit beside the open connections are the oldest windows revoked.
 4. A direction whose receiver does not keep up is *blocked*, and holds one more chunk. Chunks are smaller while many
    directions are blocked.
 5. Small segments can take twice the memory of their window, and Linux then enlarges the buffer. While the supply is
@@ -119,11 +119,11 @@ def is_worth_growing(size_bytes: int, wanted_bytes: int) -> bool:
     return wanted_bytes >= 1.5 * size_bytes
 
 
-def windows_to_take_back(idle_sizes: Mapping[_Key, int], available_bytes: int, free_slots: int) -> list[_Key]:
+def windows_to_revoke(idle_sizes: Mapping[_Key, int], available_bytes: int, free_slots: int) -> list[_Key]:
     """Return the first idle buffers whose windows do not fit into the memory that nobody uses at present.
 
-    None counts for more than the buffer of a fast sender. Those of distant senders can be much larger, but to take them
-    back would slow down a few dozen ordinary clients, which are unlikely to fill them at the same time.
+    None counts for more than the buffer of a fast sender. Those of distant senders can be much larger, but to revoke
+    them would slow down a few dozen ordinary clients, which are unlikely to fill them at the same time.
     """
     growths = {buffer: min(size, _FAST_SENDER_BYTES) - BASE_BYTES for buffer, size in idle_sizes.items()}
     return _first_that_exceed(growths, available_bytes + 2 * free_slots * _DIRECTION_BYTES)

@@ -176,7 +176,7 @@ async def test_idle_connection_keeps_its_window_and_takes_its_share_again(scene)
 
 @pytest.mark.usefixtures("near")
 @scenario(["linux"], limit=1)
-async def test_idle_window_is_taken_back_if_the_open_connections_need_all_memory(scene):
+async def test_idle_window_is_revoked_if_the_open_connections_need_all_memory(scene):
     client, application, relay = await connect(scene)
     await grow(application, client, relay._leader)
     scene.memory.available_bytes = BASE_BYTES - size_of(relay._leader)

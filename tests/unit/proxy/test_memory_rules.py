@@ -17,7 +17,7 @@ from raftq_k8s.proxy.memory_rules import (
     connections_to_close,
     is_held_back,
     least_size,
-    windows_to_take_back,
+    windows_to_revoke,
 )
 from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from tests.support.paths import REPOSITORY
@@ -64,12 +64,12 @@ def test_trickle_of_messages_keeps_the_small_buffer_at_any_distance():
 
 @pytest.mark.parametrize(("count", "size"), [(2000, USUAL_BYTES), (1200, 6 * MIB)])
 def test_many_idle_connections_keep_their_windows(count, size):
-    assert windows_to_take_back(dict.fromkeys(range(count), size), 80 * MIB, MAX_CONNECTIONS - count) == []
+    assert windows_to_revoke(dict.fromkeys(range(count), size), 80 * MIB, MAX_CONNECTIONS - count) == []
 
 
-def test_oldest_idle_windows_are_taken_back_at_the_connection_limit():
+def test_oldest_idle_windows_are_revoked_at_the_connection_limit():
     idle = dict.fromkeys("abc", USUAL_BYTES)
-    assert windows_to_take_back(idle, available_bytes=USUAL_BYTES, free_slots=0) == ["a", "b"]
+    assert windows_to_revoke(idle, available_bytes=USUAL_BYTES, free_slots=0) == ["a", "b"]
 
 
 def test_rate_follows_the_last_second():
