@@ -42,6 +42,7 @@ VALID = {
         *(raftq.AddLearner(NEW), raftq.PromoteLearner(NEW), raftq.RemoveMember(NEW), raftq.ReplaceIncarnation(NEW)),
         *(raftq.ReplaceVoters((NEW, Member("a", "other volume"))), raftq.RaiseClusterVersion(2)),
     ],
+    "closed_port": [None, 8080],
     "command": [
         raftq.PutKeyIf("key", b"1", 0),
         raftq.SessionCommand(1, 1, raftq.encode_command(PutKey("key", b"1"))),

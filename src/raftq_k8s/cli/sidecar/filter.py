@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.sidecar import parts, routing
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import Route
@@ -103,7 +104,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
 def _monitoring_note(workload: Workload, labels: Mapping[str, str]) -> str:
     """Return a note whose further lines are the command that renders the alerts and dashboards with the same labels."""
     lines = [
-        f"helm template {workload.name} deploy/helm/raftq --namespace {workload.namespace or 'NAMESPACE'}",
+        selected().in_namespace(workload.namespace or "").helm(f"template {workload.name} deploy/helm/raftq"),
         "--set monitoring.enabled=true",
         *([f"--set-json {shlex.quote(f'monitoring.labels={json.dumps(labels)}')}"] if labels else []),
         "--show-only templates/prometheusrule.yaml",

@@ -98,8 +98,8 @@ def test_options_of_the_guide_make_helm_add_the_agent(sidecar, helm, tmp_path):
 def test_printed_command_renders_the_alerts_with_the_labels_of_the_pod_monitor(sidecar):
     labels = {"release": "1", "example.org/team": "shop"}
     _, manifests, notes = sidecar(STORE, *(f"--monitoring-label={key}={value}" for key, value in labels.items()))
-    [command] = (line for line in notes.replace("\\\n", "").splitlines() if "helm template" in line)
-    words = shlex.split(command.replace("NAMESPACE", "shop"))
+    [command] = (line for line in notes.replace("\\\n", "").splitlines() if " template " in line)
+    words = shlex.split(command.replace("AGENTS_NAMESPACE", "shop"))
     rendered = parse(processes.run(words, cwd=REPOSITORY, capture_output=True, text=True, check=True).stdout)
     assert {kind for kind, _ in rendered.names()} == {"PrometheusRule", "ConfigMap"}
     for each in (parse(manifests).one("PodMonitor"), rendered.one("PrometheusRule", "store")):
