@@ -14,6 +14,7 @@ from benchmarks.cluster_failover.contender import ELECTOR, MAIN_ROUTE, REPLICAS,
 from benchmarks.cluster_failover.installation import IN_PODS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Round
 from benchmarks.progress import say
+from raftq_k8s.controllers.object_names import PROXY_CONTAINER
 from raftq_k8s.handover.listeners import NEW_LEADER_S
 from tests.support.cluster.cluster_access import CommandFailed, kubectl
 from tests.support.cluster.cluster_faults import Faults
@@ -35,7 +36,6 @@ _CALM_S = 1.1
 """Time for kube-proxy to apply the changes of a replaced pod, with its default `minSyncPeriod` of one second."""
 _LEAD_IN_S = 0.2
 """A round includes the requests of this time before a crash, so that each route has an answer of the leader."""
-_PROXY = "raftq-proxy"
 _PRINT_MEMORY = "import os; print(int(open('/proc/1/statm').read().split()[1]) * os.sysconf('SC_PAGE_SIZE'))"
 
 Found = TypeVar("Found")
@@ -91,7 +91,9 @@ def measure_idle(contender: Contender) -> Cost:
 
 
 def _proxy_memory_mib(contender: Contender, pod: str) -> float:
-    printed = kubectl("--namespace", contender.namespace, "exec", pod, "-c", _PROXY, "--", PYTHON, "-c", _PRINT_MEMORY)
+    printed = kubectl(
+        "--namespace", contender.namespace, "exec", pod, "-c", PROXY_CONTAINER, "--", PYTHON, "-c", _PRINT_MEMORY
+    )
     return int(printed) / 2**20
 
 

@@ -73,7 +73,7 @@ def volume_preparation(image: str, claim: str) -> Manifest:
 def proxy(image: str, routes: Sequence[Route], drain_s: int) -> Manifest:
     forwarded = dict.fromkeys((f"--listen=:{each.entry}", f"--port={each.target.number}") for each in routes)
     options = ["--close-after=1", "--follow-held-label", f"--metrics-listen=:{METRICS_PORT}"]
-    return _container("raftq-proxy", image, "64Mi") | {
+    return _container(object_names.PROXY_CONTAINER, image, "64Mi") | {
         "args": ["proxy", *(word for pair in forwarded for word in pair), *options],
         "ports": [*_entries(routes), {"name": "proxy-metrics", "containerPort": METRICS_PORT}],
         "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),

@@ -8,7 +8,7 @@ from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.controllers import object_names
 
 MIN_REPLICAS: Final = 3
-_CONTAINERS: Final = ("agent", "raftq-proxy", "raftq-volume")
+_CONTAINERS: Final = ("agent", object_names.PROXY_CONTAINER, "raftq-volume")
 _VOLUMES: Final = ("raftq-kubernetes-api", "raftq-auth", "raftq-credentials")
 
 
