@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.sidecar import parts, routing
+from raftq_k8s.cli.sidecar import parts, permissions, routing
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
@@ -89,7 +89,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     first = int(settings.get("first_ordinal", 0))
     pods = [f"{name}-{first + each}" for each in range(max(_LEAST_PODS_IN_ROLE, workload.most_replicas))]
     added = [
-        *parts.state_and_permissions(workload, settings, pods),
+        *permissions.state_and_permissions(workload, settings, pods),
         *routing.leader_services(workload, routes, settings["label_key"], direct=options.direct_route),
         *routing.network_policy(workload, routes, options.api_servers),
         *([] if options.monitoring is None else [parts.pod_monitor(workload, options.monitoring)]),
@@ -180,8 +180,7 @@ def _settings(
     if start := (workload.spec.get("ordinals") or {}).get("start"):
         settings["first_ordinal"] = str(start)
     if options.direct_route:
-        ports = (f"{each.fields['name']}={each.entry}/{each.target.protocol}" for each in routes)
-        settings |= {"direct_route": object_names.direct_leader_service(name), "direct_route_ports": ",".join(ports)}
+        settings |= routing.direct_route_settings(workload, routes)
         workload.notes.append(
             "The direct route and the bridge need the permission to write EndpointSlices. If you cannot grant it, use "
             "--no-direct-route."

@@ -1,18 +1,17 @@
 """The sidecar's containers, volumes and objects. Tests compare them with the chart and with `deploy/sidecar`."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.sidecar import routing
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import HTTP_PORT, METRICS_PORT, RAFT_PORT, Route
 from raftq_k8s.cli.sidecar.workload import Workload
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.routing.bridge_rules import slice_names
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 
 USER: Final = 65532
-_RBAC: Final = "rbac.authorization.k8s.io"
 _READ_ONLY: Final = 0o444
 _RESTRICTED: Final = {
     "allowPrivilegeEscalation": False,
@@ -52,7 +51,7 @@ def agent(image: str, settings: Mapping[str, str], claim: str, routes: Sequence[
         "ports": [
             {"name": "raftq-raft", "containerPort": RAFT_PORT},
             {"name": "raftq-http", "containerPort": HTTP_PORT},
-            *_entries([each for each in routes if not each.has_proxy]),
+            *routing.agent_ports(routes),
         ],
         "startupProbe": _probe("/startupz", "raftq-http", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
         "livenessProbe": _probe("/livez", "raftq-http", failureThreshold=3, periodSeconds=10, timeoutSeconds=5),
@@ -71,11 +70,10 @@ def volume_preparation(image: str, claim: str) -> Manifest:
 
 
 def proxy(image: str, routes: Sequence[Route], drain_s: int) -> Manifest:
-    forwarded = dict.fromkeys((f"--listen=:{each.entry}", f"--port={each.target.number}") for each in routes)
     options = ["--close-after=1", "--follow-held-label", f"--metrics-listen=:{METRICS_PORT}"]
     return _container(object_names.PROXY_CONTAINER, image, "64Mi") | {
-        "args": ["proxy", *(word for pair in forwarded for word in pair), *options],
-        "ports": [*_entries(routes), {"name": "proxy-metrics", "containerPort": METRICS_PORT}],
+        "args": ["proxy", *routing.proxy_arguments(routes), *options],
+        "ports": [*routing.proxy_ports(routes), {"name": "proxy-metrics", "containerPort": METRICS_PORT}],
         "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
         "readinessProbe": _probe("/readyz", "proxy-metrics", periodSeconds=2, timeoutSeconds=5),
         "livenessProbe": _probe("/livez", "proxy-metrics", timeoutSeconds=5, failureThreshold=6),
@@ -96,11 +94,6 @@ def _probe(path: str, port: str, **timings: int) -> Manifest:
     return {"httpGet": {"path": path, "port": port}, **timings}
 
 
-def _entries(routes: Sequence[Route]) -> list[Manifest]:
-    ports = {each.entry_name: {"containerPort": each.entry, "protocol": each.target.protocol} for each in routes}
-    return [{"name": name, **port} for name, port in ports.items()]
-
-
 def volumes(secret: str) -> list[Manifest]:
     sources = [
         {"serviceAccountToken": {"path": "token"}},
@@ -117,51 +110,6 @@ def volumes(secret: str) -> list[Manifest]:
 def claim_template() -> Manifest:
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "raftq"}, "spec": spec}
-
-
-def state_and_permissions(workload: Workload, settings: Mapping[str, str], pods: Sequence[str]) -> Iterator[Manifest]:
-    """Yield the Secret and the ConfigMap that the agents fill in, and their RBAC objects (docs/rbac.md)."""
-    name, own, secret = workload.name, workload.own_name, settings["auth_secret_name"]
-    yield workload.new("v1", "ServiceAccount", own, automountServiceAccountToken=False)
-    credentials = workload.new("v1", "Secret", secret, type="Opaque")
-    # An upgrade that omits the post-renderer by mistake must not delete the only lasting copy.
-    credentials["metadata"]["annotations"] = {"helm.sh/resource-policy": "keep"}
-    yield credentials
-    yield workload.new("v1", "ConfigMap", object_names.bootstrap_record(name))
-    roles = {
-        own: [
-            _rule("", "pods", "get list watch"),
-            _rule("", "pods", "patch", *pods),
-            _rule("apps", "statefulsets", "get", name),
-            _rule("", "configmaps", "get patch", object_names.bootstrap_record(name)),
-            _rule("", "secrets", "get patch", secret),
-            _rule("", "services", "list"),
-            _rule("discovery.k8s.io", "endpointslices", "list"),
-            _rule("", "events", "create"),
-        ]
-    }
-    slices: dict[str, list[str]] = {}
-    if route := settings.get("direct_route"):
-        slices[route] = [f"{route}-ipv4", f"{route}-ipv6"]
-    if settings.get("bridge") == "on" or (route and settings.get("bridge") != "off"):
-        slices[object_names.bridge(name)] = [*slice_names(name, "IPv4"), *slice_names(name, "IPv6")]
-    for role, names in slices.items():
-        resources = "endpointslices endpointslices/restricted"
-        roles[role] = [_rule("discovery.k8s.io", resources, "create patch delete", *names)]
-    if route:
-        roles[route].append(_rule("", "services", "watch", route))
-    # The agents' own account is always bound, because pods that a rollout has not replaced yet may still use it.
-    accounts = dict.fromkeys((own, workload.pod["serviceAccountName"]))
-    subjects = [{"kind": "ServiceAccount", "name": each} for each in accounts]
-    for role, rules in roles.items():
-        yield workload.new(f"{_RBAC}/v1", "Role", role, rules=rules)
-        reference = {"apiGroup": _RBAC, "kind": "Role", "name": role}
-        yield workload.new(f"{_RBAC}/v1", "RoleBinding", role, roleRef=reference, subjects=subjects)
-
-
-def _rule(group: str, resources: str, verbs: str, *names: str) -> Manifest:
-    rule = {"apiGroups": [group], "resources": resources.split(), "verbs": verbs.split()}
-    return rule | {"resourceNames": list(names)} if names else rule
 
 
 def pod_monitor(workload: Workload, labels: Mapping[str, str]) -> Manifest:

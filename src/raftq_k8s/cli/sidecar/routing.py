@@ -116,6 +116,31 @@ def _target(port: Manifest, declared: Sequence[Manifest]) -> PolicyPort | None:
     return PolicyPort(target, "", protocol) if isinstance(target, int) else None
 
 
+def agent_ports(routes: Sequence[Route]) -> list[Manifest]:
+    """Return the ports that the agent's container declares for the leader's Services."""
+    return _entries([each for each in routes if not each.has_proxy])
+
+
+def proxy_ports(routes: Sequence[Route]) -> list[Manifest]:
+    """Return the ports that the proxy's container declares for the leader's Services."""
+    return _entries([each for each in routes if each.has_proxy])
+
+
+def _entries(routes: Sequence[Route]) -> list[Manifest]:
+    ports = {each.entry_name: {"containerPort": each.entry, "protocol": each.target.protocol} for each in routes}
+    return [{"name": name, **port} for name, port in ports.items()]
+
+
+def proxy_arguments(routes: Sequence[Route]) -> list[str]:
+    forwarded = dict.fromkeys((each.entry, each.target.number) for each in routes if each.has_proxy)
+    return [word for entry, target in forwarded for word in (f"--listen=:{entry}", f"--port={target}")]
+
+
+def direct_route_settings(workload: Workload, routes: Sequence[Route]) -> dict[str, str]:
+    ports = (f"{each.fields['name']}={each.entry}/{each.target.protocol}" for each in routes)
+    return {"direct_route": object_names.direct_leader_service(workload.name), "direct_route_ports": ",".join(ports)}
+
+
 def _services(workload: Workload) -> list[Manifest]:
     """Return the Services that select all of the StatefulSet's pods."""
     selectors = ((each, selector_of(each)) for each in workload.neighbours("Service"))
