@@ -267,7 +267,8 @@ class HttpApi:
             amend(request, response)
         if request.method in _READS:
             response.headers.setdefault(hdrs.CACHE_CONTROL, REVALIDATE)
-        if connection.closes_after_response:
+        # A streamed response has sent its headers, and closing without notice would fail the client's next request.
+        if connection.closes_after_response and not response.prepared:
             response.force_close()
         self.requests.observe(route, response, time.perf_counter() - received_at)
         return response

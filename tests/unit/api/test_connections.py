@@ -5,7 +5,7 @@ import gc
 import re
 import resource
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 import uvloop
@@ -390,6 +390,30 @@ async def test_clients_of_a_deposed_leader_connect_again(api: HttpApi, monkeypat
     monkeypatch.setattr("raftq_k8s.api.server.ROUTE_CHANGE_S", 0.0)
     api.role_changed(RaftRole.FOLLOWER)
     assert await stays_open(api.port)
+
+
+@pytest.mark.usefixtures("any_aiohttp")
+async def test_connection_stays_open_if_the_leader_is_deposed_during_a_response(
+    raftq: FakeRaftq, api: HttpApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The headers have already promised the client that it may send another request."""
+
+    def chunks(*_: object) -> Iterator[bytes]:
+        yield b"{"
+        api.role_changed(RaftRole.FOLLOWER)
+        yield b"}"
+
+    raftq.apply(PutKey("a", b'"%s"' % (b"x" * CHUNK_BYTES)))
+    monkeypatch.setattr("raftq_k8s.api.data.whole_document", chunks)
+    api.role_changed(RaftRole.LEADER)
+    reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
+    with closing(writer):
+        async with asyncio.timeout(10):
+            writer.write(b"GET /v1/data HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert b"Connection: close" not in await reader.readuntil(b"\r\n\r\n")
+            await reader.readuntil(b"}")
+            writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert b"Connection: close" in await reader.read()
 
 
 async def test_followers_keep_their_clients(api: HttpApi) -> None:
