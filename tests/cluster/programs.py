@@ -1,8 +1,6 @@
 """Installs the cluster's programs. Debian and conda-forge have all of them except the NetworkPolicy controller."""
 
 import hashlib
-import lzma
-import os
 import shutil
 import tempfile
 from collections.abc import Sequence
@@ -62,14 +60,14 @@ def install_conda_packages() -> None:
     write(_INSTALLED, "\n".join(CONDA_PACKAGES))
 
 
-def digest(path: Path) -> str:
+def _digest(path: Path) -> str:
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def policies() -> Path:
     """Return the path of the NetworkPolicy controller. Its name changes with its source code."""
-    version = hashlib.sha256("".join(digest(SOURCE / name) for name in _SOURCE_FILES).encode()).hexdigest()
+    version = hashlib.sha256("".join(_digest(SOURCE / name) for name in _SOURCE_FILES).encode()).hexdigest()
     return HOME / "built" / f"policies-{version[:12]}"
 
 
@@ -82,33 +80,9 @@ def install_policies() -> None:
         return
     with tempfile.TemporaryDirectory(dir=HOME) as folder:
         program = Path(folder, "policies")
-        if not _unpack_prebuilt(program):
-            _build(program)
-        program.chmod(0o755)
+        _build(program)
         policies().parent.mkdir(exist_ok=True)
         program.rename(policies())
-
-
-def _unpack_prebuilt(program: Path) -> bool:
-    """Unpack the program from the folder TEST_CLUSTER_PREBUILT. Return false if it has to be built."""
-    if not (folder := os.environ.get("TEST_CLUSTER_PREBUILT")):
-        return False
-    packed = Path(folder, f"{program.name}.xz")
-    sums = {name: value for value, name in map(str.split, (SOURCE / "SHA256SUMS").read_text().splitlines())}
-    if not packed.exists():
-        say(f"{packed} does not exist")
-        return False
-    if any(digest(SOURCE / name) != sums[name] for name in _SOURCE_FILES):
-        say(f"ignoring {packed}, because the source code has changed since SHA256SUMS was written")
-        return False
-    remedy = "delete the file, or unset TEST_CLUSTER_PREBUILT"
-    try:
-        program.write_bytes(lzma.decompress(packed.read_bytes()))
-    except lzma.LZMAError as error:
-        raise Failure(f"{packed} cannot be unpacked ({error}): {remedy}") from None
-    if digest(program) != sums[program.name]:
-        raise Failure(f"{packed} does not have the checksum in {SOURCE / 'SHA256SUMS'}: {remedy}")
-    return True
 
 
 def _build(program: Path) -> None:

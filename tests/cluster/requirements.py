@@ -70,7 +70,7 @@ def plan(starts: bool) -> str:
     if not programs.has_conda_packages():
         kept.append(f"Download from conda-forge: {', '.join(programs.CONDA_PACKAGES)}.")
     if not programs.has_policies():
-        kept.append("Download Go and Go modules, and build the NetworkPolicy controller, unless it is prebuilt.")
+        kept.append("Download Go and Go modules, and build the NetworkPolicy controller.")
     if not images.PYTHON_ARCHIVE.exists():
         kept.append("Build a Python base image from Debian's packages.")
     undone = [
