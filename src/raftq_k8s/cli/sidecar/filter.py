@@ -15,9 +15,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
-from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.sidecar import parts, permissions, routing
+from raftq_k8s.cli.sidecar import application, parts, permissions, routing
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
@@ -31,9 +30,7 @@ FIXED_SETTINGS: Final = frozenset(
 )
 """The agent's settings on which the other manifests depend, so that users cannot change them."""
 _DRAIN_MS: Final = 3000
-_AGENT_SHUTDOWN_S: Final = 60
 _LEAST_PODS_IN_ROLE: Final = 9
-_SLOW_PROBE_S: Final = 10
 _MAX_SERVICE_NAME: Final = 63
 
 
@@ -65,10 +62,10 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     settings = _settings(workload, routes, options, previous)
     claim = _choose_claim(workload, options, previous)
     drain_s = max(1, math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000))
-    _choose_account(workload)
-    _prepare_rollout(workload)
-    _require_readiness_probes(workload, routes)
-    _allow_drain(workload, drain_s)
+    application.choose_account(workload)
+    application.prepare_rollout(workload)
+    application.require_readiness_probes(workload, routes)
+    application.allow_drain(workload, drain_s)
 
     containers = [parts.agent(options.image, settings, claim, routes)]
     if proxied := [each for each in routes if each.has_proxy]:
@@ -129,17 +126,6 @@ def _check_pod(workload: Workload, options: SidecarOptions) -> None:
             f"{service(workload.name)} is not a valid name for a Service, which must begin with a letter, and have no "
             f"dot and at most {_MAX_SERVICE_NAME} characters; rename the StatefulSet{alternative}"
         )
-
-
-def _prepare_rollout(workload: Workload) -> None:
-    strategy = workload.spec.get("updateStrategy") or {}
-    if strategy.get("type") == "OnDelete" or (strategy.get("rollingUpdate") or {}).get("partition"):
-        workload.notes.append(
-            "The updateStrategy does not replace all pods. There is no leader until the first 3 pods have the agent."
-        )
-    elif strategy.get("type") and not strategy.get("rollingUpdate"):
-        strategy["rollingUpdate"] = {"partition": 0}
-        workload.notes.append("The updateStrategy gets partition: 0, or a rollout could loop on Kubernetes 1.37.")
 
 
 def _check_names(workload: Workload, containers: Sequence[Manifest], volumes: Sequence[Manifest]) -> None:
@@ -246,70 +232,3 @@ def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifes
             "to all files on their volumes, which an application that checks permissions may reject."
         )
     return claim
-
-
-def _choose_account(workload: Workload) -> None:
-    """Keep an account that the user has chosen, because what depends on it may be outside of the manifests."""
-    pod, own = workload.pod, workload.own_name
-    account = pod.get("serviceAccountName") or pod.get("serviceAccount") or "default"
-    if account == "default":
-        for binding in workload.manifests:
-            subjects = binding.get("subjects") if binding["kind"] in ("RoleBinding", "ClusterRoleBinding") else None
-            if any((each["kind"], each["name"]) == ("ServiceAccount", "default") for each in subjects or ()):
-                raise Unsuitable(
-                    f"the {binding['kind']} {name_of(binding)} needs the pods' account, but the account default is "
-                    "shared and must not get the agents' permissions; give the pods a ServiceAccount of their own"
-                )
-        account, pod["automountServiceAccountToken"] = own, False
-        workload.notes.append(
-            f"The pods get the account {own}, whose token only the agent mounts. If the application needs a token or "
-            "the pull secrets of the account default, give the pods a ServiceAccount of their own."
-        )
-    elif account != own:
-        workload.notes.append(
-            f"The pods keep the account {account}. Whatever has its token gets the agents' permissions."
-        )
-    # Unless the deprecated alias is listed too, applying the original manifest again would not restore the account.
-    pod["serviceAccountName"] = pod["serviceAccount"] = account
-
-
-def _require_readiness_probes(workload: Workload, routes: Sequence[Route]) -> None:
-    """Make sure that each container with a routed TCP port has a readiness probe, which triggers the failover."""
-    ports = [each.target.number for each in routes if each.target.protocol == "TCP"]
-    containers = workload.containers()
-    serving = []
-    for container in containers:
-        declared = {each["containerPort"] for each in container.get("ports") or ()}
-        serving += [(container, port) for port in ports if port in declared][:1]
-    fallback = next((each for each in containers if each.get("readinessProbe")), containers[0])
-    for container, port in serving or [(fallback, next(iter(ports), 0))]:
-        if probe := container.get("readinessProbe"):
-            if (seconds := (probe.get("periodSeconds") or 10) * (probe.get("failureThreshold") or 3)) > _SLOW_PROBE_S:
-                workload.notes.append(
-                    f"If {container['name']} hangs, its readiness probe delays the failover by about {seconds} s. To "
-                    "shorten that, lower the probe's periodSeconds."
-                )
-        elif port:
-            container["readinessProbe"] = {"tcpSocket": {"port": port}, "periodSeconds": 2, "timeoutSeconds": 2}
-            workload.notes.append(f"{container['name']} gets a readiness probe, which connects to port {port}.")
-        else:
-            raise Unsuitable("the application has no readiness probe, so its failure would go unnoticed; add one")
-
-
-def _allow_drain(workload: Workload, drain_s: int) -> None:
-    """Keep the application serving while traffic leaves its pod, without shortening its time to stop."""
-    pod, hooked = workload.pod, []
-    for container in pod["containers"]:
-        if not (container.get("lifecycle") or {}).get("preStop"):
-            ensure(container, "lifecycle", {})["preStop"] = {"sleep": {"seconds": drain_s}}
-            hooked.append(container["name"])
-        elif (pre_stop_s(container) or 0) < drain_s:
-            workload.notes.append(
-                f"{container['name']} keeps its preStop hook. It must serve for {drain_s} s after its pod is deleted."
-            )
-    if hooked:
-        workload.notes.append(f"A preStop hook keeps {', '.join(hooked)} serving for {drain_s} s while traffic leaves.")
-    own_s = pod.get("terminationGracePeriodSeconds") or DEFAULT_GRACE_S
-    pod["terminationGracePeriodSeconds"] = grace_s = max(own_s + drain_s * bool(hooked), _AGENT_SHUTDOWN_S + drain_s)
-    if grace_s != own_s:
-        workload.notes.append(f"The termination grace period grows from {own_s} s to {grace_s} s.")
