@@ -5,11 +5,12 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption, parse_quantity
+from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption
 from raftq_k8s.cli.adopt.injection import AgentsInfo, find_container
 from raftq_k8s.cli.adopt.plan import WorkloadSnapshot
 from raftq_k8s.cli.adopt.preflight import run_checks
 from raftq_k8s.cli.label_selectors import selects
+from raftq_k8s.cli.quantities import parse_quantity
 from tests.support.cli.listed_deployments import (
     LAST_APPLIED,
     LIVENESS,

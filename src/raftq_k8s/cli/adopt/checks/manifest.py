@@ -5,13 +5,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftq_k8s.cli.adopt import agents_ca
-from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, parse_quantity, refusal, warning
+from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, refusal, warning
 from raftq_k8s.cli.adopt.injection import stop_signal
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import describe_probes
 from raftq_k8s.cli.adopt.source import has_unwrapped_file
 from raftq_k8s.cli.common.pod_shutdown import pre_stop_s, time_to_stop_s
 from raftq_k8s.cli.common.suggestions import kubectl_in, selected
+from raftq_k8s.cli.quantities import parse_quantity
 
 _WRAPPER_MB: Final = 30
 _SMALL_LIMIT: Final = parse_quantity("128M")

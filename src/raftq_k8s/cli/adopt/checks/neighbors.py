@@ -2,13 +2,13 @@
 
 import re
 from collections.abc import Iterator
-from math import ceil
 from typing import Final
 
 from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, owner_of, refusal, warning
 from raftq_k8s.cli.adopt.field_managers import find_scaler
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.common.wrapper_options import words_of
+from raftq_k8s.cli.disruption_budgets import evictable
 from raftq_k8s.cli.label_selectors import selects
 from raftq_k8s.kube.resources import AUTOSCALERS, NETWORK_POLICIES, QUOTAS, SERVICES
 
@@ -66,7 +66,7 @@ def check_autoscalers(proposal: ProposedAdoption) -> Iterator[Concern]:
 def check_disruption_budgets(proposal: ProposedAdoption) -> Iterator[Concern]:
     for each in proposal.found.budgets:
         selector = each["spec"].get("selector")
-        if selector is not None and selects(selector, proposal.labels) and _evictable(each["spec"]) < 1:
+        if selector is not None and selects(selector, proposal.labels) and evictable(each["spec"], pods=2) < 1:
             yield warning(
                 f"The PodDisruptionBudget {each['metadata']['name']} may allow neither of the two pods to be "
                 "evicted, so kubectl drain could hang. Unless it also covers other pods, change it to "
@@ -85,14 +85,3 @@ def check_unreadable_lists(proposal: ProposedAdoption) -> Iterator[Concern]:
 def _image_name(container: Manifest) -> str:
     """Return the last part of an image's name. Rollouts change the tag, and admission may change the registry."""
     return re.split("[:@]", container.get("image", "").rpartition("/")[2])[0]
-
-
-def _evictable(budget: Manifest, pods: int = 2) -> int:
-    """Return how many simultaneous evictions a PodDisruptionBudget allows. `pods` is the total number of pods."""
-
-    def count(value: int | str) -> int:
-        return ceil(int(value.rstrip("%")) * pods / 100) if isinstance(value, str) else value
-
-    if budget.get("maxUnavailable") is not None:
-        return count(budget["maxUnavailable"])
-    return pods - count(budget.get("minAvailable", 1))

@@ -1,20 +1,13 @@
 """The input and the output of a check, and the rules of Kubernetes that several checks need."""
 
-import re
 from collections.abc import Mapping, Sequence
-from decimal import Decimal
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
 from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.plan import WorkloadSnapshot
-
-_QUANTITY: Final = re.compile(r"(.*?)([KMGTPE]i|[numkMGTPE])?")
-_FACTORS: Final = {f"{prefix}i": Decimal(1024) ** power for power, prefix in enumerate("KMGTPE", 1)} | {
-    prefix.strip(): Decimal(1000) ** power for power, prefix in enumerate("num kMGTPE", -3)
-}
 
 
 class Concern(NamedTuple):
@@ -108,10 +101,3 @@ def lasting_containers(pod: Manifest) -> list[Manifest]:
     """Return the regular containers and the native sidecars in a pod's `spec`."""
     sidecars = [each for each in pod.get("initContainers") or () if each.get("restartPolicy") == "Always"]
     return [*pod["containers"], *sidecars]
-
-
-def parse_quantity(text: str | int) -> Decimal:
-    """Convert a quantity that the Kubernetes API has accepted, such as `100m` or `1Gi`, to a number."""
-    found = _QUANTITY.fullmatch(str(text))
-    assert found is not None
-    return Decimal(found[1]) * _FACTORS[found[2] or ""]

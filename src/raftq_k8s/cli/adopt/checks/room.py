@@ -8,16 +8,10 @@ from decimal import Decimal
 from typing import Final
 
 from raftq_k8s.cli.adopt.checks.nodes import RoomLimit, count_nodes, find_node_limits, has_room_for_port
-from raftq_k8s.cli.adopt.checks.proposal import (
-    Concern,
-    ProposedAdoption,
-    lasting_containers,
-    parse_quantity,
-    refusal,
-    warning,
-)
+from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, lasting_containers, refusal, warning
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.label_selectors import holds
+from raftq_k8s.cli.quantities import parse_quantity
 from raftq_k8s.kube.resources import VOLUME_CLAIMS
 
 _READ_ONLY_MANY: Final = ("fc", "gcePersistentDisk", "iscsi", "rbd")
