@@ -1,7 +1,7 @@
 """Reads a stream of manifests, and writes it back without changing the meaning of any value.
 
-YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so YAML output leaves them as they are.
-An unchanged document keeps its text, including its comments. In a changed one, such a word stays `Unquoted`.
+YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so values are read as kubectl reads them.
+Keys stay `Unquoted`, because kubectl turns them back into text. An unchanged document keeps its text and its comments.
 """
 
 import base64
@@ -24,12 +24,16 @@ _MAX_DEPTH: Final = 100
 _MAX_ALIASED: Final = 4 << 20
 """Characters that aliases may add to one document."""
 _SEPARATOR: Final = re.compile(r"^\ufeff?---(?:[ \t]*\n|(?=\s)|\Z)", re.MULTILINE)
-_CERTAIN: Final = {"": None, "~": None, "null": None, "true": True, "True": True, "false": False, "False": False}
-_KEYWORDS: Final = (
-    dict.fromkeys(("y", "yes", "on", "true"), True) | dict.fromkeys(("n", "no", "off", "false"), False) | {"null": None}
-)
-_DECIMAL: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
-_JSON: Final = json.JSONDecoder(parse_float=Unquoted)
+_KEYWORDS: Final = {
+    spelling: value
+    for words, value in (("y yes on true", True), ("n no off false", False), ("null ~", None))
+    for word in words.split()
+    for spelling in (word, word.title(), word.upper())
+} | {"": None}
+_INTEGER: Final = re.compile(r"[-+]?(0x[0-9a-f]+|0o?[0-7]+|0b[01]+|0|[1-9][0-9]{0,19})", re.IGNORECASE)
+_OCTAL: Final = re.compile(r"[-+]?0[0-7]+")
+_FLOAT: Final = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
+_MAX_INTEGER: Final = 1 << 63
 
 
 class Unreadable(Exception):
@@ -50,12 +54,13 @@ def read(data: bytes) -> list[Document]:
         stream = to_utf8(data).decode().replace("\r\n", "\n")
     except ValueError:
         raise Unreadable("the input is not text in UTF-8") from None
+    stream = stream.removesuffix("\n") + "\n"  # as kubectl does, which matters if the file ends in a block of text
     documents, line = [], 1
     for text, separator in zip(_SEPARATOR.split(stream), [*_SEPARATOR.findall(stream), ""], strict=True):
         try:
             values = _json_values(text)
             is_yaml = values is None
-            values = list(_YamlReader(text).documents()) if values is None else values
+            values = _yaml_values(text) if values is None else values
             found = list(_manifests(values))
         except yaml.MarkedYAMLError as error:
             offset = error.problem_mark.line if error.problem_mark else 0
@@ -75,24 +80,35 @@ def write(manifests: Iterable[Manifest], originals: Sequence[Document]) -> str:
 
 
 def write_json(manifests: Sequence[Manifest]) -> str:
-    """Return the manifests as a `List` in JSON, which has no unquoted words, with the values that kubectl reads."""
-    return json.dumps({"apiVersion": "v1", "kind": "List", "items": _resolved(list(manifests))}, indent=2) + "\n"
+    """Return the manifests as a `List` in JSON."""
+    items = _with_text_keys(list(manifests))
+    return json.dumps({"apiVersion": "v1", "kind": "List", "items": items}, indent=2) + "\n"
 
 
-def _resolved(value: Any) -> Any:
+def _with_text_keys(value: Any) -> Any:
     if isinstance(value, dict):
-        return {_resolved(key): _resolved(each) for key, each in value.items()}
-    if isinstance(value, list):
-        return [_resolved(each) for each in value]
-    if not isinstance(value, Unquoted):
-        return value.decode(errors="replace") if isinstance(value, bytes) else value
-    if value in (value.lower(), value.upper(), value.title()) and value.lower() in _KEYWORDS:
-        return _KEYWORDS[value.lower()]
-    digits = value if value.startswith("_") else value.replace("_", "")
-    if re.fullmatch(r"[-+]?(0x[0-9a-f]+|0o?[0-7]+|0b[01]+|0|[1-9][0-9]{0,19})", digits, re.IGNORECASE):
-        return int(digits, 8 if re.fullmatch(r"[-+]?0[0-7]+", digits) else 0)
-    is_float = re.fullmatch(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", digits)
-    return float(digits) if is_float and math.isfinite(float(digits)) else value
+        return {_key_text(key): _with_text_keys(each) for key, each in value.items()}
+    return [_with_text_keys(each) for each in value] if isinstance(value, list) else value
+
+
+def _key_text(key: Any) -> str:
+    meaning = _resolved(str(key)) if isinstance(key, Unquoted) else key
+    return meaning if isinstance(meaning, str) else json.dumps(meaning)
+
+
+def _resolved(word: str) -> Any:
+    """Return the value that kubectl sends to the API server for an unquoted word. For `3.0`, that is the integer 3."""
+    if word in _KEYWORDS:
+        return _KEYWORDS[word]
+    digits = word if word.startswith("_") else word.replace("_", "")
+    if _INTEGER.fullmatch(digits):
+        return int(digits, 8 if _OCTAL.fullmatch(digits) else 0)
+    if not _FLOAT.fullmatch(digits) or not math.isfinite(number := float(digits)):
+        return word
+    return int(number) if number.is_integer() and abs(number) < _MAX_INTEGER else number
+
+
+_JSON: Final = json.JSONDecoder(parse_float=_resolved, parse_constant=str)
 
 
 def _manifests(values: Iterable[Any]) -> Iterator[Manifest]:
@@ -127,33 +143,52 @@ def _is_deeper_than(levels: int, value: Any) -> bool:
     return any(levels == 0 or _is_deeper_than(levels - 1, each) for each in children)
 
 
+def _yaml_values(text: str) -> list[Any]:
+    try:
+        return list(_YamlReader(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)).documents())
+    except yaml.scanner.ScannerError:
+        if "\\'" not in text:
+            raise
+        return list(_YamlReader(text, _LenientLoader).documents())
+
+
+class _LenientLoader(yaml.SafeLoader):
+    """Accepts an escaped apostrophe between double quotes, as kubectl does. It is much slower than libyaml."""
+
+    ESCAPE_REPLACEMENTS = yaml.SafeLoader.ESCAPE_REPLACEMENTS | {"'": "'"}
+
+
 class _YamlReader:
     """Builds values from PyYAML's events. Each alias becomes a copy, so that a change affects only one place."""
 
-    def __init__(self, text: str) -> None:
-        self._events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    def __init__(self, text: str, loader: Any) -> None:
+        self._events = yaml.parse(text, loader)
         self._anchors: dict[str | None, Any] = {}
         self._aliased = 0
 
     def documents(self) -> Iterator[Any]:
         return (self._value(event, 0) for event in self._events if isinstance(event, yaml.NodeEvent))
 
-    def _value(self, event: Any, depth: int) -> Any:
+    def _value(self, event: Any, depth: int, *, is_key: bool = False) -> Any:
         value: Any
         if depth > _MAX_DEPTH:
             raise Unreadable(f"it is nested more than {_MAX_DEPTH} levels deep")
         if isinstance(event, yaml.AliasEvent):
             return self._copy(event.anchor, depth)
         if isinstance(event, yaml.ScalarEvent) and event.tag == "tag:yaml.org,2002:binary":
-            value = base64.b64decode(event.value)
+            value = base64.b64decode(event.value).decode(errors="replace")
         elif isinstance(event, yaml.ScalarEvent):
             is_text = event.tag.endswith(("!", ":str")) if event.tag else bool(event.style)
-            value = event.value if is_text else _unquoted(event.value)
+            value = event.value if is_text else _resolved(event.value)
+            if is_key and not is_text:
+                self._anchors[event.anchor] = value
+                return Unquoted(event.value)
         else:
+            is_mapping = isinstance(event, yaml.MappingStartEvent)
             value = []
             while not isinstance(child := next(self._events), yaml.CollectionEndEvent):
-                value.append(self._value(child, depth + 1))
-            value = _mapping(value) if isinstance(event, yaml.MappingStartEvent) else value
+                value.append(self._value(child, depth + 1, is_key=is_mapping and len(value) % 2 == 0))
+            value = _mapping(value) if is_mapping else value
         self._anchors[event.anchor] = value
         return value
 
@@ -165,10 +200,6 @@ class _YamlReader:
         if self._aliased > _MAX_ALIASED or _is_deeper_than(_MAX_DEPTH - depth, value):
             raise Unreadable(f"its aliases expand to more than {_MAX_ALIASED >> 20} MiB or {_MAX_DEPTH} levels")
         return copy.deepcopy(value)
-
-
-def _unquoted(word: str) -> Any:
-    return _CERTAIN[word] if word in _CERTAIN else int(word) if _DECIMAL.fullmatch(word) else Unquoted(word)
 
 
 def _mapping(keys_and_values: list[Any]) -> dict[Any, Any]:

@@ -15,14 +15,14 @@ BOTH = [{"kind": "ConfigMap", "data": {"text": "größer\n---\n"}}, {"kind": "Se
 STREAM = f"{FIRST}---\n{SECOND}"
 WORDS = """on, 'on', Off, y, "n", 0755, '0755', 0o14, 1.10, "1.10", 1e3, 0x1F, 1_000, -0, +1, 12:30, 2026-01-02, =, ~,
   Null, True, yEs, NO, _1, 08, .5, 1e999, -0b1, 123456789012345678901, !!str 12, !!int "12", ! 12, !!binary eA==,
-  2026-01-02 03:04:05, a b, größer, "\\U0001F600\""""
+  2026-01-02 03:04:05, a b, größer, "\\U0001F600", 3.0, 1.2096e+06, 1e30, 1e-7, nULL, <<, "it\\'s\""""
 AMBIGUOUS = f"""\
 apiVersion: example.com/v1
 kind: Words
 metadata: {{name: words}}
 spec:
   values: [{WORDS}]
-  keys: {{on: 1, 0755: 2, 1.10: 3, 12: 4, "<<": 5}}
+  keys: {{on: 1, 0755: 2, 1.10: 3, 12: 4, "<<": 5, 1: 6}}
   empty:
   first: &first {{a: 1, b: [yes]}}
   second: &second {{a: 2, c: 3}}
@@ -77,6 +77,28 @@ def test_kubectl_reads_a_rewritten_document_like_the_original(text):
     assert text not in rewritten
     assert as_kubectl_reads(rewritten) == as_kubectl_reads(text)
     assert as_kubectl_reads(write_json(manifests(text.encode()))) == as_kubectl_reads(text)
+
+
+@pytest.mark.parametrize(
+    ("word", "value"),
+    [("no", False), ("Null", None), ("3.0", 3), ("1.2096e+06", 1209600), ("0.5", 0.5), ("0755", 493), ("nO", "nO")],
+)
+def test_unquoted_word_has_the_value_that_kubectl_gives_it(word, value):
+    [manifest] = manifests(f"kind: A\nb: {word}".encode())
+    assert repr(manifest["b"]) == repr(value)
+
+
+def test_whole_number_in_json_is_an_integer():
+    assert repr(manifests(b'{"kind": "A", "b": 7000.0}')[0]["b"]) == "7000"
+
+
+def test_block_at_the_end_of_a_file_gets_the_line_break_that_kubectl_adds():
+    assert manifests(b"kind: A\nb: |\n  text") == [{"kind": "A", "b": "text\n"}]
+
+
+def test_apostrophe_may_be_escaped_between_double_quotes():
+    [manifest] = manifests(rb"""{kind: A, double: "it\'s", single: 'a\', plain: a\'b}""")
+    assert manifest == {"kind": "A", "double": "it's", "single": "a\\", "plain": "a\\'b"}
 
 
 def test_alias_is_a_copy_so_that_a_new_pod_label_does_not_reach_the_selector():
