@@ -4,6 +4,7 @@
 long-running processes. It also leaves the command line of the program under `raftq run` unparsed.
 """
 
+import os
 import signal
 import sys
 from types import FrameType
@@ -58,20 +59,30 @@ def main() -> None:
 
         sys.exit(run_program(sys.argv[2:]))
 
+    if os.environ.get("HELM_PLUGIN_NAME") == "raftq":  # Helm 4 has started deploy/helm/raftq-plugin
+        from raftq_k8s.cli.sidecar.helm_plugin import run_for_helm
+
+        sys.exit(run_for_helm(_run_command))
+    sys.exit(_run_command())
+
+
+def _run_command() -> int:
     try:
         from raftq_k8s.cli.app import run
 
-        sys.exit(run(sys.argv[1:]))
+        return run(sys.argv[1:])
     except ModuleNotFoundError as error:
         if error.name in _NOT_ON_WINDOWS:
-            sys.exit(_NEEDS_POSIX)
-        extra = _EXTRAS.get(error.name or "")
-        if extra is None:
+            message = _NEEDS_POSIX
+        elif extra := _EXTRAS.get(error.name or ""):
+            message = (
+                f"raftq: this command needs the package {error.name}. "
+                f'To install it, run this in the root of your clone of the raftq repository: pip install ".[{extra}]"'
+            )
+        else:
             raise
-        sys.exit(
-            f"raftq: this command needs the package {error.name}. "
-            f'To install it, run this in the root of your clone of the raftq repository: pip install ".[{extra}]"'
-        )
+    print(message, file=sys.stderr)
+    return 1
 
 
 def _exit(number: int, frame: FrameType | None) -> None:

@@ -37,7 +37,7 @@ from tests.support.deploy.prometheus_server import PrometheusServer
 from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import parse
 from tests.support.paths import REPOSITORY
-from tests.support.prerequisites import PROMETHEUS
+from tests.support.prerequisites import HELM_3, PROMETHEUS
 from tests.support.waiting import eventually, until
 
 PODS = ("store-0", "store-1", "store-2")
@@ -60,6 +60,13 @@ spec:
   podSelector: {matchLabels: {app.kubernetes.io/name: store}}
   ingress: [{from: [{podSelector: {matchLabels: {run: client}}}], ports: [{port: 7000}, {port: 17000}]}]
 """
+TEMPLATE = (
+    STORE.replace("PYTHON_IMAGE", "{{ .Values.image }}")
+    .replace(", namespace: shop", "")
+    .replace("50m", '{{ .Values.cpu | default "50m" }}')
+    .replace("shelves}}", "shelves{{ range $key, $text := .Values.podLabels }}, {{ $key }}: {{ $text }}{{ end }} } }")
+)
+"""The store as the template of a chart."""
 READ_OWNERS = """
 import sys, urllib.request
 for host in sys.argv[1:]:
@@ -185,6 +192,14 @@ def user(release: Release, image: Image, tmp_path: Path) -> GuideReader:
         overrides = json.dumps({"spec": restricted | {"containers": [idle]}})
         user.kubectl("run", name, f"--image={image.name}", f"--overrides={overrides}")
     return user
+
+
+@pytest.fixture
+def plain_user(access: Access, image: Image, tmp_path: Path) -> Iterator[GuideReader]:
+    """Return a user in a namespace without policies and clients."""
+    with namespace("store") as name, Release(access, name) as release:
+        release.members = PODS
+        yield GuideReader(release, image, tmp_path)
 
 
 def fill_store(user: GuideReader) -> None:
@@ -347,14 +362,14 @@ def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a
 ) -> None:
     """The chart's only Service is headless and has clients, so unready pods have no DNS names."""
     policies = USERS_POLICIES.replace(", {port: 17000}", "")
-    manifests = STORE.replace("PYTHON_IMAGE", "{{ .Values.image }}").replace(", namespace: shop", "")
-    store_chart(user.folder, manifests.replace("50m", '{{ .Values.cpu | default "50m" }}') + f"---{policies}")
+    store_chart(user.folder, f"{TEMPLATE}---{policies}")
+    user.save("values.yaml", from_guide("podLabels", FILTER_GUIDE))
     user.shell("helm install store CHART --namespace shop --set image=IMAGE")
     user.shell("helm plugin install deploy/helm/raftq-plugin")
     fill_store(user)
     original = user.describe_workload()
     upgrade = from_guide("--post-renderer", FILTER_GUIDE).strip()
-    without_filter = upgrade.partition("\\")[0]
+    without_filter = "helm upgrade store CHART --namespace shop --set image=IMAGE --wait"
     with pytest.raises(CommandFailed, match="--api-server"):
         user.follow("helm get manifest", FILTER_GUIDE)
     upgrade += f" --post-renderer-args --api-server={user.api_server}"
@@ -373,12 +388,12 @@ def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a
     kill_the_leader_and_restart_all_pods(user, faults)
     user.wait_routed()
 
-    user.shell(without_filter)  # by mistake
+    user.shell(without_filter)  # by mistake, and without the guard
     user.shell(upgrade)
     assert (user.wait_routed()["cluster"], user.token()) == (first["cluster"], token)
     assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
 
-    user.shell(f"{without_filter} --set cpu=50m")
+    user.shell(without_filter)
     assert "--post-renderer" in user.shell("raftq --namespace shop doctor || true")
     user.follow("rm -r", FILTER_GUIDE)
     assert "--post-renderer" not in user.shell("raftq --namespace shop doctor || true")
@@ -404,3 +419,88 @@ def test_installation_of_the_component_switches_to_the_filter(user: GuideReader)
     assert (user.wait_routed()["cluster"], user.token()) == (first["cluster"], token)
     assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
     eventually(lambda: not user.credentials_on_volumes(), "the deletion of the old copies")
+
+
+def install_without_pods(user: GuideReader, helm: str) -> str:
+    """Install the store's chart, add the agent with the guard, and return the guide's command for upgrades."""
+    store_chart(user.folder, TEMPLATE.replace("replicas: 3", "replicas: 0"))
+    user.save("values.yaml", from_guide("podLabels", FILTER_GUIDE))
+    if helm == "helm":
+        user.shell("helm plugin install deploy/helm/raftq-plugin")
+    upgrade = from_guide("--post-renderer", FILTER_GUIDE).replace("helm", helm, 1).replace(" --wait", "")
+    user.shell(f"{helm} install store CHART --namespace shop --set image=IMAGE; {upgrade}")
+    user.kubectl("patch", "secret", "store-raftq-auth", '--patch={"stringData": {"token": "kept"}}')
+    return upgrade
+
+
+def sidecar_state(user: GuideReader) -> tuple[Any, ...]:
+    services = user.kubectl("get", "services", "--output=name").split()
+    return services, user.get("statefulset", "store")["spec"], user.get("secret", "store-raftq-auth")["data"]
+
+
+def roll_back(user: GuideReader, helm: str, expected: tuple[Any, ...]) -> None:
+    """Return to revision 2. Helm 3 reports a failure at first, although the sidecar is then in place."""
+    command = f"{helm} rollback store 2 --namespace shop"
+    if helm == "helm3":
+        user.shell(f"{command} || true")
+        assert sidecar_state(user) == expected
+    user.shell(command)
+    assert sidecar_state(user) == expected
+
+
+BOTH_HELMS = pytest.mark.parametrize("helm", ["helm", pytest.param("helm3", marks=HELM_3.mark)])
+
+
+@pytest.mark.long
+@BOTH_HELMS
+def test_guard_rejects_an_upgrade_without_the_post_renderer(plain_user: GuideReader, helm: str) -> None:
+    upgrade = install_without_pods(plain_user, helm)
+    before = sidecar_state(plain_user)
+    with pytest.raises(CommandFailed, match="this release needs the post-renderer"):
+        plain_user.shell(upgrade.partition("\\")[0])
+    assert sidecar_state(plain_user) == before
+    roll_back(plain_user, helm, before)
+    plain_user.shell(upgrade)
+    assert sidecar_state(plain_user) == before
+
+
+@pytest.mark.long
+@BOTH_HELMS
+def test_rollback_restores_an_unguarded_sidecar_with_its_secret(plain_user: GuideReader, helm: str) -> None:
+    install_without_pods(plain_user, helm)
+    before = sidecar_state(plain_user)
+    plain_user.shell(f"{helm} upgrade store CHART --namespace shop --set image=IMAGE")
+    assert "service/store-leader" not in sidecar_state(plain_user)[0]
+    roll_back(plain_user, helm, before)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * timeouts.LONG_CLUSTER_TEST_S)
+def test_agents_fit_a_quota_and_keep_their_state_under_the_pods_own_user(plain_user: GuideReader) -> None:
+    user = plain_user
+    user.kubectl("create", "quota", "team", "--hard=limits.cpu=20")
+    eventually(lambda: user.get("quota", "team").get("status"), "the quota to take effect")
+    limited = STORE.replace("{requests: {cpu: 50m}}", "{requests: {cpu: 50m}, limits: {cpu: 1}}")
+    user.save("store.yaml", limited.replace("fsGroup: 1000", "runAsGroup: 3000, fsGroup: 2000"))
+
+    def apply(options: str) -> None:
+        user.shell(f"raftq sidecar --image IMAGE {options} store.yaml | kubectl apply --filename -")
+
+    apply("")
+    eventually(lambda: "--resources limits.cpu=1" in user.shell("raftq --namespace shop doctor || true"), "the advice")
+    apply("--resources limits.cpu=1 --run-as 65532")
+    user.kubectl("rollout", "status", "statefulset", "store")
+    user.raftq("data put shelves 12")
+    cluster = user.raftq("status")["cluster"]
+
+    apply("--resources limits.cpu=1")
+    user.kubectl("rollout", "status", "statefulset", "store")
+    for pod in PODS:
+        ids = user.kubectl(
+            "exec", pod, "--container=agent", "--", "sh", "-c", "id -u; id -g; stat -c %u /data/raftq.sqlite"
+        )
+        assert ids.split() == ["1000", "3000", "65532"]
+    user.raftq("data put doors 2")
+    eventually(lambda: user.raftq("status")["tolerates"] == 1, "three healthy members")
+    assert user.raftq("status")["cluster"] == cluster
+    assert user.shell("raftq --namespace shop data get shelves").strip() == "12"

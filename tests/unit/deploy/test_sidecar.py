@@ -9,6 +9,7 @@ import pytest
 
 from deploy.monitoring.without_operator import scrape_config
 from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
+from raftq_k8s.cli.sidecar.users import Ids
 from tests.support import processes
 from tests.support.deploy.own_statefulset import STORE, example_file, proxy_patch, store_chart
 from tests.support.deploy.prometheus_targets import scraped
@@ -163,6 +164,7 @@ def test_filter_agrees_with_the_component_except_for_the_credentials(tmp_path: P
     monitored = KUSTOMIZATION.replace("[raftq-sidecar]", "[raftq-sidecar, raftq-sidecar/pod-monitor]")
     component = render(tmp_path, kustomization=monitored + proxy_patch())
     options = {"direct_route": False, "monitoring": {}, "settings": {"auth_secret_name": "store-auth"}}
+    options["run_as"] = Ids(65532)
     result = filtered(parse(STORE), component.agent()["image"], **options)
     for kind in ("ServiceAccount", "ConfigMap", "Role", "PodMonitor"):
         assert result.one(kind) == component.one(kind)

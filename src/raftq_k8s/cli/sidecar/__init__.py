@@ -1,1 +1,1 @@
-"""`raftq sidecar`, a filter that adds the agent to a StatefulSet's manifests. Only `command.py` does I/O."""
+"""`raftq sidecar`, a filter that adds the agent to manifests. Only `command.py` and `helm_plugin.py` do I/O."""

@@ -39,7 +39,7 @@ def choose_account(workload: Workload) -> None:
 def prepare_rollout(workload: Workload) -> None:
     strategy = workload.spec.get("updateStrategy") or {}
     if strategy.get("type") == "OnDelete" or (strategy.get("rollingUpdate") or {}).get("partition"):
-        workload.notes.append(
+        workload.warn(
             "The updateStrategy does not replace all pods. There is no leader until the first 3 pods have the agent."
         )
     elif strategy.get("type") and not strategy.get("rollingUpdate"):
@@ -59,13 +59,16 @@ def require_readiness_probes(workload: Workload, routes: Sequence[Route]) -> Non
     for container, port in serving or [(fallback, next(iter(ports), 0))]:
         if probe := container.get("readinessProbe"):
             if (seconds := (probe.get("periodSeconds") or 10) * (probe.get("failureThreshold") or 3)) > _SLOW_PROBE_S:
-                workload.notes.append(
+                workload.warn(
                     f"If {container['name']} hangs, its readiness probe delays the failover by about {seconds} s. To "
                     "shorten that, lower the probe's periodSeconds."
                 )
         elif port:
             container["readinessProbe"] = {"tcpSocket": {"port": port}, "periodSeconds": 2, "timeoutSeconds": 2}
-            workload.notes.append(f"{container['name']} gets a readiness probe, which connects to port {port}.")
+            workload.warn(
+                f"{container['name']} gets a TCP readiness probe on port {port}, which cannot see a frozen "
+                "application. Give it a probe that needs a response."
+            )
         else:
             raise Unsuitable("the application has no readiness probe, so its failure would go unnoticed; add one")
 
@@ -78,12 +81,13 @@ def allow_drain(workload: Workload, drain_s: int) -> None:
             ensure(container, "lifecycle", {})["preStop"] = {"sleep": {"seconds": drain_s}}
             hooked.append(container["name"])
         elif (pre_stop_s(container) or 0) < drain_s:
-            workload.notes.append(
+            workload.warn(
                 f"{container['name']} keeps its preStop hook. It must serve for {drain_s} s after its pod is deleted."
             )
-    if hooked:
-        workload.notes.append(f"A preStop hook keeps {', '.join(hooked)} serving for {drain_s} s while traffic leaves.")
     own_s = pod.get("terminationGracePeriodSeconds") or DEFAULT_GRACE_S
     pod["terminationGracePeriodSeconds"] = grace_s = max(own_s + drain_s * bool(hooked), _AGENT_SHUTDOWN_S + drain_s)
+    changes = [f"A preStop hook keeps {', '.join(hooked)} serving for {drain_s} s."] if hooked else []
     if grace_s != own_s:
-        workload.notes.append(f"The termination grace period grows from {own_s} s to {grace_s} s.")
+        changes.append(f"The grace period grows from {own_s} s to {grace_s} s.")
+    if changes:
+        workload.notes.append(" ".join(changes))

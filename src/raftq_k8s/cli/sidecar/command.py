@@ -1,5 +1,6 @@
 """The options, input and output of `raftq sidecar`."""
 
+import os
 import re
 import shutil
 import sys
@@ -12,7 +13,7 @@ from typing import Annotated
 import typer
 
 from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail, fail_to_print
-from raftq_k8s.cli.sidecar import documents
+from raftq_k8s.cli.sidecar import documents, resources, users
 from raftq_k8s.cli.sidecar.filter import FIXED_SETTINGS, SidecarOptions, add_sidecar
 from raftq_k8s.cli.sidecar.parts import CREDENTIALS
 from raftq_k8s.cli.sidecar.workload import Unsuitable
@@ -22,6 +23,7 @@ from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.util.text_input import suggest, trim
 
+_MAX_ID = (1 << 31) - 1
 _ANY_POD = CREDENTIALS | {
     "name": "a-0",
     "namespace": "a",
@@ -88,6 +90,21 @@ def sidecar(
     settings: Annotated[
         list[str] | None, typer.Option("--set", metavar="SETTING=VALUE", help="Setting of the agent (repeatable).")
     ] = None,
+    amounts: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--resources",
+            metavar="KEY=QUANTITY",
+            help="Request or limit of each added container, such as limits.cpu=1 (repeatable, or with commas).",
+        ),
+    ] = None,
+    run_as: Annotated[
+        str | None,
+        typer.Option(
+            metavar="USER[:GROUP]",
+            help="IDs of the added containers, or openshift to leave them to OpenShift. The default is the pod's own.",
+        ),
+    ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the manifests as a List in JSON.")] = False,
 ) -> None:
     """Print a StatefulSet's manifests with the agent added, so that one of its pods gets the leader label."""
@@ -104,18 +121,21 @@ def sidecar(
         add_claim,
         [_api_server(each) for each in api_server or ()],
         _settings(settings or ()),
+        _amounts(amounts or ()),
+        None if run_as is None else _run_as(run_as),
     )
     originals = [document for file in files or [Path("-")] for document in _read(file)]
+    options = options._replace(is_from_helm=_is_from_helm(originals))
     try:
         manifests, notes = add_sidecar([each.manifest for each in originals], options)
+        text = documents.write_json(manifests) if as_json else documents.write(manifests, originals)
     except Unsuitable as error:
         raise typer.Exit(fail(f"cannot add the sidecar: {error}", Exit.FAILURE)) from None
-    except (AttributeError, KeyError, TypeError, ValueError) as error:  # Kubernetes validates manifests, and we do not
+    except Exception as error:  # the filter does not validate manifests, so an invalid one can cause any error
         cause = f"lacks the field {error}" if isinstance(error, KeyError) else "has a field of the wrong type"
         message = f"a manifest {cause}; a server-side dry run of your manifests shows which one"
         raise typer.Exit(fail(message, Exit.USAGE)) from None
     _report(notes)
-    text = documents.write_json(manifests) if as_json else documents.write(manifests, originals)
     try:
         sys.stdout.buffer.write(text.encode())
         sys.stdout.flush()
@@ -127,7 +147,7 @@ def sidecar(
 
 def _read(file: Path) -> list[documents.Document]:
     is_piped = file == Path("-")
-    if is_piped and sys.stdin.isatty():
+    if is_piped and (sys.stdin is None or sys.stdin.isatty()):
         raise typer.Exit(fail("name the files with your manifests, or pipe them into this command", Exit.USAGE))
     try:
         if is_piped:
@@ -137,6 +157,11 @@ def _read(file: Path) -> list[documents.Document]:
     except (OSError, documents.Unreadable) as error:
         cause = error.strerror if isinstance(error, OSError) else error
         raise typer.Exit(fail(f"cannot read {'standard input' if is_piped else file}: {cause}", Exit.USAGE)) from None
+
+
+def _is_from_helm(originals: Sequence[documents.Document]) -> bool:
+    """Return whether Helm has rendered the input. It names each template in a comment, except for Helm 4's plugins."""
+    return "HELM_PLUGIN_NAME" in os.environ or any((each.text or "").startswith("# Source: ") for each in originals)
 
 
 def _report(notes: Sequence[str]) -> None:
@@ -169,6 +194,27 @@ def _settings(texts: Sequence[str]) -> dict[str, str]:
     except ConfigError as error:
         raise typer.BadParameter(str(error), param_hint="'--set'") from None
     return {key: str(getattr(config, key)) for key in given}
+
+
+def _amounts(texts: Sequence[str]) -> resources.Amounts:
+    pairs = _pairs([pair for text in texts for pair in text.split(",")], "--resources")
+    amounts = {key.removeprefix("resources."): text for key, text in pairs.items()}
+    try:
+        resources.validate(amounts)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--resources'") from None
+    return amounts
+
+
+def _run_as(text: str) -> users.RunAs:
+    if trim(text).lower() == users.OPENSHIFT:
+        return users.OPENSHIFT
+    if re.fullmatch(r"[0-9]{1,10}(:[0-9]{1,10})?", trim(text)):
+        ids = users.Ids(*map(int, trim(text).split(":")))
+        if ids.user > 0 and max(ids) <= _MAX_ID:
+            return ids
+    message = f"{text!r} must be {users.OPENSHIFT}, or the IDs of a user other than root, such as 1000 or 1000:1000"
+    raise typer.BadParameter(message, param_hint="'--run-as'")
 
 
 def _api_server(text: str) -> HostPort:

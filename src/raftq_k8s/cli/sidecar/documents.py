@@ -155,7 +155,7 @@ def _yaml_values(text: str) -> list[Any]:
 class _LenientLoader(yaml.SafeLoader):
     """Accepts an escaped apostrophe between double quotes, as kubectl does. It is much slower than libyaml."""
 
-    ESCAPE_REPLACEMENTS = yaml.SafeLoader.ESCAPE_REPLACEMENTS | {"'": "'"}
+    ESCAPE_REPLACEMENTS = yaml.SafeLoader.ESCAPE_REPLACEMENTS | {"'": "'"}  # type: ignore[misc]
 
 
 class _YamlReader:

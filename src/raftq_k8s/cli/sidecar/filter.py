@@ -3,7 +3,7 @@
 Rules:
 
  1. The application keeps what it has: its Services, account, hooks, probes and time to stop.
- 2. Each choice gets a note. If no choice is safe, `Unsuitable` gives the cause and the remedy.
+ 2. Each choice gets a note, and warnings come first. If no choice is safe, `Unsuitable` gives the cause and the remedy.
  3. An existing sidecar is removed first, so a second run changes nothing, and a newer version replaces it.
 """
 
@@ -16,7 +16,8 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.sidecar import application, parts, permissions, routing
+from raftq_k8s.cli.disruption_budgets import BUDGET_REMEDY, find_budget_problem
+from raftq_k8s.cli.sidecar import application, guard, parts, permissions, resources, routing, users
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
@@ -46,39 +47,50 @@ class SidecarOptions(NamedTuple):
     add_claim: bool = False
     api_servers: Sequence[HostPort] = ()
     settings: Mapping[str, str] = {}
+    amounts: Mapping[str, str] = {}
+    """The values of `--resources`."""
+    run_as: users.RunAs = None
+    is_from_helm: bool = False
 
 
 def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple[list[Manifest], list[str]]:
-    """Return the manifests with the sidecar, and a note on each choice. Raises `Unsuitable`."""
-    workload = Workload(copy.deepcopy(list(manifests)), options.statefulset)
+    """Return the manifests with the sidecar, and a heading, the warnings and the notes. Raises `Unsuitable`."""
+    manifests = copy.deepcopy(list(manifests))
+    guard.remove(manifests)
+    workload = Workload(manifests, options.statefulset)
     name, pod = workload.name, workload.pod
     previous = workload.remove_sidecar()
-    workload.notes.append(f"The StatefulSet {name} {'gets a new version of' if previous else 'gets'} the agent.")
+    heading = f"The StatefulSet {name} {'gets a new version of' if previous else 'gets'} the agent."
     _check_pod(workload, options)
     workload.labels[SIDECAR_LABEL] = ensure(workload.statefulset["metadata"], "labels", {})[SIDECAR_LABEL] = name
 
     routes = routing.find_routes(workload, options.ports, proxy=options.proxy)
     routing.prepare_discovery(workload)
     settings = _settings(workload, routes, options, previous)
+    _check_precautions(workload, options)
     claim = _choose_claim(workload, options, previous)
+    common = parts.Common(options.image, users.choose(workload, options.run_as), options.amounts)
     drain_s = max(1, math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000))
     application.choose_account(workload)
     application.prepare_rollout(workload)
     application.require_readiness_probes(workload, routes)
     application.allow_drain(workload, drain_s)
 
-    containers = [parts.agent(options.image, settings, claim, routes)]
+    containers = [parts.agent(common, settings, claim, routes)]
     if proxied := [each for each in routes if each.has_proxy]:
-        containers.append(parts.proxy(options.image, proxied, drain_s))
+        containers.append(parts.proxy(common, proxied, drain_s))
         ports = ", ".join(dict.fromkeys(f"{each.entry} to {each.target.number}" for each in proxied))
         workload.notes.append(
             f"The proxy forwards port {ports} of the leader, and closes connections when the leader changes. The "
             "clients' egress policies must allow the proxy's port. If the application needs its clients' addresses, "
             "use --no-proxy."
         )
-    preparation = parts.volume_preparation(options.image, claim)
+    preparation = parts.volume_preparation(common, claim)
     volumes = parts.volumes(settings["auth_secret_name"])
     _check_names(workload, [*containers, preparation], volumes)
+    resources.warn_of_conflicts(workload, containers)
+    if previous and not options.amounts and previous.get("resources") != containers[0]["resources"]:
+        workload.warn("The previous agent's requests and limits are not kept. To keep them, use --resources.")
     pod["containers"] += containers  # last, so that `kubectl logs` and `kubectl exec` still default to the application
     ensure(pod, "initContainers", []).insert(0, preparation)
     ensure(pod, "volumes", []).extend(volumes)
@@ -93,9 +105,32 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     ]
     if options.monitoring is not None:
         workload.notes.append(_monitoring_note(workload, options.monitoring))
-    # kubectl applies objects in order, and the first new pod needs its account and its permissions.
+    return _in_order(workload, added), [heading, *workload.warnings, *workload.notes]
+
+
+def _in_order(workload: Workload, added: Sequence[Manifest]) -> list[Manifest]:
+    """Return all manifests in the order in which kubectl and Helm 3 must apply them.
+
+    The first new pod needs its account and its permissions, so they precede the StatefulSet. The Secret comes last,
+    because a rollback of Helm 3 stops at a kept object that the current revision lacks. An agent waits for its Secret.
+    """
     position = workload.manifests.index(workload.statefulset)
-    return [*workload.manifests[:position], *added, *workload.manifests[position:]], workload.notes
+    secrets = [each for each in added if each["kind"] == "Secret"]
+    others = [each for each in added if each["kind"] != "Secret"]
+    return [*workload.manifests[:position], *others, *workload.manifests[position:], *secrets]
+
+
+def _check_precautions(workload: Workload, options: SidecarOptions) -> None:
+    """Warn if routine work could stop the leader's Services: an upgrade without the post-renderer, or a drain."""
+    if options.is_from_helm and not guard.is_annotated(workload.statefulset):
+        workload.warn(
+            "A Helm upgrade without the post-renderer would remove the agent. To make such an upgrade fail, add this "
+            f"to the pod labels or the nodeSelector in your values:\n{guard.ENTRY}"
+        )
+    budgets = workload.neighbours("PodDisruptionBudget")
+    max_voters = options.settings.get("max_voters", "")
+    if problem := find_budget_problem(budgets, [workload.labels], workload.most_replicas, max_voters):
+        workload.warn(f"In the input, {workload.name} {problem}. To prevent that, {BUDGET_REMEDY}.")
 
 
 def _monitoring_note(workload: Workload, labels: Mapping[str, str]) -> str:
@@ -185,7 +220,7 @@ def _settings(
     for each in previous["env"] if previous else ():
         setting = each["name"].removeprefix("RAFTQ_").lower()
         if setting not in FIXED_SETTINGS and each.get("value") != settings.get(setting):
-            workload.notes.append(f"The previous agent's {each['name']} is not kept. To keep it, use --set {setting}=…")
+            workload.warn(f"The previous agent's {each['name']} is not kept. To keep it, use --set {setting}=…")
     return settings
 
 
@@ -199,11 +234,11 @@ def _is_label_taken(workload: Workload, key: str) -> bool:
 
 
 def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifest | None) -> str:
-    """Return the name of the volume claim template for the agent's state, and let the agent write to that volume."""
+    """Return the name of the volume claim template for the agent's state."""
     templates = workload.spec.get("volumeClaimTemplates") or []
     if options.add_claim and "raftq" not in map(name_of, templates):
         workload.spec["volumeClaimTemplates"] = templates = [*templates, parts.claim_template()]
-        workload.notes.append(
+        workload.warn(
             "The volume claim template raftq is added. Kubernetes accepts that only in a new StatefulSet, so see "
             "docs/own-statefulset.md if yours is running."
         )
@@ -224,11 +259,4 @@ def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifes
     workload.notes.append(
         f"The agent stores its state in the directory raftq of the volume {claim}. The application must leave it alone."
     )
-    context = ensure(workload.pod, "securityContext", {})
-    if context.get("fsGroup") is None:
-        context["fsGroup"] = parts.USER
-        workload.notes.append(
-            f"The pods get fsGroup {parts.USER}, so that the agent can write. Kubernetes then gives that group access "
-            "to all files on their volumes, which an application that checks permissions may reject."
-        )
     return claim

@@ -1,25 +1,22 @@
 """The sidecar's containers, volumes and objects. Tests compare them with the chart and with `deploy/sidecar`."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
-from raftq_k8s.cli.sidecar import routing
+from raftq_k8s.cli.sidecar import resources, routing
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import HTTP_PORT, METRICS_PORT, RAFT_PORT, Route
 from raftq_k8s.cli.sidecar.workload import Workload
 from raftq_k8s.controllers import object_names
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 
-USER: Final = 65532
 _READ_ONLY: Final = 0o444
 _RESTRICTED: Final = {
     "allowPrivilegeEscalation": False,
     "capabilities": {"drop": ["ALL"]},
     "readOnlyRootFilesystem": True,
-    "runAsGroup": USER,
     "runAsNonRoot": True,
-    "runAsUser": USER,
     "seccompProfile": {"type": "RuntimeDefault"},
 }
 FROM_THE_POD: Final = {
@@ -39,10 +36,20 @@ CREDENTIALS: Final = {
 """The settings that keep the copies of the credentials in memory, where the application cannot read them."""
 
 
-def agent(image: str, settings: Mapping[str, str], claim: str, routes: Sequence[Route]) -> Manifest:
+class Common(NamedTuple):
+    """What all added containers share."""
+
+    image: str
+    ids: Manifest
+    """The user and the group, as fields of a `securityContext`."""
+    amounts: resources.Amounts
+    """The requests and limits that replace the defaults."""
+
+
+def agent(common: Common, settings: Mapping[str, str], claim: str, routes: Sequence[Route]) -> Manifest:
     """Return the agent's container. It has no readiness probe, because the first pod of a rollout has no quorum."""
     values = {key: {"valueFrom": {"fieldRef": {"fieldPath": path}}} for key, path in FROM_THE_POD.items()}
-    return _container("agent", image, "96Mi") | {
+    return _container("agent", common, resources.AGENT) | {
         "args": ["agent"],
         "env": [
             {"name": f"RAFTQ_{key.upper()}", **value}
@@ -64,14 +71,15 @@ def agent(image: str, settings: Mapping[str, str], claim: str, routes: Sequence[
     }
 
 
-def volume_preparation(image: str, claim: str) -> Manifest:
+def volume_preparation(common: Common, claim: str) -> Manifest:
     """Return the init container that makes the kubelet create the agent's directory before the application starts."""
-    return _container("raftq-volume", image, "96Mi") | {"args": ["--version"], "volumeMounts": [_data_mount(claim)]}
+    container = _container("raftq-volume", common, resources.AGENT)
+    return container | {"args": ["--version"], "volumeMounts": [_data_mount(claim)]}
 
 
-def proxy(image: str, routes: Sequence[Route], drain_s: int) -> Manifest:
+def proxy(common: Common, routes: Sequence[Route], drain_s: int) -> Manifest:
     options = ["--close-after=1", "--follow-held-label", f"--metrics-listen=:{METRICS_PORT}"]
-    return _container(object_names.PROXY_CONTAINER, image, "64Mi") | {
+    return _container(object_names.PROXY_CONTAINER, common, resources.PROXY) | {
         "args": ["proxy", *routing.proxy_arguments(routes), *options],
         "ports": [*routing.proxy_ports(routes), {"name": "proxy-metrics", "containerPort": METRICS_PORT}],
         "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
@@ -81,9 +89,13 @@ def proxy(image: str, routes: Sequence[Route], drain_s: int) -> Manifest:
     }
 
 
-def _container(name: str, image: str, memory: str) -> Manifest:
-    resources = {"limits": {"memory": "512Mi"}, "requests": {"cpu": "50m", "memory": memory}}
-    return {"name": name, "image": image, "resources": resources, "securityContext": _RESTRICTED}
+def _container(name: str, common: Common, defaults: resources.Amounts) -> Manifest:
+    return {
+        "name": name,
+        "image": common.image,
+        "resources": resources.as_field({**defaults, **common.amounts}),
+        "securityContext": dict(sorted((_RESTRICTED | common.ids).items())),
+    }
 
 
 def _data_mount(claim: str) -> Manifest:

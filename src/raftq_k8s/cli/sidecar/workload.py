@@ -8,6 +8,10 @@ from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.controllers import object_names
 
 MIN_REPLICAS: Final = 3
+WARNING: Final = "Warning: "
+_MAX_REPLICAS: Final = 10_000
+"""Bounds the pods that the agents' Role lists, whatever number the input has."""
+_LEADER_SERVICE: Final = "a leader Service (docs/leader-services.md)"
 _CONTAINERS: Final = ("agent", object_names.PROXY_CONTAINER, "raftq-volume")
 _VOLUMES: Final = ("raftq-kubernetes-api", "raftq-auth", "raftq-credentials")
 
@@ -25,6 +29,10 @@ def ensure(parent: Manifest, key: str, empty: Any) -> Any:
 
 def name_of(manifest: Manifest) -> str:
     return str((manifest.get("metadata") or {}).get("name", ""))
+
+
+def is_statefulset(manifest: Manifest) -> bool:
+    return (manifest["kind"], manifest.get("apiVersion")) == ("StatefulSet", "apps/v1")
 
 
 def sidecar_of(manifest: Manifest) -> str | None:
@@ -46,8 +54,19 @@ class Workload:
         self.spec: Manifest = self.statefulset["spec"]
         self.pod: Manifest = self.spec["template"]["spec"]
         self.labels: dict[str, str] = self.spec["template"]["metadata"]["labels"]
-        self.most_replicas = _replicas(self.statefulset, manifests, "maxReplicas")
+        self.most_replicas = min(_replicas(self.statefulset, manifests, "maxReplicas"), _MAX_REPLICAS)
         self.notes: list[str] = []
+        self.warnings: list[str] = []
+        """The notes that ask the user to do or to check something."""
+        others = [name_of(each) for each in manifests if is_statefulset(each) and each is not self.statefulset]
+        if others and name is None:
+            self.warn(
+                f"The command passed over {', '.join(others)}, because only {self.name} has {MIN_REPLICAS} or more "
+                "replicas. Confirm or change this choice with --statefulset."
+            )
+
+    def warn(self, text: str) -> None:
+        self.warnings.append(WARNING + text)
 
     def neighbours(self, kind: str) -> Iterator[Manifest]:
         """Yield the manifests of this kind that may be in the StatefulSet's namespace."""
@@ -94,12 +113,12 @@ class Workload:
 
 
 def _choose(manifests: list[Manifest], name: str | None) -> Manifest:
-    found = [each for each in manifests if (each["kind"], each.get("apiVersion")) == ("StatefulSet", "apps/v1")]
+    found = [each for each in manifests if is_statefulset(each)]
     names = ", ".join(map(name_of, found))
     if not found:
         raise Unsuitable(
-            "the input has no StatefulSet; if a chart can create one, turn that on, and for a Deployment, see "
-            "docs/leader-services.md"
+            "the input has no StatefulSet; if a chart can create one, turn that on, and if an operator or a Deployment "
+            f"creates the pods, use {_LEADER_SERVICE}"
         )
     chosen = [each for each in found if name in (None, name_of(each))]
     if not chosen:
@@ -108,6 +127,12 @@ def _choose(manifests: list[Manifest], name: str | None) -> Manifest:
     if len(chosen) > 1 and len(large) != 1:
         raise Unsuitable(f"the input has several StatefulSets ({names}); choose one with --statefulset")
     [statefulset] = large or chosen
+    for owner in (statefulset.get("metadata") or {}).get("ownerReferences") or ():
+        if owner.get("controller"):
+            raise Unsuitable(
+                f"the {owner['kind']} {owner['name']} controls the StatefulSet {name_of(statefulset)}, so its operator "
+                f"would remove the agent again; use {_LEADER_SERVICE}, which leaves the pods unchanged"
+            )
     if 0 < (replicas := _replicas(statefulset, manifests)) < MIN_REPLICAS:
         raise Unsuitable(
             f"the StatefulSet {name_of(statefulset)} has replicas: {replicas}, but a failover needs at least "

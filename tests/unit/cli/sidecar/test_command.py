@@ -4,12 +4,14 @@ import io
 import json
 import os
 import shlex
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from raftq_k8s.cli.app import run
+from raftq_k8s.cli.sidecar import guard
 from tests.support import processes
 from tests.support.deploy.own_statefulset import FILTER_GUIDE, STORE, from_guide, store_chart
 from tests.support.deploy.rendered_chart import parse
@@ -70,8 +72,17 @@ def test_settings_and_labels_are_accepted_as_people_type_them(sidecar):
         (STORE, ("--set", "label_key=a/b/c"), 2, "label_key"),
         (STORE, ("--set", "log_level"), 2, "NAME=VALUE"),
         (STORE, ("--api-server", "kubernetes:443"), 2, "IP address"),
+        (STORE.replace("replicas: 3", "replicas: 1e999"), (), 2, "wrong type"),
+        (json.dumps(parse(STORE)[1]).replace(": 3", ": Infinity"), (), 2, "wrong type"),
+        (STORE.replace("      containers:", "      containers: []\n      others:"), (), 2, "wrong type"),
+        (STORE, ("--resources", "cpu=1"), 2, "limits.cpu"),
+        (STORE, ("--resources", "limits.memory=1GB"), 2, "quantity"),
+        (STORE, ("--resources", "limits.memory=256m"), 2, "at least 96Mi"),
+        (STORE, ("--resources", "limits.cpu=10m"), 2, "requests.cpu=50m"),
+        (STORE, ("--run-as", "0"), 2, "other than root"),
+        (STORE, ("--run-as", "nobody"), 2, "openshift"),
     ],
-    ids=range(13),
+    ids=range(22),
 )
 def test_refusal_is_one_line_and_prints_no_manifests(sidecar, text, words, code, cause):
     found, manifests, message = sidecar(text, *words)
@@ -79,19 +90,74 @@ def test_refusal_is_one_line_and_prints_no_manifests(sidecar, text, words, code,
     assert cause in message
 
 
+def test_resources_and_ids_reach_the_agent(sidecar):
+    words = ("--resources", "limits.cpu=1, limits.memory=1Gi", "--resources=requests.cpu=", "--run-as=7:8")
+    agent = parse(sidecar(STORE, *words)[1]).agent()
+    assert agent["resources"] == {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"memory": "96Mi"}}
+    assert (agent["securityContext"]["runAsUser"], agent["securityContext"]["runAsGroup"]) == (7, 8)
+    assert "runAsUser" not in parse(sidecar(STORE, "--run-as=OpenShift")[1]).agent()["securityContext"]
+
+
+def test_only_helms_output_is_asked_for_the_guard_of_the_guide(sidecar):
+    assert guard.ENTRY in from_guide("podLabels", FILTER_GUIDE)
+    assert guard.ENTRY in sidecar(f"---\n# Source: files/templates/all.yaml\n{STORE}")[2]
+    assert guard.ENTRY not in sidecar(STORE)[2]
+
+
+def helm_template(helm, folder, manifests):
+    """Return a command that renders the manifests with the options of the guide, and its environment."""
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    env = os.environ | {"HELM_DATA_HOME": str(folder), "HELM_PLUGINS": str(folder / "plugins"), "PATH": path}
+    if processes.run([helm, "version", "--short"], capture_output=True, text=True).stdout.startswith("v4"):
+        processes.run([helm, "plugin", "install", REPOSITORY / "deploy/helm/raftq-plugin"], check=True, env=env)
+    words = from_guide("--post-renderer", FILTER_GUIDE).splitlines()[1].replace("IMAGE", "raftq:1").split()
+    return [helm, "template", "store", store_chart(folder, manifests), *words], env
+
+
 @pytest.mark.parametrize("helm", [pytest.param("helm3", marks=HELM_3.mark), pytest.param("helm", marks=HELM.mark)])
 def test_options_of_the_guide_make_helm_add_the_agent(sidecar, helm, tmp_path):
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    plugins = {"HELM_DATA_HOME": str(tmp_path), "HELM_PLUGINS": str(tmp_path / "plugins")}
-    options = {"env": os.environ | plugins | {"PATH": path}, "cwd": REPOSITORY}
-    if processes.run([helm, "version", "--short"], capture_output=True, text=True).stdout.startswith("v4"):
-        processes.run([helm, "plugin", "install", "deploy/helm/raftq-plugin"], check=True, **options)
-    words = from_guide("--post-renderer", FILTER_GUIDE).splitlines()[1].replace("IMAGE", "raftq:1").split()
-    command = [helm, "template", "store", store_chart(tmp_path, STORE), *words]
-    done = processes.run(command, capture_output=True, text=True, check=True, **options)
+    command, env = helm_template(helm, tmp_path, STORE)
+    done = processes.run(command, capture_output=True, text=True, check=True, env=env)
     _, manifests, _ = sidecar(STORE)
     assert parse(done.stdout).names() == parse(manifests).names()
     assert parse(done.stdout).pod() == parse(manifests).pod()
+
+
+def run_with_log(command, env, log):
+    """Run Helm with a file as its standard error, or with a pipe if `log` is `None`."""
+    if log is None:
+        done = processes.run(command, capture_output=True, text=True, check=False, env=env)
+        return done.returncode, done.stdout, done.stderr
+    with log.open("w") as stream:
+        done = processes.run(command, stdout=subprocess.PIPE, stderr=stream, text=True, check=False, env=env)
+    return done.returncode, done.stdout, log.read_text()
+
+
+@HELM.mark
+@pytest.mark.parametrize("is_file", [False, True], ids=["pipe", "file"])
+@pytest.mark.parametrize(
+    ("text", "words", "cause"),
+    [
+        (STORE.replace("replicas: 3", "replicas: 2"), (), "replicas: 2"),
+        (STORE, ("--post-renderer-args=--oops",), "--oops"),
+    ],
+    ids=["refusal", "usage"],
+)
+def test_helm_4_fails_and_its_log_has_the_cause(tmp_path, is_file, text, words, cause):
+    command, env = helm_template("helm", tmp_path, text)
+    code, manifests, log = run_with_log([*command, *words], env, tmp_path / "log" if is_file else None)
+    assert (code, manifests) == (1, "")
+    assert cause in log
+
+
+@HELM.mark
+@pytest.mark.parametrize("is_file", [False, True], ids=["pipe", "file"])
+def test_log_of_helm_4_has_the_notes_and_the_release_does_not(sidecar, tmp_path, is_file):
+    command, env = helm_template("helm", tmp_path, STORE)
+    code, manifests, log = run_with_log(command, env, tmp_path / "log" if is_file else None)
+    assert (code, parse(manifests).names()) == (0, parse(sidecar(STORE)[1]).names())
+    assert all(words in log for words in ("PodDisruptionBudget", "raftq.io/sidecar", "store-leader"))
+    assert ("unknown hooks" in log) == (is_file or sys.platform != "linux")
 
 
 @HELM.mark

@@ -7,9 +7,10 @@ import pytest
 import yaml
 
 from raftq_k8s.cli.network_policies import HostPeer, Match, PodPeer, PolicyPort, Restriction
-from raftq_k8s.cli.sidecar import documents
+from raftq_k8s.cli.sidecar import documents, guard
 from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
-from raftq_k8s.cli.sidecar.workload import Unsuitable
+from raftq_k8s.cli.sidecar.users import Ids
+from raftq_k8s.cli.sidecar.workload import WARNING, Unsuitable
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import resolve
 from raftq_k8s.transport.dialer import HostPort
@@ -66,6 +67,17 @@ def notes(objects, **options):
     return " ".join(add_sidecar(objects, SidecarOptions("raftq:1", **options))[1])
 
 
+def warnings(objects, **options):
+    """Return the warnings about the manifests, to which a budget is added unless they have one."""
+    budgets = [] if any(each["kind"] == "PodDisruptionBudget" for each in objects) else [budget(maxUnavailable=1)]
+    found = add_sidecar([*objects, *budgets], SidecarOptions("raftq:1", **options))[1]
+    return [each for each in found if each.startswith(WARNING)]
+
+
+def budget(labels=SELECTOR, **spec):
+    return an("PodDisruptionBudget", "own", spec={"selector": {"matchLabels": labels}, **spec})
+
+
 def containers(objects):
     return {each["name"]: each for each in objects.pod()["spec"]["containers"]}
 
@@ -105,11 +117,14 @@ def test_only_the_pod_template_changes_and_the_application_gains_only_a_hook():
     assert after.pod()["spec"]["securityContext"] == before.pod()["spec"]["securityContext"]
 
 
-def test_every_new_object_precedes_the_statefulset_and_has_its_namespace_and_the_label_for_its_removal():
-    *objects, last = filtered(store(), monitoring={})
-    assert last["kind"] == "StatefulSet"
-    for each in objects[1:]:
+def test_every_new_object_has_the_statefulsets_namespace_and_the_label_for_its_removal():
+    for each in filtered(store(), monitoring={})[1:]:
         assert (each["metadata"]["namespace"], each["metadata"]["labels"]) == ("shop", {"raftq.io/sidecar": "store"})
+
+
+def test_permissions_precede_the_statefulset_and_the_kept_secret_cannot_stop_a_rollback_early():
+    kinds = [each["kind"] for each in filtered(store(an("Ingress", "web")), monitoring={})]
+    assert kinds[-3:] == ["StatefulSet", "Ingress", "Secret"]
 
 
 def test_credentials_are_only_in_the_secret_and_in_memory():
@@ -335,6 +350,158 @@ def test_statefulset_can_be_scaled_to_zero():
     assert filtered(store(spec={"replicas": 0})).pod() == filtered(store()).pod()
 
 
+# ------------------------------------------------------------------------------------------------------------- warnings
+
+
+def test_well_prepared_manifests_get_no_warning():
+    assert warnings(store()) == []
+
+
+def test_warnings_precede_the_other_notes():
+    _, *found = add_sidecar(store(container={"readinessProbe": None}), SidecarOptions("raftq:1"))[1]
+    assert [each.startswith(WARNING) for each in found[:3]] == [True, True, False]
+    assert "PodDisruptionBudget" in found[0]
+    assert "frozen" in found[1]
+
+
+def test_weak_budget_is_named():
+    [warning] = warnings(store(budget(minAvailable=1)))
+    assert "PodDisruptionBudget own" in warning
+
+
+def test_statefulset_that_was_passed_over_is_named_unless_the_user_has_chosen():
+    [warning] = warnings(store(second("cache", 1)))
+    assert "cache" in warning
+    assert warnings(store(second("cache", 1)), statefulset="store") == []
+
+
+def test_owner_that_is_no_controller_is_accepted():
+    objects = store()
+    objects.one("StatefulSet")["metadata"]["ownerReferences"] = [{"kind": "Application", "name": "a"}]
+    assert filtered(objects).pod() == filtered(store()).pod()
+
+
+# ------------------------------------------------------------------------------------------------------------ the guard
+
+GUARD = yaml.safe_load(guard.ENTRY)
+
+
+def with_labels_everywhere(labels):
+    """Return the manifests of a chart that copies one value into its selectors and into another workload."""
+    all_labels = SELECTOR | labels
+    expressions = [{"key": key, "operator": "In", "values": [value]} for key, value in all_labels.items()]
+    terms = [{"labelSelector": {"matchExpressions": expressions}}]
+    objects = store(
+        an("Deployment", "web", spec={"template": {"metadata": {"labels": {"app": "web"} | labels}}}),
+        policy(podSelector={"matchLabels": dict(all_labels)}),
+        spec={"selector": {"matchLabels": dict(all_labels)}},
+        pod={"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}},
+        service={"selector": dict(all_labels)},
+    )
+    objects.pod()["metadata"]["labels"] |= labels
+    return objects
+
+
+def test_guard_changes_nothing_but_an_annotation_of_the_statefulset():
+    guarded = filtered(with_labels_everywhere(GUARD))
+    assert guarded.one("StatefulSet")["metadata"].pop("annotations") == {guard.ANNOTATION: "true"}
+    assert guarded == filtered(with_labels_everywhere({}))
+
+
+def test_node_selector_can_hold_the_guard():
+    objects = store(pod={"nodeSelector": GUARD | {"disk": "ssd"}})
+    assert filtered(objects).pod()["spec"]["nodeSelector"] == {"disk": "ssd"}
+    assert warnings(objects, is_from_helm=True) == warnings(filtered(objects), is_from_helm=True) == []
+
+
+def test_guard_in_another_object_does_not_protect_the_statefulset():
+    objects = store(an("ConfigMap", "a", metadata={"name": "a", "labels": dict(GUARD)}))
+    [warning] = warnings(objects, is_from_helm=True)
+    assert guard.ENTRY in warning
+
+
+def test_selector_with_a_placeholder_is_no_guard():
+    own = service("copy", {"port": 1}, selector={"raftq.io/sidecar": "${NAME}"})
+    assert filtered(store(own)).one("Service", "copy") == own
+
+
+# -------------------------------------------------------------------------------------------------- resources and users
+
+
+def added(objects, field):
+    pod = objects.pod()["spec"]
+    return [each[field] for each in (pod["initContainers"][0], *pod["containers"][1:])]
+
+
+def test_chosen_resources_apply_to_all_added_containers():
+    amounts = {"limits.cpu": "1", "limits.memory": "", "requests.memory": "128Mi"}
+    objects = filtered(store(), amounts=amounts)
+    assert added(objects, "resources") == [{"limits": {"cpu": "1"}, "requests": {"cpu": "50m", "memory": "128Mi"}}] * 3
+    [warning] = warnings(objects)
+    assert "--resources" in warning
+
+
+def limit_range(kind="Container", **rule):
+    return an("LimitRange", "strict", spec={"limits": [{"type": kind, **rule}]})
+
+
+CONFLICTS = {
+    "pod's limit": (store(pod={"resources": {"limits": {"memory": "400Mi"}}}), "limits.memory=400Mi", "whole pod"),
+    "pod's request": (store(pod={"resources": {"requests": {"cpu": 0.1}}}), "requests.cpu=25m", "whole pod"),
+    "Guaranteed": (
+        store(container={"resources": {"limits": {"cpu": 1, "memory": "1Gi"}, "requests": {"cpu": "1000m"}}}),
+        "limits.cpu=1,requests.cpu=1,requests.memory=512Mi",
+        "Guaranteed",
+    ),
+    "own CPU limit": (store(container={"resources": {"limits": {"cpu": 1}}}), "limits.cpu=1", "ResourceQuota"),
+    "quota": (store(an("ResourceQuota", "team", spec={"hard": {"limits.cpu": 20}})), "limits.cpu=1", "team"),
+    "maximum": (store(limit_range(max={"memory": "256Mi"})), "limits.memory=256Mi", "strict"),
+    "pod's maximum": (store(limit_range("Pod", max={"memory": "600Mi"})), "limits.memory=300Mi", "strict"),
+    "minimum": (store(limit_range(min={"cpu": "100m"})), "requests.cpu=100m", "strict"),
+    "ratio": (store(limit_range(maxLimitRequestRatio={"memory": 2})), "requests.memory=256Mi", "strict"),
+    "low default": (store(limit_range(default={"cpu": "20m"})), "limits.cpu=1", "strict"),
+}
+
+
+@pytest.mark.parametrize(("objects", "remedy", "cause"), CONFLICTS.values(), ids=CONFLICTS)
+def test_conflict_gets_a_warning_until_the_resources_fit(objects, remedy, cause):
+    [warning] = warnings(objects)
+    assert cause in warning
+    assert "--resources" in warning
+    assert warnings(objects, amounts=dict(each.split("=") for each in remedy.split(","))) == []
+
+
+@pytest.mark.parametrize(
+    ("context", "run_as", "ids", "added_to_pod"),
+    [
+        ({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}, None, (1, 2), {"supplementalGroups": [65532]}),
+        ({"runAsUser": 1, "runAsGroup": 2}, None, (1, 2), {"fsGroup": 65532}),
+        ({"runAsUser": 1, "fsGroup": 3}, None, (1, 65532), {}),
+        ({"runAsUser": 0, "runAsGroup": 0, "fsGroup": 0}, None, (65532, 65532), {}),
+        ({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}, Ids(4, 5), (4, 5), {}),
+        ({}, "openshift", (None, None), {}),
+        ({"runAsUser": 0}, "openshift", (65532, None), {}),
+    ],
+)
+def test_added_containers_take_the_pods_ids_except_root_and_keep_the_group_of_their_files(
+    context, run_as, ids, added_to_pod
+):
+    objects = filtered(store(pod={"securityContext": context}), run_as=run_as)
+    assert [(each.get("runAsUser"), each.get("runAsGroup")) for each in added(objects, "securityContext")] == [ids] * 3
+    assert objects.pod()["spec"]["securityContext"] == context | added_to_pod
+
+
+def test_application_that_sees_the_agents_process_does_not_share_its_user():
+    assert filtered(store(pod={"shareProcessNamespace": True})).agent()["securityContext"]["runAsUser"] == 65532
+
+
+def test_input_for_openshift_gets_a_warning_without_the_option():
+    objects = store(an("Route", "web", apiVersion="route.openshift.io/v1"))
+    [warning] = warnings(objects)
+    assert "--run-as openshift" in warning
+    assert warnings(objects, run_as="openshift") == []
+
+
 # ------------------------------------------------------------------------------------------------------ NetworkPolicies
 
 
@@ -396,7 +563,13 @@ UNUSABLE = [
     {"metadata": {"name": "disk"}, "spec": {"volumeMode": "Block"}},
     {"metadata": {"name": "shared"}, "spec": {"accessModes": ["ReadOnlyMany"]}},
 ]
+OPERATOR = {"kind": "Prometheus", "name": "main", "controller": True}
 UNSUITABLE = {
+    "operator": (
+        parse(STORE.replace("shop}\nspec:\n", f"shop, ownerReferences: [{OPERATOR}]}}\nspec:\n")),
+        {},
+        "leader-services.md",
+    ),
     "no StatefulSet": (store()[:1], {}, "leader-services.md"),
     "unknown name": (store(), {"statefulset": "shop"}, "one of: store"),
     "two StatefulSets": (store(second("cache", 3)), {}, "--statefulset"),

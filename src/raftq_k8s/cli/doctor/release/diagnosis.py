@@ -13,6 +13,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import agent_variable, label_key_of
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor.discovery import check_discovery
+from raftq_k8s.cli.doctor.release import sidecar
 from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
@@ -26,7 +27,6 @@ from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, Release
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
-_SIDECAR_GUIDE = "docs/own-statefulset.md"
 _ARGO_CD_GUIDE = "docs/operations.md#replace-the-statefulset"
 
 
@@ -52,6 +52,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     findings[:0] = (found for each in seen.releases for found in _check_policies(each, place))
     findings[:0] = _check_services(seen, place)
     findings += (found for each in seen.releases for found in _check_proxy(each, place))
+    findings += (found for each in seen.releases for found in sidecar.check_sidecar(each))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
         findings.append(check_record(record, place, is_running=is_running))
@@ -138,7 +139,7 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
         advice = f"allow your clients in those policies, then set networkPolicy.allowExternal=false (see {GUIDE})"
         yield Finding.warning("network", found, advice)
     for missing in find_missing_rules(release.network):
-        advice = f"allow these connections in a NetworkPolicy (see {_SIDECAR_GUIDE if release.is_sidecar else GUIDE})"
+        advice = f"allow these connections in a NetworkPolicy (see {sidecar.GUIDE if release.is_sidecar else GUIDE})"
         if missing.direction == "egress" and _has_top_level_values(release):
             if f"{release.name}-egress" in missing.policies:
                 advice += ", or correct the Helm values under networkPolicy.egress"
@@ -160,7 +161,9 @@ def _check_proxy(release: ReleaseObjects, place: KubeContext) -> Iterator[Findin
         "clients' traffic passes through the proxy, so the limit slows them down"
     )
     advice = "remove the limit, or set it to 1 if a ResourceQuota or LimitRange requires one"
-    if not release.is_sidecar:
+    if release.is_sidecar:
+        advice += f". To set it, run raftq sidecar with --resources limits.cpu=1 ({sidecar.GUIDE})"
+    else:
         advice += ". The proxy inherits the agent's resources unless you set the Helm value proxy.resources"
     if _has_top_level_values(release):
         # With --reuse-values, Helm would ignore the null and keep a limit that is already in proxy.resources.
@@ -179,9 +182,8 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
         if _rank(trouble) == least:
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
-            remedy = place.fill_in(trouble.advice.replace("POD", names[0]))
-            if release.is_sidecar and trouble.check != WAITS:
-                remedy += f". These agents are sidecars, so patches take the place of Helm values ({_SIDECAR_GUIDE})"
+            advice = sidecar.advise_sidecar(trouble) if release.is_sidecar else trouble.advice
+            remedy = place.fill_in(advice.replace("POD", names[0]))
             if trouble.replaces_claim:
                 commands = [*_replace_claims(release, place, names)]
                 if not _has_top_level_values(release):

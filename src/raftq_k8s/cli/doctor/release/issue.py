@@ -47,6 +47,8 @@ class Issue(NamedTuple):
 
     This applies to an unbound PVC that was created from the Helm value `extraVolumeClaimTemplates`.
     """
+    sidecar_advice: str = ""
+    """Replaces `advice` if the agents are in a user's own StatefulSet."""
 
 
 class PodFinding(NamedTuple):

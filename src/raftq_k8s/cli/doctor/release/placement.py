@@ -22,6 +22,13 @@ from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StorageCla
 _REJECTED = re.compile(
     r'^(?:failed to create PVC \S+: )?(?:pods|persistentvolumeclaims) "[^"]*" is forbidden: ', re.IGNORECASE
 )
+_OUT_OF_RANGE = re.compile(r"(?:usage|ratio) per (?:Container|Pod) is|must be less than or equal to \S+ limit")
+"""Matches the refusals that a LimitRange causes."""
+_SET_RESOURCES = (
+    "correct the resources of the containers. For those that raftq sidecar adds, use its option --resources, as in "
+    "--resources limits.cpu=1,limits.memory=256Mi"
+)
+_LEAVE_IDS = "let OpenShift assign the user and the group: run raftq sidecar with --run-as openshift"
 
 
 def check_creation(events: Sequence[Event]) -> Issue:
@@ -54,7 +61,8 @@ def check_creation(events: Sequence[Event]) -> Issue:
                 "because a leader whose CPU is throttled can lose leadership"
             )
             return Issue("pods", found, advice, ("resources.limits.cpu=1",))
-        return Issue("pods", found, "add the missing request or limit to the container's resources in your Helm values")
+        advice = "add the missing request or limit to the container's resources in your Helm values"
+        return Issue("pods", found, advice, sidecar_advice=_SET_RESOURCES)
     if violated := re.search(r'violates PodSecurity "([^"]+)": (.+)', answer):
         found = f"the pod violates the namespace's Pod Security Standard {violated[1]}: {violated[2]}"
         return Issue(
@@ -77,11 +85,14 @@ def check_creation(events: Sequence[Event]) -> Issue:
             f"an admission policy rejected the pod: {answer}",
             "change your Helm values so that the pod complies with the policy",
         )
-    return Issue(
+    issue = Issue(
         "pods",
         f"Kubernetes refused to create the pod: {answer}",
         "fix that error; the StatefulSet controller retries automatically",
     )
+    if "security context constraint" in answer:
+        return issue._replace(sidecar_advice=_LEAVE_IDS)
+    return issue._replace(sidecar_advice=_SET_RESOURCES) if _OUT_OF_RANGE.search(answer) else issue
 
 
 def check_claim(

@@ -20,6 +20,7 @@ from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUn
 from raftq_k8s.kube.objects import ObjectMeta, Pod, Service, StatefulSet, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
+    DISRUPTION_BUDGETS,
     ENDPOINT_SLICES,
     EVENTS,
     NETWORK_POLICIES,
@@ -60,6 +61,10 @@ class ReleaseReader:
             )
             for name in sorted(names)
         ]
+        if any(release.is_sidecar for release in releases):
+            with suppress(KubeError):
+                budgets = await self._api.list(DISRUPTION_BUDGETS)
+                releases = [msgspec.structs.replace(release, budgets=budgets) for release in releases]
         elsewhere: tuple[str, ...] = ()
         if not releases:
             elsewhere = await self._find_elsewhere()

@@ -1,6 +1,7 @@
 """What `raftq doctor` has read about the Helm releases in a namespace, in order to diagnose their pods."""
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 import msgspec
 
@@ -48,6 +49,8 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """The last log lines of the containers that have started but are not ready, by pod name and container name."""
     network: Network | None = Network()
     """`None` if the user may not list NetworkPolicies."""
+    budgets: Sequence[Mapping[str, Any]] | None = None
+    """The PodDisruptionBudgets of the namespace. `None` if they were not needed, or could not be read."""
 
     @property
     def is_sidecar(self) -> bool:
@@ -55,11 +58,14 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
         return self.statefulset is not None and SIDECAR_LABEL in self.statefulset.metadata.labels
 
     @property
+    def owner(self) -> str:
+        """The name of the Helm release that the StatefulSet belongs to, or an empty string if there is none."""
+        return "" if self.statefulset is None else self.statefulset.metadata.annotations.get(_HELM_RELEASE, "")
+
+    @property
     def helm_release(self) -> str:
         """The name of the Helm release that has installed the raftq chart, or an empty string if there is none."""
-        if self.statefulset is None or self.is_sidecar:
-            return ""
-        return self.statefulset.metadata.annotations.get(_HELM_RELEASE, "")
+        return "" if self.is_sidecar else self.owner
 
     @property
     def wanted_pods(self) -> list[str]:

@@ -44,3 +44,4 @@ def test_sidecar_gets_no_helm_value():
     release.statefulset.metadata.labels["raftq.io/sidecar"] = "raftq"
     [finding] = diagnose(ReleaseSnapshot(releases=(release,)), SHOP).findings
     assert "proxy.resources" not in finding.advice
+    assert "--resources limits.cpu=1" in finding.advice

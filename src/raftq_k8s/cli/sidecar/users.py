@@ -1,0 +1,60 @@
+"""Chooses the user and the group of the added containers, and lets them write to the agent's volume.
+
+Rules:
+
+ 1. The containers take the pod's user and group, which the namespace's policies already admit. They take the image's
+    ID instead of root, and instead of an ID that the pod does not name.
+ 2. They do not take the user of pods that share their processes, because the application could then read the
+    agent's credentials through /proc.
+ 3. They always belong to the image's group, and the agent's files are writable for their group. Files that an agent
+    wrote with the image's IDs therefore stay usable, even on storage that ignores `fsGroup`.
+ 4. OpenShift assigns the IDs and `fsGroup` itself, and rejects pods that name others.
+"""
+
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from raftq_k8s.cli.sidecar.documents import Manifest
+from raftq_k8s.cli.sidecar.workload import Workload, ensure
+
+IMAGE_ID: Final = 65532
+"""The user and the group of the raftq image."""
+OPENSHIFT: Final = "openshift"
+_ROOT: Final = 0
+
+
+class Ids(NamedTuple):
+    user: int
+    group: int = IMAGE_ID
+
+
+RunAs: TypeAlias = Ids | Literal["openshift"] | None
+"""The value of `--run-as`. `None` stands for the pod's own IDs."""
+
+
+def choose(workload: Workload, run_as: RunAs) -> Manifest:
+    """Return the IDs for the `securityContext` of the added containers, and give the pod the groups that they need."""
+    context = workload.pod.get("securityContext") or {}
+    if run_as == OPENSHIFT:
+        return {field: IMAGE_ID for field in ("runAsGroup", "runAsUser") if context.get(field) == _ROOT}
+    ids = run_as if isinstance(run_as, Ids) else _ids_of_pod(workload)
+    context = ensure(workload.pod, "securityContext", {})
+    if run_as is None and any(".openshift.io/" in str(each.get("apiVersion")) for each in workload.manifests):
+        workload.warn(f"The input is for OpenShift, which rejects fixed user IDs by default. Add --run-as {OPENSHIFT}.")
+    if context.get("fsGroup") is None:
+        context["fsGroup"] = IMAGE_ID
+        workload.notes.append(
+            f"The pods get fsGroup {IMAGE_ID}, so that the agent can write. Kubernetes then gives that group access "
+            "to all files on their volumes, which an application that checks permissions may reject."
+        )
+    groups = (ids.group, context["fsGroup"], *(context.get("supplementalGroups") or ()))
+    if run_as is None and IMAGE_ID not in groups:
+        ensure(context, "supplementalGroups", []).append(IMAGE_ID)
+        workload.notes.append(f"The pods get the supplemental group {IMAGE_ID}, which may own the agent's files.")
+    return {"runAsGroup": ids.group, "runAsUser": ids.user}
+
+
+def _ids_of_pod(workload: Workload) -> Ids:
+    if workload.pod.get("shareProcessNamespace"):
+        return Ids(IMAGE_ID)
+    context = workload.pod.get("securityContext") or {}
+    return Ids(context.get("runAsUser") or IMAGE_ID, context.get("runAsGroup") or IMAGE_ID)
