@@ -66,23 +66,22 @@ def main() -> None:
     sys.exit(_run_command())
 
 
-def _run_command() -> int:
+def _run_command() -> int | str:
+    """Run a command of the CLI, and return its exit code, or the reason why it cannot run."""
     try:
         from raftq_k8s.cli.app import run
 
         return run(sys.argv[1:])
     except ModuleNotFoundError as error:
         if error.name in _NOT_ON_WINDOWS:
-            message = _NEEDS_POSIX
-        elif extra := _EXTRAS.get(error.name or ""):
-            message = (
-                f"raftq: this command needs the package {error.name}. "
-                f'To install it, run this in the root of your clone of the raftq repository: pip install ".[{extra}]"'
-            )
-        else:
+            return _NEEDS_POSIX
+        extra = _EXTRAS.get(error.name or "")
+        if extra is None:
             raise
-    print(message, file=sys.stderr)
-    return 1
+        return (
+            f"raftq: this command needs the package {error.name}. "
+            f'To install it, run this in the root of your clone of the raftq repository: pip install ".[{extra}]"'
+        )
 
 
 def _exit(number: int, frame: FrameType | None) -> None:

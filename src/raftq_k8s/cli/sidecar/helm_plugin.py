@@ -18,10 +18,16 @@ from contextlib import redirect_stderr
 from pathlib import Path
 
 
-def run_for_helm(command: Callable[[], int]) -> int:
-    """Run a command, pass its standard error on to the user of Helm, and return the exit code for Helm."""
+def run_for_helm(command: Callable[[], int | str]) -> int:
+    """Run a command, pass its standard error on to the user of Helm, and return the exit code for Helm.
+
+    The command returns an argument for `sys.exit`: an exit code, or an error message.
+    """
     with redirect_stderr(io.StringIO()) as captured:
         code = command()
+        if isinstance(code, str):
+            print(code, file=sys.stderr)
+            code = 1
     messages = captured.getvalue()
     if not messages or _write_to_helms_stderr(messages):
         return code

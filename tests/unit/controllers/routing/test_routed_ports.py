@@ -43,5 +43,5 @@ def test_proxy_contributes_its_targets_and_not_its_own_ports(name, ports):
 
 
 def test_proxy_that_raftq_sidecar_adds_is_recognized():
-    proxy = parts.proxy("image", [Route({}, PolicyPort(5432), 17432)], drain_s=3)
+    proxy = parts.proxy(parts.Common("image", {}, {}), [Route({}, PolicyPort(5432), 17432)], drain_s=3)
     assert find_routed_ports(pod(sidecars=[proxy]), (), ()) == {5432}
