@@ -387,11 +387,6 @@ class Consensus:
             raise InvalidTransferTarget(reason)
         transfer.begin(state, state.role, target, now)
 
-    def cancel_transfer(self, now: Instant) -> None:
-        self._check_deadlines(now)
-        if isinstance(self.state.role, Leader):
-            transfer.cancel(self.state, self.state.role, now)
-
     def best_transfer_target(self, candidates: Collection[MemberId], now: Instant) -> MemberId | None:
         """Return the best target for a leadership transfer among `candidates`.
 

@@ -220,14 +220,6 @@ class RaftState:
         return accepted is not None and accepted.incarnation == self.configuration.incarnations.get(peer)
 
     @property
-    def change_in_progress(self) -> bool:
-        """Whether a membership change is unfinished.
-
-        That is the case if the latest configuration is joint, or if it is not known to be committed.
-        """
-        return self.configurations.latest_index > self.commit or self.configuration.is_joint
-
-    @property
     def cluster_version(self) -> int:
         """The committed cluster version, which decides which commands and formats may be used."""
         return self.configurations.at(self.commit).membership.cluster_version

@@ -12,6 +12,7 @@ from zlib import crc32
 
 import msgspec
 
+from raftq_k8s.raft import transfer
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus
 from raftq_k8s.raft.membership import BootstrapRecord, ConfigurationChange, Hello, Identity, Member
@@ -34,6 +35,7 @@ from raftq_k8s.raft.output import (
     ReadFailure,
 )
 from raftq_k8s.raft.persistence import Receipt, ReceivedChunk, Write
+from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.types import BootId, ClusterId, Incarnation, Index, MemberId, Term
 from raftq_k8s.storage.volume import VolumeState
 
@@ -362,12 +364,24 @@ class Cluster:
         assert len(outcomes) <= 1, "a read is answered once"
         return outcomes[0] if outcomes else None
 
+    def cancel_transfer(self, name: str) -> None:
+        """Cancel the member's leadership transfer now, as its deadline would do later."""
+        state = self[name].state
+        if isinstance(state.role, Leader):
+            transfer.cancel(state, state.role, self.now)
+
     def leader(self) -> str | None:
         leading = [node for node in self.live if node.core.state.leadership.role == "leader"]
         return max(leading, key=lambda node: node.core.state.leadership.term).name if leading else None
 
     def describe(self) -> str:
         return "; ".join(f"{node.name} {node.core.state.leadership}" for node in self.live)
+
+
+def has_unfinished_change(core: Consensus) -> bool:
+    """Return whether the member's latest configuration is joint, or is not known to be committed."""
+    state = core.state
+    return state.configurations.latest_index > state.commit or state.configuration.is_joint
 
 
 def request_vote(

@@ -36,7 +36,7 @@ from raftq_k8s.raft.messages import JoinResponse, SnapshotMetadata
 from raftq_k8s.raft.output import PeerRejected
 from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.raft.types import MAX_TERM_JUMP, BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
-from tests.support.raft.raft_cluster import CLUSTER, Cluster
+from tests.support.raft.raft_cluster import CLUSTER, Cluster, has_unfinished_change
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 
@@ -435,7 +435,7 @@ def test_recovery_ends_joint_configuration() -> None:
     restored = cluster.nodes["b"].disk.open(1 << 20)
     core = started(restored)
     assert core.state.configuration.membership.voters == (Member(MemberId("b"), Incarnation("i-b")),)
-    assert not core.state.change_in_progress
+    assert not has_unfinished_change(core)
 
 
 def test_restored_backup_starts_new_cluster() -> None:

@@ -10,7 +10,7 @@ from raftq_k8s.raft.consensus import Consensus
 from raftq_k8s.raft.membership import BootstrapRecord, Identity, Member, Membership
 from raftq_k8s.raft.persistence import HardState, Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
-from tests.support.raft.raft_cluster import Cluster
+from tests.support.raft.raft_cluster import Cluster, has_unfinished_change
 
 A, B, C = (Member(MemberId(name), Incarnation(f"i-{name}")) for name in "abc")
 RECORD = BootstrapRecord(ClusterId("test"), (A, B, C), Term(1))
@@ -60,7 +60,7 @@ def test_node_reports_its_cluster() -> None:
     assert consensus.state.identity.cluster == RECORD.cluster
     assert consensus.state.configuration.membership == Membership((A, B, C))
     assert list(consensus.state.configuration.incarnations) == ["a", "b", "c"]
-    assert not consensus.state.change_in_progress
+    assert not has_unfinished_change(consensus)
 
 
 def test_first_write_after_start_is_measured_from_start() -> None:

@@ -14,7 +14,7 @@ from raftq_k8s.raft.output import PeerAccepted, PeerRejected
 from raftq_k8s.raft.persistence import Receipt
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
 from raftq_k8s.transport.connection import close_reason
-from tests.support.raft.raft_cluster import CLUSTER, Cluster, heartbeat
+from tests.support.raft.raft_cluster import CLUSTER, Cluster, has_unfinished_change, heartbeat
 
 A, B, Z = MemberId("a"), MemberId("b"), MemberId("z")
 
@@ -298,7 +298,7 @@ def test_60_removal_revokes_pending_acceptance() -> None:
     cluster.nodes["b"].sync()
     cluster.nodes["a"].slow_disk = False
     cluster.advance(100)
-    assert not cluster["a"].state.change_in_progress
+    assert not has_unfinished_change(cluster["a"])
     assert not cluster["a"].is_current_process(said.identity)
 
 

@@ -23,7 +23,7 @@ from raftq_k8s.raft.membership import (
 from raftq_k8s.raft.messages import JoinRequest, JoinResponse, LeaveRequest
 from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.types import NO_TERM, BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
-from tests.support.raft.raft_cluster import CLUSTER, Cluster
+from tests.support.raft.raft_cluster import CLUSTER, Cluster, has_unfinished_change
 
 A, B, C, D = (MemberId(name) for name in "abcd")
 
@@ -189,7 +189,7 @@ def test_dead_voter_is_replaced_by_learner() -> None:
     assert cluster["a"].state.configuration.voters == (A, B, C)
     cluster.advance(400)
     assert cluster["a"].state.configuration.voters == cluster["d"].state.configuration.voters == (A, B, D)
-    assert not cluster["a"].state.change_in_progress
+    assert not has_unfinished_change(cluster["a"])
     assert cluster["a"].state.configuration.membership.tombstones == (cluster.nodes["c"].member,)
     cluster.advance(10_000)
     assert cluster["a"].state.configuration.voters == (A, B, D)

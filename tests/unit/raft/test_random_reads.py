@@ -140,7 +140,7 @@ def act_as_leader(cluster: Cluster, rng: Random, quorum: Quorum, act: str, comma
             case "transfer":
                 try_to_hand_over(cluster, node, rng.choice(list(cluster.nodes)), quorum)
             case _:
-                node.core.cancel_transfer(cluster.now)
+                cluster.cancel_transfer(node.name)
 
 
 def try_to_propose(cluster: Cluster, node: Node, command: bytes) -> None:
@@ -285,6 +285,6 @@ def give_up_a_transfer(cluster: Cluster, rng: Random) -> list[Message]:
         cluster["a"].tick(cluster.now)
         cluster.nodes["a"].collect()
         late += cluster.take(lambda message: isinstance(message, TimeoutNow))
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.nodes["a"].collect()
     return late

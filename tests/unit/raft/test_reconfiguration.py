@@ -21,7 +21,7 @@ from raftq_k8s.raft.membership import (
 from raftq_k8s.raft.messages import AppendEntries, AppendResponse, EntryKind, Message, TimeoutNow, VoteRequest
 from raftq_k8s.raft.output import PeerRejected
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term
-from tests.support.raft.raft_cluster import Cluster
+from tests.support.raft.raft_cluster import Cluster, has_unfinished_change
 
 NO_PROMOTION = RaftConfig(max_voters=1)
 """Learners are promoted only by the tests."""
@@ -45,7 +45,7 @@ def change(
     """Change the members through the leader a, and wait for the commit."""
     cluster.change("a", change)
     cluster.advance(100)
-    assert not cluster["a"].state.change_in_progress
+    assert not has_unfinished_change(cluster["a"])
 
 
 def with_learner(name: str = "d") -> Cluster:
@@ -131,7 +131,7 @@ def test_change_survives_new_leader() -> None:
     assert voters(cluster, "a") == "abc", "its disk had not completed the write"
     cluster.elect("b")
     assert voters(cluster, "b") == voters(cluster, "a") == "ab"
-    assert not cluster["b"].state.change_in_progress
+    assert not has_unfinished_change(cluster["b"])
 
 
 def test_restart_restores_configuration_from_log() -> None:
@@ -321,7 +321,7 @@ def test_35_deposed_leader_campaigns_with_uncommitted_removal() -> None:
     cluster.advance(3000)
     assert cluster.leader() == "b"
     assert voters(cluster, "b") == "b"
-    assert not cluster["b"].state.change_in_progress
+    assert not has_unfinished_change(cluster["b"])
     assert cluster["a"].state.fenced is not None
 
 
@@ -479,7 +479,7 @@ def test_34_joint_change(apart: str) -> None:
     assert cluster["a"].state.leadership.established
     cluster.heal()
     cluster.advance(100)
-    assert not cluster["a"].state.change_in_progress
+    assert not has_unfinished_change(cluster["a"])
     assert voters(cluster, "a") == "ade"
     assert cluster["a"].state.configuration.membership.outgoing == ()
     assert cluster["a"].state.configuration.membership.tombstones == members(cluster, "bc")
@@ -500,7 +500,7 @@ def test_34_next_leader_ends_joint_configuration() -> None:
     cluster.elect("d")
     cluster.advance(100)
     assert voters(cluster, "d") == "ade"
-    assert not cluster["d"].state.change_in_progress
+    assert not has_unfinished_change(cluster["d"])
 
 
 def test_34_outgoing_leader_ends_joint_configuration() -> None:
@@ -555,7 +555,7 @@ def test_joint_configuration_stays_during_transfer() -> None:
     cluster.isolate("d")
     cluster.advance(100)
     assert cluster["a"].state.configuration.membership.outgoing
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.advance(100)
     assert voters(cluster, "a") == "ade"
     assert not cluster["a"].state.configuration.membership.outgoing

@@ -250,7 +250,7 @@ def perform(cluster: ObservedCluster, words: list[str]) -> None:
             cluster[name].transfer(MemberId(target), cluster.now)
             cluster.settle()
         case ["cancel", name]:
-            cluster[name].cancel_transfer(cluster.now)
+            cluster.cancel_transfer(name)
             cluster.settle()
         case ["hold"]:
             cluster.held = []

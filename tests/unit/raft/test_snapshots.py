@@ -211,7 +211,7 @@ def test_39_chunk_is_a_heartbeat() -> None:
 def test_39_chunk_carries_cancelled_transfers() -> None:
     cluster = lagging()
     cluster["a"].transfer(C, cluster.now)
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.heal()
     cluster.deliver([until_chunk(cluster)])
     assert cluster["c"].state.last_cancelled_transfer == (1, 1)

@@ -167,7 +167,6 @@ def test_30_only_leader_transfers() -> None:
     cluster = led_by_a()
     with pytest.raises(NotLeader):
         cluster["b"].transfer(C, cluster.now)
-    cluster["b"].cancel_transfer(cluster.now)
     assert cluster["b"].transfer_target is None
 
 
@@ -271,7 +270,7 @@ def test_30_proposals_are_rejected_during_transfer() -> None:
         cluster.propose("a", b"y")
     assert refused.value.target == "b"
     assert cluster["a"].state.log.last_index == 2
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.propose("a", b"y")
     cluster.settle()
     assert cluster.nodes["a"].commands == [b"x", b"y"]
@@ -317,7 +316,7 @@ def test_30_lease_restarts_with_round_after_transfer() -> None:
     cluster.deliver(cluster.take(lambda message: isinstance(message, AppendEntries)))
     of_before = cluster.take(lambda message: isinstance(message, AppendResponse))
     assert {message.source for message in of_before} == {"b", "c"}
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.nodes["a"].collect()
     of_after = cluster.take(lambda message: isinstance(message, AppendEntries))
     cluster.deliver(of_before)
@@ -341,7 +340,7 @@ def test_30_isolated_leader_steps_down_during_transfer() -> None:
 
 def test_48_frozen_during_transfer() -> None:
     """A leader resumes long after the end of its transfer: it neither continues that nor leads."""
-    for method in ("tick", "transfer", "cancel", "propose"):
+    for method in ("tick", "transfer", "propose"):
         cluster = led_by_a()
         transfer(cluster, "b")
         cluster.take()
@@ -349,8 +348,6 @@ def test_48_frozen_during_transfer() -> None:
         match method:
             case "tick":
                 cluster["a"].tick(cluster.now)
-            case "cancel":
-                cluster["a"].cancel_transfer(cluster.now)
             case "transfer":
                 with pytest.raises(NotLeader):
                     cluster["a"].transfer(B, cluster.now)
@@ -417,7 +414,7 @@ def test_55_late_timeout_now() -> None:
     refuses."""
     cluster = led_by_a()
     late = hold_timeout_now(cluster, "b")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.settle()
     assert cluster["a"].lease_until is not None
     cluster.deliver([late])
@@ -432,7 +429,7 @@ def test_55_target_of_cancelled_transfer_gets_no_votes() -> None:
     cluster = led_by_a()
     late = hold_timeout_now(cluster, "b")
     cluster.isolate("b")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.settle()
     until = cluster["a"].lease_until
     assert until is not None
@@ -450,7 +447,7 @@ def test_55_target_of_cancelled_transfer_gets_no_votes() -> None:
 def test_55_votes_for_cancelled_transfer_are_refused(voter: str) -> None:
     cluster = led_by_a()
     hold_timeout_now(cluster, "b")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.settle()
     answer = vote_of(cluster, voter, forced("b", voter, 2))
     assert not answer.granted
@@ -462,7 +459,7 @@ def test_55_votes_for_cancelled_transfer_are_refused(voter: str) -> None:
 def test_55_votes_for_next_transfer_are_granted(voter: str) -> None:
     cluster = led_by_a()
     hold_timeout_now(cluster, "b")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.settle()
     hold_timeout_now(cluster, "b")
     assert vote_of(cluster, voter, forced("b", voter, 2, transfer=2)).granted
@@ -473,7 +470,7 @@ def test_55_lost_append_does_not_hide_cancellation() -> None:
     knows it."""
     cluster = led_by_a()
     hold_timeout_now(cluster, "b")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.nodes["a"].collect()
     assert {m.cancelled_transfer for m in cluster.take() if isinstance(m, AppendEntries)} == {1}
     cluster.advance(cluster.settings.round_interval)
@@ -488,7 +485,7 @@ def test_55_late_append_does_not_revive_transfer() -> None:
     cluster["a"].tick(cluster.now)
     cluster.nodes["a"].collect()
     earlier = cluster.take(lambda message: isinstance(message, AppendEntries) and message.destination == "c")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.settle()
     cluster.deliver(earlier)
     assert not vote_of(cluster, "c", forced("b", "c", 2)).granted
@@ -501,7 +498,7 @@ def test_55_restarted_voter_breaks_no_lease() -> None:
         cluster = led_by_a()
         late = hold_timeout_now(cluster, "b")
         cluster.isolate("b")
-        cluster["a"].cancel_transfer(cluster.now)
+        cluster.cancel_transfer("a")
         cluster.settle()
         cluster.nodes["c"].crash()
         cluster.nodes["c"].start()
@@ -537,7 +534,7 @@ def test_55_restarted_target_does_not_campaign() -> None:
     cluster = led_by_a()
     late = hold_timeout_now(cluster, "b")
     cluster.isolate("c")
-    cluster["a"].cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     cluster.settle()
     cluster.nodes["b"].crash()
     cluster.nodes["b"].start()
@@ -594,7 +591,7 @@ def test_65_mixed_refusal_periods_with_transfers() -> None:
             transfer(cluster, target)
         if number % 3 == 1:
             cluster.take(is_timeout_now)
-            cluster[leader].cancel_transfer(cluster.now)
+            cluster.cancel_transfer(leader)
         for _ in range(30):
             cluster.advance(5)
             at_most_one_holds_a_lease(cluster)
@@ -622,6 +619,6 @@ def test_cancel_without_transfer_does_nothing() -> None:
     leader = cluster.elect("a")
     leader.take_output()
     lease = leader.lease_until
-    leader.cancel_transfer(cluster.now)
+    cluster.cancel_transfer("a")
     assert leader.lease_until == lease is not None
     assert leader.take_output().messages == ()
