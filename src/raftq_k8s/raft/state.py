@@ -58,6 +58,21 @@ class RaftState:
     ) -> None:
         self.identity = identity
         self.me = identity.member
+        self.config = config
+        self.rng = rng
+        self.log = log
+        self.now: Instant = NEVER
+        """The current time, as last passed to a method of `Consensus`."""
+        self.reads = progress.ReadState(identity.generation)
+        self._init_membership(configurations)
+        self._init_elections(hard_state)
+        self._init_peers(known_processes)
+        self._init_snapshots(snapshot)
+        self._init_applying(snapshot)
+        self._init_output()
+        self._init_statistics()
+
+    def _init_membership(self, configurations: ConfigurationHistory) -> None:
         self.configurations = configurations
         self.configuration: Configuration
         """Latest configuration in the log, committed or not."""
@@ -66,29 +81,26 @@ class RaftState:
         self.is_voter: bool
         """Whether this member, with its current incarnation, is a voter in `configuration`."""
         self.adopt_configuration()
-        self.config = config
-        self.rng = rng
-        self.log = log
-
-        self.term = hard_state.term
-        self.vote = hard_state.vote
-        self.longest_refusal_period = hard_state.longest_refusal_period
-        self.known_processes = {Member(peer.member, peer.incarnation): peer for peer in known_processes}
-        """For each peer name and incarnation, the latest process that this node has accepted in a handshake.
-
-        It is stored on the volume.
-        """
-        self.known_processes_changed = False
-        """Whether `known_processes` has changed since the last write."""
-
-        self.role: progress.Role = Follower(None)
-        self.eligible = True
-        """Whether this node may start elections."""
         self.paused = False
         """Whether automatic membership changes, such as promotions and removals, are paused."""
         self.fenced: Rejection | None = None
         """Reason why this process has permanently stopped taking part in Raft, such as its removal. Otherwise
         `None`."""
+        self.wanted_version = self.config.automatic_version
+        """Highest cluster version that this node activates as the leader. It activates only a version that every member
+        supports.
+        """
+        self.removal_requests: dict[Member, None] = {}
+        """Members to remove as soon as that is possible, in the order of their requests."""
+        self.leave_request_at: Instant = NEVER
+
+    def _init_elections(self, hard_state: HardState) -> None:
+        self.term = hard_state.term
+        self.vote = hard_state.vote
+        self.longest_refusal_period = hard_state.longest_refusal_period
+        self.role: progress.Role = Follower(None)
+        self.eligible = True
+        """Whether this node may start elections."""
         self.refuse_votes_until: Instant = NEVER
         """Time at which this node stops refusing votes. A node refuses votes for a while when it starts or hears from a
         leader.
@@ -109,8 +121,26 @@ class RaftState:
         """Earliest time at which this node may start its own election. It is set when the node grants a vote or
         pre-vote, to give that candidate time to win.
         """
-        self.now: Instant = NEVER
-        """The current time, as last passed to a method of `Consensus`."""
+        self.meets_peers_until: Instant | None = None
+        """Earliest time for the first election of a recovered or restored cluster. `None` in all other clusters."""
+
+    def _init_peers(self, known_processes: Sequence[KnownProcess]) -> None:
+        self.known_processes = {Member(peer.member, peer.incarnation): peer for peer in known_processes}
+        """For each peer name and incarnation, the latest process that this node has accepted in a handshake.
+
+        It is stored on the volume.
+        """
+        self.known_processes_changed = False
+        """Whether `known_processes` has changed since the last write."""
+        self.accepted: dict[MemberId, Identity] = {}
+        """Identity of each peer whose handshake this node has accepted, by name."""
+        self.connected: set[MemberId] = set()
+        self.protocol_versions: dict[MemberId, VersionRange] = {}
+        self.peer_histories: dict[MemberId, progress.PeerHistory] = {}
+        self.other_members: dict[MemberId, progress.OtherMember] = {}
+        """Members of other clusters that have tried to connect to this node, by name."""
+
+    def _init_snapshots(self, snapshot: SnapshotMetadata | None) -> None:
         self.snapshot = snapshot
         """Metadata of the snapshot on this node's volume, or `None`.
 
@@ -130,6 +160,8 @@ class RaftState:
         """Index up to which the log may be compacted. Later entries are kept."""
         if snapshot is not None:
             self.snapshot_saved(snapshot)
+
+    def _init_applying(self, snapshot: SnapshotMetadata | None) -> None:
         self._snapshot_to_install = snapshot
         """Snapshot that the next output asks the state machine to install."""
         self._apply_after = snapshot.index if snapshot is not None else NO_INDEX
@@ -144,36 +176,21 @@ class RaftState:
         self._loads_in_progress: set[LoadEntries] = set()
         self._loaded_entries: tuple[Entry, ...] = ()
         """Committed entries that were loaded from storage and are waiting to be applied."""
-        self.accepted: dict[MemberId, Identity] = {}
-        """Identity of each peer whose handshake this node has accepted, by name."""
-        self.connected: set[MemberId] = set()
-        self.protocol_versions: dict[MemberId, VersionRange] = {}
-        self.peer_histories: dict[MemberId, progress.PeerHistory] = {}
-        self.other_members: dict[MemberId, progress.OtherMember] = {}
-        """Members of other clusters that have tried to connect to this node, by name."""
-        self.meets_peers_until: Instant | None = None
-        """Earliest time for the first election of a recovered or restored cluster. `None` in all other clusters."""
-        self.wanted_version = config.automatic_version
-        """Highest cluster version that this node activates as the leader. It activates only a version that every member
-        supports.
-        """
-        self.removal_requests: dict[Member, None] = {}
-        """Members to remove as soon as that is possible, in the order of their requests."""
-        self.leave_request_at: Instant = NEVER
 
-        self.reads = progress.ReadState(identity.generation)
+    def _init_output(self) -> None:
+        self.outbox = output.Outbox()
+        self.own_votes: list[VoteResponse] = []
+        """This node's votes for itself that are waiting to be counted. A vote is added once it is synced to disk."""
+        self._messages: list[Message] = []
+        self._handshakes: list[output.PeerAccepted | output.PeerRejected] = []
+
+    def _init_statistics(self) -> None:
         self.elections = {"won": 0, "lost": 0, "pre-vote-lost": 0}
         """Number of this node's own elections, by outcome. Elections that end without a result are not counted."""
         self.leader_changes = 0
         self.ignored_messages: dict[str, int] = {}
         """Number of ignored messages by reason."""
         self._known_leader: MemberId | None = None
-
-        self.outbox = output.Outbox()
-        self.own_votes: list[VoteResponse] = []
-        """This node's votes for itself that are waiting to be counted. A vote is added once it is synced to disk."""
-        self._messages: list[Message] = []
-        self._handshakes: list[output.PeerAccepted | output.PeerRejected] = []
 
     # ------------------------------------------------------------------------------------------------------- membership
 
