@@ -221,12 +221,12 @@ def _use_cluster(context: typer.Context, release: str | None) -> None:
     from raftq_k8s.kube.errors import KubeError
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
-    context.call_on_close(client_options.leave_cluster)
     try:
         needs_pods = context.invoked_subcommand not in _WITHOUT_PODS
-        client_options.use_cluster(ClusterOptions(**context.obj), release, needs_pods=needs_pods)
+        remote = client_options.open_cluster(ClusterOptions(**context.obj), release, needs_pods=needs_pods)
     except KubeError as error:
         raise typer.Exit(fail(str(error), Exit.UNAVAILABLE)) from None
+    client_options.use_cluster(context, remote)
 
 
 _run_commands = typer.Typer()

@@ -168,7 +168,7 @@ def _server(url: str, authorization: str, ca_file: Path | None) -> Server:
         raise typer.BadParameter(message, param_hint="'--server'")
     if parts.scheme == "http":
         return Server(host, port, authorization)
-    access = find_access([url], ca_file)
+    access = find_access([url], ca_file, remote=None)
     trust = ServerTrust(**access._asdict())
     return Server(host, port, authorization, trust.context(), trust.name_of(access.servers[0]))
 

@@ -12,7 +12,7 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.common.client_options import client_command, read_elections
+from raftq_k8s.cli.common.client_options import CommandClient, client_command, read_elections
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import (
     Exit,
@@ -58,7 +58,7 @@ commands.add_typer(elections, rich_help_panel=Panel.OPTIONAL)
 )
 @client_command()
 async def list_elections(
-    client: Client,
+    client: CommandClient,
     as_json: bool,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
     only_in: Annotated[
@@ -108,7 +108,7 @@ async def list_elections(
 )
 @client_command(timeout_s=MOVE_TIMEOUT_S)
 async def move(
-    client: Client,
+    client: CommandClient,
     as_json: bool,
     name: _Name,
     pod: Annotated[
@@ -124,7 +124,7 @@ async def move(
     """
     election = parse_workload(name, namespace)
     find_namespaces = partial(_find_namespaces, client, election.name)
-    async with explaining_namespaces("elections move", election, pod, "election", find_namespaces):
+    async with explaining_namespaces(client, "elections move", election, pod, "election", find_namespaces):
         before = await _find_holder(client, election) if pod is None else None
         holder = await client.move_election(election.name, pod, namespace=election.namespace)
     print_result(as_json, {"holder": holder}, f"{election} now runs in {holder}")
@@ -135,7 +135,7 @@ async def move(
 @elections.command(epilog="For example:  [bold]raftq elections release shop/scheduler[/]")
 @client_command()
 async def release(
-    client: Client,
+    client: CommandClient,
     as_json: bool,
     name: _Name,
     namespace: NamespaceOption = None,
@@ -156,7 +156,7 @@ async def release(
     """
     election = parse_workload(name, namespace)
     find_namespaces = partial(_find_namespaces, client, election.name)
-    async with explaining_namespaces("elections release", election, None, "election", find_namespaces):
+    async with explaining_namespaces(client, "elections release", election, None, "election", find_namespaces):
         elections = (await client.elections()).elections
     found = [each for each in elections if each.name == election.name and election.namespace in (None, each.namespace)]
     if len(found) > 1:

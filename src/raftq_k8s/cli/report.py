@@ -16,7 +16,7 @@ import tarfile
 import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -33,6 +33,9 @@ from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.release import release
 from raftq_k8s.util.text_input import split_lines
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.remote.cluster import RemoteCluster
 
 _TIMEOUT_S = 3.0
 _MIN_SECRET_LENGTH = 8
@@ -66,6 +69,7 @@ commands = typer.Typer()
     "From a pod:   [bold]kubectl -n raftq exec raftq-0 -- raftq report - > report.tar.gz[/]",
 )
 def report(
+    context: typer.Context,
     file: Annotated[
         Path | None,
         typer.Argument(
@@ -95,7 +99,7 @@ def report(
             "cannot write a binary archive to a terminal; specify a file or use a pipe", param_hint="'FILE'"
         )
     try:
-        collected = asyncio.run(collect(server, token_file, ca_file))
+        collected = asyncio.run(collect(server, token_file, ca_file, chosen_cluster(context)))
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted; no report was written", Exit.INTERRUPTED)) from None
     except TokenUnreadable as error:
@@ -118,13 +122,18 @@ def report(
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 
 
-async def collect(servers: list[str] | None, token_file: Path | None, ca_file: Path | None = None) -> dict[str, str]:
+async def collect(
+    servers: list[str] | None,
+    token_file: Path | None,
+    ca_file: Path | None = None,
+    remote: "RemoteCluster | None" = None,
+) -> dict[str, str]:
     """Collect the report, and return each file's text by file name. Raises `TokenUnreadable`."""
-    files = {"doctor.txt": as_text((await examine(servers, token_file, (), ca_file)).draw())}
-    if (remote := chosen_cluster()) is not None and not remote.servers:  # the default server would be another cluster
+    files = {"doctor.txt": as_text((await examine(servers, token_file, (), ca_file, remote)).draw())}
+    if remote is not None and not remote.servers:  # the default server would be another cluster
         return {"README.txt": _describe(files, ["all members: no agent pods were found (see doctor.txt)"])} | files
-    async with make_client(servers, token_file, _TIMEOUT_S, ca_file=ca_file) as client:
-        addresses = await _name_servers(client, find_access(servers, ca_file).servers)
+    async with make_client(servers, token_file, _TIMEOUT_S, ca_file=ca_file, remote=remote) as client:
+        addresses = await _name_servers(client, find_access(servers, ca_file, remote=remote).servers)
         with contextlib.suppress(ClientError):
             cluster = await fetch_cluster(client)
             files["status.txt"] = as_text(status.draw(cluster))

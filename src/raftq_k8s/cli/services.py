@@ -10,7 +10,7 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.common.client_options import AsJson, client_command, switched_on_or
+from raftq_k8s.cli.common.client_options import AsJson, CommandClient, client_command, switched_on_or
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
 from raftq_k8s.cli.common.suggestions import selected
@@ -67,7 +67,7 @@ async def list_services(
 )
 @client_command()
 async def move(
-    client: Client,
+    client: CommandClient,
     as_json: bool,
     name: Annotated[
         str,
@@ -89,7 +89,7 @@ async def move(
     async def find_namespaces() -> list[str]:
         return [each.namespace for each in (await client.services()).services if each.name == service.name]
 
-    async with explaining_namespaces("services move", service, pod, "leader Service", find_namespaces):
+    async with explaining_namespaces(client, "services move", service, pod, "leader Service", find_namespaces):
         with switched_on_or(_SWITCHED_OFF):
             leader = await client.move_service(service.name, pod, namespace=service.namespace)
     print_result(as_json, {"leader": leader}, f"{service} now routes to {leader}")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Literal, NamedTuple, Self, TypeAlias, TypeVar
 
 import msgspec
 from aiohttp.abc import AbstractResolver
@@ -109,7 +109,7 @@ class Client(WriteMethods):
         self._transport = RetryingTransport(shared, self._endpoints, timeout_s)
         self._highest_term = 0
 
-    async def __aenter__(self) -> "Client":
+    async def __aenter__(self) -> Self:
         self._transport.http.acquire(current_loop())
         return self
 

@@ -38,10 +38,9 @@ async def connect(
     """
     release = await find_release(api, options.namespace or None, release_name)
     chosen = msgspec.structs.replace(options, namespace=release.namespace)
-    await asyncio.to_thread(client_options.use_cluster, chosen, release.name)
+    remote = await asyncio.to_thread(client_options.open_cluster, chosen, release.name)
     try:
-        remote, agents = client_options.chosen_cluster(), release.agents
-        assert remote is not None
+        agents = release.agents
         if (tls := remote.agent_tls()).enabled:
             service = urlsplit(agents.service)
             # Only the name that the agents verify among themselves is certain to be in the certificate.
@@ -57,8 +56,8 @@ async def connect(
                     "the Helm value tls.enabled and wait for the rollout, or leave out the option"
                 )
             await check_config_map(api, config_map)
-        async with client_options.make_client(remote.servers, None) as client:
+        async with client_options.make_client(remote.servers, None, remote=remote) as client:
             elections = partial(client_options.read_elections, client, api.namespace)
             yield AgentsConnection(agents, elections)
     finally:
-        await asyncio.to_thread(client_options.leave_cluster)
+        await asyncio.to_thread(remote.disconnect)

@@ -22,7 +22,6 @@ from raftq_k8s.util.agent_address import SET_TOKEN, current_token
 from raftq_k8s.util.text_input import trim
 
 if TYPE_CHECKING:
-    from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
     from raftq_k8s.cli.remote.cluster import RemoteCluster
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
     from raftq_k8s.models.elections import ElectionList
@@ -41,6 +40,8 @@ An agent waits up to 5 s for a leader. This timeout is longer, so that the user 
 
 _TOKEN_FILE_VARIABLES = ["RAFTQ_ADMIN_TOKEN_FILE", "RAFTQ_TOKEN_FILE"]
 """The variables that name the token file, in order of precedence. In an agent's pod, they are the agent's settings."""
+
+_REMOTE_KEY = "raftq.remote"
 
 Servers: TypeAlias = Annotated[
     list[str] | None,
@@ -80,44 +81,59 @@ class ServiceAccountRefused(errors.Unauthorized):
     """The user has no valid API token, and a service account token could not be created or was rejected."""
 
 
-_remote: "RemoteCluster | None" = None
-"""The connection to the agents through the kubeconfig, or `None` if commands connect to `--server` directly."""
+class CommandClient(Client):
+    """The client of a command. It knows how it reaches the agents, so that errors can give advice that applies."""
+
+    def __init__(
+        self, access: AgentAccess, remote: "RemoteCluster | None", token: Path | str | None, timeout_s: float
+    ) -> None:
+        super().__init__(
+            access.servers,
+            token=token,
+            timeout_s=timeout_s,
+            resolver=remote,
+            ca_file=access.ca_file,
+            ca_pem=access.ca_pem,
+            server_name=access.server_name,
+        )
+        self.remote = remote
+        """The connection through the kubeconfig, or `None` if the client connects to `--server` directly."""
 
 
-def use_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> None:
-    """Make the commands in this process reach the agents through the Kubernetes API, using the kubeconfig.
+def open_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> "RemoteCluster":
+    """Connect to the agents through the kubeconfig, and make them the default of the connection options.
 
-    Raises `KubeError`. If `needs_pods` is true, a namespace without agent pods is an error.
+    The caller must call `disconnect` on the result. Raises `KubeError`. If `needs_pods` is true, a namespace without
+    agent pods is an error.
     """
-    global _remote
     from raftq_k8s.cli.remote.cluster import RemoteCluster  # imported late because it loads slowly
 
-    _remote = RemoteCluster(options, release, needs_pods=needs_pods)
-    os.environ["RAFTQ_SERVER"] = " ".join(_remote.servers)
+    remote = RemoteCluster(options, release, needs_pods=needs_pods)
+    try:
+        token = remote.find_token()
+    except BaseException:
+        remote.disconnect()
+        raise
+    os.environ["RAFTQ_SERVER"] = " ".join(remote.servers)
     # The CA and the token in the environment may belong to another cluster.
-    if _remote.has_ca:
+    if remote.has_ca:
         os.environ.pop("RAFTQ_CA_FILE", None)
-    if token := _remote.find_token():
+    if token:
         os.environ["RAFTQ_TOKEN"] = token
         for variable in _TOKEN_FILE_VARIABLES:
             os.environ.pop(variable, None)
+    return remote
 
 
-def leave_cluster() -> None:
-    global _remote
-    if _remote is not None:
-        _remote.disconnect()
-        _remote = None
+def use_cluster(context: typer.Context, remote: "RemoteCluster") -> None:
+    """Make the command of `context` reach the agents through `remote`, and disconnect when the command ends."""
+    context.meta[_REMOTE_KEY] = remote
+    context.call_on_close(remote.disconnect)
 
 
-def chosen_cluster() -> "RemoteCluster | None":
-    """Return the connection to the agents through the kubeconfig, or `None` if the kubeconfig is not in use."""
-    return _remote
-
-
-async def diagnose_release() -> "Diagnosis | None":
-    """Use the Kubernetes API to find out why agent pods are not ready. Return `None` if no kubeconfig is in use."""
-    return None if _remote is None else await asyncio.to_thread(_remote.diagnose)
+def chosen_cluster(context: typer.Context) -> "RemoteCluster | None":
+    """Return the command's connection to the agents through the kubeconfig, or `None` if it uses no kubeconfig."""
+    return context.meta.get(_REMOTE_KEY)
 
 
 def find_token(token_file: Path | None) -> Path | str | None:
@@ -128,16 +144,18 @@ def find_token(token_file: Path | None) -> Path | str | None:
     return token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None
 
 
-def find_access(servers: list[str] | None, ca_file: Path | None, local: LocalTls | None = None) -> AgentAccess:
+def find_access(
+    servers: list[str] | None, ca_file: Path | None, local: LocalTls | None = None, *, remote: "RemoteCluster | None"
+) -> AgentAccess:
     """Return how to reach and verify `servers`. Raises `typer.BadParameter` for an invalid address or CA.
 
     `local` has the TLS settings of the agent on this machine. By default, they come from the environment.
     """
     try:
-        if _remote is None:
+        if remote is None:
             access = choose_access(servers or (), ca_file, local or find_local_tls(os.environ))
         else:
-            access = _remote.access(servers or (), ca_file)
+            access = remote.access(servers or (), ca_file)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="'--server'") from error
     try:
@@ -154,28 +172,21 @@ def make_client(
     *,
     ca_file: Path | None = None,
     local: LocalTls | None = None,
-) -> Client:
+    remote: "RemoteCluster | None",
+) -> CommandClient:
     """Create a client for `servers`. If `servers` is empty, use the agent on this machine.
 
     Raises `typer.BadParameter` for an invalid address, CA or API token.
     """
-    access = find_access(servers, ca_file, local)
+    access = find_access(servers, ca_file, local, remote=remote)
     try:
-        return Client(
-            access.servers,
-            token=find_token(token_file),
-            timeout_s=timeout_s,
-            resolver=_remote,
-            ca_file=access.ca_file,
-            ca_pem=access.ca_pem,
-            server_name=access.server_name,
-        )
+        return CommandClient(access, remote, find_token(token_file), timeout_s)
     except ValueError as error:  # `find_access` has checked the addresses and the CA
         raise typer.BadParameter(str(error), param_hint="RAFTQ_TOKEN") from error
 
 
 async def read_elections(
-    client: Client, namespace: str | None, on_restricted: Callable[[str], object] = lambda _: None
+    client: CommandClient, namespace: str | None, on_restricted: Callable[[str], object] = lambda _: None
 ) -> "ElectionList":
     """Return the singletons' elections that the user may list. Raises `ClientError`.
 
@@ -183,18 +194,19 @@ async def read_elections(
     of `namespace` (by default, the namespace of the kubeconfig context). The result then covers only that namespace,
     and `on_restricted` is called with its name.
     """
+    remote = client.remote
     try:
         return await client.elections()
     except errors.Unauthorized as error:
-        if _remote is None:
+        if remote is None:
             raise
         refusal = error
     from raftq_k8s.kube.errors import KubeError
 
     is_given = namespace is not None
     try:
-        namespace = namespace or _remote.context_namespace()
-        token = await _remote.service_account_token(namespace)
+        namespace = namespace or remote.context_namespace()
+        token = await remote.service_account_token(namespace)
     except KubeError as error:
         message = (
             "the agents require a token to list singletons, but no service account token could be created in the "
@@ -215,14 +227,14 @@ async def read_elections(
     return found
 
 
-def token_advice() -> str:
+def token_advice(remote: "RemoteCluster | None") -> str:
     """Return what the user can do if the agents reject a request because of its token."""
-    return SET_TOKEN if _remote is None else _remote.token_advice()
+    return SET_TOKEN if remote is None else remote.token_advice()
 
 
-def error_message(error: ClientError) -> str:
+def error_message(error: ClientError, remote: "RemoteCluster | None") -> str:
     """Return the message of an error, with the URL at which the agent was really reached."""
-    return str(error) if _remote is None else selected().fill_in(_remote.with_agent_urls(str(error)))
+    return str(error) if remote is None else selected().fill_in(remote.with_agent_urls(str(error)))
 
 
 def client_command(
@@ -247,13 +259,15 @@ def client_command(
             if context.invoked_subcommand is not None:  # such as `services` in `raftq services move`
                 _refuse_group_options(context)
                 return
-            if first_server and _remote is not None and server == _remote.servers and len(server) > 1:
+            remote = chosen_cluster(context)
+            if first_server and remote is not None and server == remote.servers and len(server) > 1:
                 raise typer.BadParameter(
                     "this command acts on a single agent, so specify its pod, for example --server raftq-0",
                     param_hint="'--server'",
                 )
-            client = make_client((server or [])[:1] if first_server else server, token_file, timeout_s, ca_file=ca_file)
-            if code := run_work(client, lambda: work(client, json, **own)):
+            servers = (server or [])[:1] if first_server else server
+            client = make_client(servers, token_file, timeout_s, ca_file=ca_file, remote=remote)
+            if code := run_work(client, lambda: work(client, json, **own), remote):
                 raise typer.Exit(code)
 
         _, _, *own = inspect.signature(work).parameters.values()
@@ -279,15 +293,20 @@ def switched_on_or(advice: str) -> Iterator[None]:
         raise RequestRejected(advice, error.problem) from error
 
 
-def run_work(resource: AbstractAsyncContextManager[Any], work: Callable[[], Awaitable[int | None]]) -> int:
+def run_work(
+    resource: AbstractAsyncContextManager[Any],
+    work: Callable[[], Awaitable[int | None]],
+    remote: "RemoteCluster | None" = None,
+) -> int:
     """Run `work` inside the context manager `resource` (usually a client), and return the exit code.
 
-    Client errors and output errors are printed instead of raised.
+    Client errors and output errors are printed instead of raised. `remote` is the client's connection through the
+    kubeconfig, on which the advice depends.
     """
     try:
         return asyncio.run(_run_until_signal(resource, work)) or 0
     except ClientError as error:
-        return _fail_with(error)
+        return _fail_with(error, remote)
     except (UnicodeEncodeError, UnicodeDecodeError) as error:
         return fail(f"{error.object!r} is not valid Unicode", Exit.USAGE)
     except (KeyboardInterrupt, asyncio.CancelledError):
@@ -325,9 +344,9 @@ async def _run_until_signal(
             signal.signal(number, handler)
 
 
-def _fail_with(error: ClientError) -> int:
+def _fail_with(error: ClientError, remote: "RemoteCluster | None") -> int:
     """Print a client error, and return the matching exit code. For common errors, add advice on how to fix them."""
-    message = error_message(error)
+    message = error_message(error, remote)
     match error:
         case errors.Unreachable(response_timed_out=True):
             return fail(
@@ -337,7 +356,7 @@ def _fail_with(error: ClientError) -> int:
             return fail(message, Exit.UNAVAILABLE)
         case errors.Unreachable():
             advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use --namespace NAME)"
-            return fail(f"{message}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
+            return fail(f"{message}{advice if remote is None else ''}", Exit.UNAVAILABLE)
         case errors.Unavailable():
             return fail(f"{message}; try again", Exit.UNAVAILABLE)
         case errors.RequestOutcomeUnknown():
@@ -349,7 +368,7 @@ def _fail_with(error: ClientError) -> int:
         case ServiceAccountRefused():
             return fail(message, Exit.FAILURE)
         case errors.Unauthorized() if error.problem.kind != "forbidden":  # no other token would help
-            return fail(f"{message} ({token_advice()})", Exit.FAILURE)
+            return fail(f"{message} ({token_advice(remote)})", Exit.FAILURE)
         case _:
             return fail(message, Exit.FAILURE)
 

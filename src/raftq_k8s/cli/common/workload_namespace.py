@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeAlias
 
 import typer
 
-from raftq_k8s.cli.common.client_options import chosen_cluster
+from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.cli.common.output import Exit, fail
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.client import RequestRejected, errors
@@ -102,6 +102,7 @@ def refuse_ambiguous(kind: str, name: str, namespaces: Iterable[str]) -> int:
 
 @asynccontextmanager
 async def explaining_namespaces(
+    client: CommandClient,
     command: str,
     workload: WorkloadName,
     pod: str | None,
@@ -122,7 +123,7 @@ async def explaining_namespaces(
             raise
         raise typer.Exit(refuse_ambiguous(kind, workload.name, await find_namespaces())) from None
     except errors.Unreachable as error:
-        if chosen_cluster() is not None or error.response_timed_out or error.tls_failed:
+        if client.remote is not None or error.response_timed_out or error.tls_failed:
             raise
         arguments = shlex.join([*workload.arguments, *([pod] if pod else [])])
         message = (

@@ -8,7 +8,7 @@ the package `doctor.release` first looks in Kubernetes for reasons why pods are 
 import asyncio
 from collections.abc import Awaitable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Annotated, NamedTuple, TypeAlias
 
 import typer
 from msgspec.structs import replace
@@ -20,10 +20,10 @@ from raftq_k8s.cli.common.agent_access import LocalTls
 from raftq_k8s.cli.common.client_options import (
     AsJson,
     CaFile,
+    CommandClient,
     Servers,
     TokenFile,
     chosen_cluster,
-    diagnose_release,
     make_client,
 )
 from raftq_k8s.cli.common.findings import Finding, Severity, draw
@@ -53,6 +53,10 @@ from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.kube.errors import KubeError
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+    from raftq_k8s.cli.remote.cluster import RemoteCluster
 
 _CHECK_TIMEOUT_S = 15.0
 _ENDPOINTS_TIMEOUT_S = 8.0
@@ -84,6 +88,7 @@ commands = typer.Typer()
     "With settings:      [bold]raftq doctor -- --name raftq-0 --data /data --peers raftq-0=10.0.0.1:7400[/]",
 )
 def doctor(
+    context: typer.Context,
     settings: Annotated[
         list[str] | None,
         typer.Argument(
@@ -111,7 +116,7 @@ def doctor(
     The exit code is 1 if any check reports an error.
     """
     try:
-        result = asyncio.run(examine(server, token_file, settings or [], ca_file))
+        result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted", Exit.INTERRUPTED)) from None
     print_result(json, {"findings": result.findings}, result.draw())
@@ -119,10 +124,14 @@ def doctor(
 
 
 async def examine(
-    servers: list[str] | None, token_file: Path | None, flags: Sequence[str], ca_file: Path | None = None
+    servers: list[str] | None,
+    token_file: Path | None,
+    flags: Sequence[str],
+    ca_file: Path | None = None,
+    remote: "RemoteCluster | None" = None,
 ) -> Examination:
     """Run all applicable checks. `flags` are agent settings from the command line."""
-    release = await diagnose_release()
+    release = await diagnose_release(remote)
     if release is not None and release.findings and not release.has_agents:
         return Examination(judge_without_cluster(release), release.findings)
     planned, finding = check_settings(flags)
@@ -133,16 +142,16 @@ async def examine(
     known = () if release is None else release.pod_findings
     of_release = () if release is None else release.findings
     place = selected()
-    async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local) as client:
-        view = await fetch_view(client)
+    async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local, remote=remote) as client:
+        view = await fetch_view(client, remote)
         if planned is not None:
             checks += _environment_checks(planned, view, client)
         if isinstance(view, ClusterView):
-            routes = asyncio.create_task(_read_routes(planned))
+            routes = asyncio.create_task(_read_routes(planned, remote))
             checks += _cluster_checks(view, client, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
-        checks.append((MONITORING, _check_monitoring()))
+        checks.append((MONITORING, _check_monitoring(remote)))
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
     findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
@@ -157,12 +166,17 @@ async def examine(
     return Examination(verdict, tuple(_fill_in(each, place) for each in refer_to_discovery(findings)))
 
 
+async def diagnose_release(remote: "RemoteCluster | None") -> "Diagnosis | None":
+    """Use the Kubernetes API to find out why agent pods are not ready. Return `None` if no kubeconfig is in use."""
+    return None if remote is None else await asyncio.to_thread(remote.diagnose)
+
+
 def _fill_in(finding: Finding, place: KubeContext) -> Finding:
     return replace(finding, found=place.fill_in(finding.found), advice=place.fill_in(finding.advice))
 
 
-async def _check_monitoring() -> list[Finding]:
-    if (remote := chosen_cluster()) is None:
+async def _check_monitoring(remote: "RemoteCluster | None") -> list[Finding]:
+    if remote is None:
         return []
     try:
         return list(check_monitoring(await remote.read_monitoring()))
@@ -188,12 +202,16 @@ async def _check_cpu(planned: ResolvedConfig, view: ClusterView | Finding, clien
 
 
 def _cluster_checks(
-    view: ClusterView, client: Client, routes: Awaitable[_Routes], known: Sequence[PodFinding], place: KubeContext
+    view: ClusterView,
+    client: CommandClient,
+    routes: Awaitable[_Routes],
+    known: Sequence[PodFinding],
+    place: KubeContext,
 ) -> Iterator[_Check]:
     yield "cluster", check_cluster(view, client, place)
     yield "routing", _check_routing(view, routes, known, place)
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
-        read_pod = None if (remote := chosen_cluster()) is None else remote.read_pod
+        read_pod = None if client.remote is None else client.remote.read_pod
         yield "certificates", check_api_certificate(client)
         yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
@@ -212,10 +230,10 @@ async def _check_routing(
     return list(check_routing(view, services, known, place))
 
 
-async def _read_routes(planned: ResolvedConfig | None) -> _Routes:
+async def _read_routes(planned: ResolvedConfig | None, remote: "RemoteCluster | None") -> _Routes:
     try:
         async with asyncio.timeout(_ENDPOINTS_TIMEOUT_S):
-            if (remote := chosen_cluster()) is not None:
+            if remote is not None:
                 return await remote.read_endpoints()
             if planned is not None and planned.kubernetes:
                 return await endpoints.read_in_pod(planned.name, planned.config.label_key, planned.config.direct_route)

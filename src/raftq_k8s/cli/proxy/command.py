@@ -41,6 +41,7 @@ def parse_listen(text: str, option: str = "--listen") -> HostPort:
     "--follow-held-label[/]",
 )
 def proxy(
+    context: typer.Context,
     port: Annotated[
         list[int],
         typer.Option(min=1, max=65535, metavar="PORT", help="Port on the leader's host to forward to (repeatable)."),
@@ -94,8 +95,10 @@ def proxy(
         raise typer.BadParameter("give one --listen for each --port, in the same order", param_hint="'--listen'")
     if math.isnan(wait + (close_after or 0)):
         raise typer.BadParameter("--wait and --close-after must be numbers from 0 to 3600")
-    client_options.make_client(server, token_file, ca_file=ca_file)  # validates these options and RAFTQ_TOKEN
-    access, remote = client_options.find_access(server, ca_file), client_options.chosen_cluster()
+    remote = client_options.chosen_cluster(context)
+    # Creating a client validates these options and RAFTQ_TOKEN.
+    client_options.make_client(server, token_file, ca_file=ca_file, remote=remote)
+    access = client_options.find_access(server, ca_file, remote=remote)
     options = ProxyOptions(
         ports=list(zip(addresses, port, strict=True)),
         metrics=None if metrics_listen is None else parse_listen(metrics_listen, "--metrics-listen"),

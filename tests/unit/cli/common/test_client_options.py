@@ -10,9 +10,13 @@ import pytest
 import typer
 
 from raftq_k8s.cli.common import client_options
-from raftq_k8s.client import Client
+from raftq_k8s.cli.common.client_options import CommandClient
 from tests.support import processes
 from tests.support.waiting import eventually
+
+
+def impatient_client(access, remote, token, timeout_s):
+    return CommandClient(access, remote, token, 0.3)
 
 
 def test_invalid_unicode_is_a_usage_error(raftq):
@@ -38,7 +42,7 @@ def test_token_in_the_environment_may_follow_an_empty_line(raftq, node, monkeypa
 
 
 def test_unreachable_server_is_exit_code_3(raftq, monkeypatch, closed_address):
-    monkeypatch.setattr(client_options, "Client", lambda url, **options: Client(url, **options | {"timeout_s": 0.3}))
+    monkeypatch.setattr(client_options, "CommandClient", impatient_client)
     code, out, err = raftq("data", "get", "colour", "--server", f"http://{closed_address}")
     assert (code, out) == (3, "")
     assert err.startswith(f"raftq: http://{closed_address}: connection refused")
@@ -47,7 +51,7 @@ def test_unreachable_server_is_exit_code_3(raftq, monkeypatch, closed_address):
 
 
 def test_server_that_hangs_leads_to_the_doctor(raftq, monkeypatch):
-    monkeypatch.setattr(client_options, "Client", lambda url, **options: Client(url, **options | {"timeout_s": 0.3}))
+    monkeypatch.setattr(client_options, "CommandClient", impatient_client)
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         server = f"http://127.0.0.1:{hanging.getsockname()[1]}"
         code, _, err = raftq("status", "--server", server)
@@ -118,5 +122,5 @@ def test_command_in_the_background_of_a_script_ignores_ctrl_c(closed_address):
 def test_invalid_token_is_not_blamed_on_the_server(monkeypatch):
     monkeypatch.setenv("RAFTQ_TOKEN", "sécret")
     with pytest.raises(typer.BadParameter) as raised:
-        client_options.make_client(None, None)
+        client_options.make_client(None, None, remote=None)
     assert raised.value.param_hint == "RAFTQ_TOKEN"

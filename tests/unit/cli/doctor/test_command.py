@@ -42,7 +42,7 @@ def test_error_is_exit_code_1(raftq, monkeypatch):
 async def test_cause_that_kubernetes_knows_comes_instead_of_a_missing_answer(monkeypatch, has_agents, closed_address):
     cause = Finding(Severity.ERROR, "image", "raftq-1: cannot be pulled")
 
-    async def diagnose_release():
+    async def diagnose_release(remote):
         return Diagnosis((cause,), has_agents)
 
     monkeypatch.setattr(command, "diagnose_release", diagnose_release)
@@ -57,7 +57,7 @@ async def test_pod_checks_the_endpoints_of_the_services_if_it_may(monkeypatch, p
     monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: None)
     monkeypatch.setattr(endpoints, "KubeClient", lambda config: ListedRoutes(**lists))
     found = await command._check_routing(
-        view, command._read_routes(planned._replace(kubernetes=True)), (), KubeContext()
+        view, command._read_routes(planned._replace(kubernetes=True), None), (), KubeContext()
     )
     assert [(each.check, each.state) for each in found] == [("routing", Severity.ERROR), ("endpoints", state)]
 
