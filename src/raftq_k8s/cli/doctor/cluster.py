@@ -6,11 +6,11 @@ import re
 import time
 from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView, StatusReport
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.cli.common.client_options import chosen_cluster, error_message, token_advice
+from raftq_k8s.cli.common.client_options import error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
@@ -27,6 +27,9 @@ from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.remote.cluster import RemoteCluster
 
 HTTP_TIMEOUT_S = 3.0
 _MAX_CLOCK_DIFFERENCE_S = 2.0
@@ -54,7 +57,7 @@ class MemberTiming(NamedTuple):
         return None if self.stalled_s_ago is None else self.stalled_s_ago < _RECENT_STALL_S
 
 
-async def fetch_view(client: Client) -> ClusterView | Finding:
+async def fetch_view(client: Client, remote: "RemoteCluster | None" = None) -> ClusterView | Finding:
     """Fetch the state of the cluster from an agent.
 
     Returns an error finding instead if the request fails or the response has no cluster ID.
@@ -62,7 +65,7 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     try:
         cluster = await fetch_cluster(client)
     except ClientError as error:
-        return Finding.error("cluster", error_message(error), _advise_on_failure(error))
+        return Finding.error("cluster", error_message(error, remote), _advise_on_failure(error, remote))
     if cluster.cluster is not None:
         return cluster
     if cluster.waiting_for is None:  # for example, the view was built from the pods alone
@@ -77,17 +80,17 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     return Finding.error("cluster", found, advice)
 
 
-def _advise_on_failure(error: ClientError) -> str:
+def _advise_on_failure(error: ClientError, remote: "RemoteCluster | None") -> str:
     """Return the remedy for a failed request for the state of the cluster."""
     if isinstance(error, TokenUnreadable):
         return "correct the token file, or select another one with --token-file FILE"
     if isinstance(error, Unauthorized) and error.problem.kind != "forbidden":  # no token would help with `forbidden`
-        return token_advice()
+        return token_advice(remote)
     if isinstance(error, RequestRejected) and error.problem.kind:  # raftq itself has explained the refusal
         return "fix the problem that is described above"
     if isinstance(error, Unreachable) and error.tls_failed:
         return "fix the TLS problem that is described above"
-    if chosen_cluster() is not None:
+    if remote is not None:
         return f"check that the Kubernetes API server can reach the agents' pods, and {_READ_LOGS}"
     return (
         "check the agent's address (--server URL), check that the agent is running, and read its log; on "

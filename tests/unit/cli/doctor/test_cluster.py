@@ -1,6 +1,7 @@
 """Each problem of the cluster is reported with advice."""
 
 import re
+from types import SimpleNamespace
 
 import pytest
 
@@ -172,7 +173,7 @@ async def test_missing_cluster_id_without_a_reason_does_not_print_none(monkeypat
     ("error", "remote", "options"),
     [
         (Unreachable("refused"), None, ["--server", "--namespace"]),
-        (Unreachable("refused"), object(), []),
+        (Unreachable("refused"), SimpleNamespace(with_agent_urls=str), []),
         (TokenUnreadable("empty"), None, ["--token-file"]),
         (Unauthorized("wrong", ProblemDetails("urn:raftq:problem:invalid-token")), None, ["--token-file"]),
         (Unauthorized("host", ProblemDetails("urn:raftq:problem:forbidden")), None, []),
@@ -186,8 +187,7 @@ async def test_failed_request_names_only_the_options_that_can_help(monkeypatch, 
         raise error
 
     monkeypatch.setattr(checks, "fetch_cluster", fetch)
-    monkeypatch.setattr(checks, "chosen_cluster", lambda: remote)
-    assert re.findall("--[a-z-]+", (await checks.fetch_view(None)).advice) == options
+    assert re.findall("--[a-z-]+", (await checks.fetch_view(None, remote)).advice) == options
 
 
 @pytest.mark.parametrize("known", [{"leaderless_s": 9.0}, {"version": None}], ids=["from an agent", "from the pods"])
