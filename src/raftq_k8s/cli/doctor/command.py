@@ -44,6 +44,7 @@ from raftq_k8s.cli.doctor.environment import (
 from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.issue import PodFinding
 from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
+from raftq_k8s.cli.doctor.release.rollout import excuse_voters
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.verdict import judge_services, judge_without_cluster
@@ -120,7 +121,7 @@ def doctor(
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted", Exit.INTERRUPTED)) from None
     print_result(json, {"findings": result.findings}, result.draw())
-    raise typer.Exit(Exit.FAILURE if any(finding.state is Severity.ERROR for finding in result.findings) else 0)
+    raise typer.Exit(Exit.FAILURE if _has_error(result.findings) else 0)
 
 
 async def examine(
@@ -132,6 +133,28 @@ async def examine(
 ) -> Examination:
     """Run all applicable checks. `flags` are agent settings from the command line."""
     release = await diagnose_release(remote)
+    result = await _examine_once(release, servers, token_file, flags, ca_file, remote)
+    if release is None or not _has_error(result.findings) or _has_error(release.findings):
+        return result
+    # The checks see different moments. In a rollout, a pod or the leader label can move between them.
+    later = await diagnose_release(remote)
+    if later is not None and (release.replaced_pods or later.replaced_pods):
+        return await _examine_once(later, servers, token_file, flags, ca_file, remote)
+    return result
+
+
+def _has_error(findings: Sequence[Finding]) -> bool:
+    return any(each.state is Severity.ERROR for each in findings)
+
+
+async def _examine_once(
+    release: "Diagnosis | None",
+    servers: list[str] | None,
+    token_file: Path | None,
+    flags: Sequence[str],
+    ca_file: Path | None,
+    remote: "RemoteCluster | None",
+) -> Examination:
     if release is not None and release.findings and not release.has_agents:
         return Examination(judge_without_cluster(release), release.findings)
     planned, finding = check_settings(flags)
@@ -155,8 +178,10 @@ async def examine(
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
     findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
-    if isinstance(view, Finding) and not any(each.state is Severity.ERROR for each in of_release):
+    if isinstance(view, Finding) and not _has_error(of_release):
         findings.append(view)
+    if isinstance(view, ClusterView) and release is not None:
+        findings = [excuse_voters(each, view, release.replaced_pods) for each in findings]
     if any(each.check == lost_agent.CHECK for each in of_release):  # its remedy also restores the Services
         findings = [each for each in findings if each != endpoints.NO_SERVICE]
     if isinstance(view, ClusterView):
@@ -247,7 +272,8 @@ async def _read_routes(planned: ResolvedConfig | None, remote: "RemoteCluster | 
 
 def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:
     """Return the URLs given with `--server`, or else the URL of the agent in this pod."""
-    scheme, host = "https" if config.http_tls_cert else "http", config.http_host or "127.0.0.1"
+    scheme = "https" if config.http_tls_cert else "http"
+    host = config.http_host or "127.0.0.1"
     return given or [f"{scheme}://{f'[{host}]' if ':' in host else host}:{config.http_port}"]
 
 

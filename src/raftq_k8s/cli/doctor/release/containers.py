@@ -12,7 +12,7 @@ import msgspec
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
-from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
+from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, WAITS, Issue, quote
 from raftq_k8s.cli.doctor.release.snapshot import AGENT
 from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Terminated
 from raftq_k8s.util import log_markers
@@ -39,39 +39,61 @@ _OBSTACLES = {
 }
 """Advice for a container that cannot start, keyed by the reason of the pod's Event."""
 
+_PROGRESS = {"Pulling", "Pulled", "Created", "Started"}
+"""Reasons of the Events that the kubelet records only after it has mounted the volumes and created the sandbox."""
 
-def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Issue:
+_NOT_FOUND = re.compile(r'\b(?:secret|configmap) "[^"]*" not found')
+
+
+def check_container(container: ContainerStatus, events: Sequence[Event], log: str, *, is_new: bool) -> Issue:
     """Return why a container is not ready. The caller has already ruled out problems with pulling its image.
 
     `events` are the pod's Events, newest first. `log` contains the container's last log lines, or is empty if they
-    could not be read.
+    could not be read. `is_new` is true while the pod has not had enough time to start.
     """
-    name, state = container.name, container.state
+    name = container.name
+    state = container.state
     before = container.last_state.terminated
     if state.terminated is not None:
         return _describe_crash(name, state.terminated, read_message(log))
     if before is not None and (state.waiting is not None or before.reason == "OOMKilled"):
         return _describe_crash(name, before, read_message(log))
     if state.running is not None:
-        return _describe_running(name, events, read_message(log))
-    return _describe_waiting(name, state.waiting or ContainerWaiting(), events)
+        said = read_message(log)
+        if is_new and said is not None and not said.is_problem:  # the line only shows how far the startup has come
+            said = None
+        return _describe_running(name, events, said)
+    return _describe_waiting(name, state.waiting or ContainerWaiting(), events, is_new=is_new)
 
 
-def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Event]) -> Issue:
+def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Event], *, is_new: bool) -> Issue:
     """Diagnose a container that has never started."""
     if waiting.reason == "CreateContainerConfigError":
         return Issue("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
     if waiting.reason not in _STARTING:
         found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
         return Issue("container", found, "check the container's image and command, and the node's container runtime")
-    lasting = (event for event in events if "failed to sync" not in event.message)  # transient while a pod starts
-    if obstacle := next((event for event in lasting if event.reason in _OBSTACLES), None):
-        found = f"the {name} container cannot start: {_without_names(obstacle.message)}"
-        return Issue("container", found, _OBSTACLES[obstacle.reason])
-    doing = "is waiting for its image to be pulled" if events and events[0].reason == "Pulling" else "is being created"
-    return Issue(
-        WAITS, f"the {name} container {doing}", "wait a moment, and run raftq doctor again", severity=Severity.WARNING
-    )
+    return _describe_creation(events, is_new=is_new)
+
+
+def _describe_creation(events: Sequence[Event], *, is_new: bool) -> Issue:
+    """Diagnose a pod whose containers are being created. The result is the same for all of these containers."""
+    if obstacle := _find_obstacle(events):
+        message = _without_names(obstacle.message)
+        if is_new and not _NOT_FOUND.search(message):  # the kubelet retries, and usually succeeds
+            return Issue(WAITS, f"the pod has not started yet: {message}", WAIT_FOR_POD, severity=Severity.WARNING)
+        return Issue("container", f"the pod cannot start: {message}", _OBSTACLES[obstacle.reason])
+    is_pulling = bool(events) and events[0].reason == "Pulling"
+    found = "the pod is waiting for an image to be pulled" if is_pulling else "the pod's containers are being created"
+    return Issue(WAITS, found, WAIT_FOR_POD, severity=Severity.WARNING)
+
+
+def _find_obstacle(events: Sequence[Event]) -> Event | None:
+    """Return the newest Event that explains why the pod's containers are not created, or `None`."""
+    progress_at = max((event.last_seen_at for event in events if event.reason in _PROGRESS), default="")
+    current = (event for event in events if not progress_at or event.last_seen_at > progress_at)
+    lasting = (event for event in current if "failed to sync" not in event.message)  # transient while a pod starts
+    return next((event for event in lasting if event.reason in _OBSTACLES), None)
 
 
 def _without_names(message: str) -> str:
@@ -87,6 +109,8 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
                 "container", found, "raise the Helm value resources.limits.memory", ("resources.limits.memory=SIZE",)
             )
         return Issue("container", found, "raise resources.limits.memory for this container")
+    if said is not None and not said.is_problem:  # an ordinary log line does not explain an exit
+        said = None
     last = quote(said.text if said else crash.message)
     found = f"the {name} container exited with code {crash.exit_code}"
     if last:  # a line from the log is not always the cause

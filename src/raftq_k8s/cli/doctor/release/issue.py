@@ -16,6 +16,8 @@ WAITS = "ready"
 Such a problem is reported only if no more specific problem was found.
 """
 
+WAIT_FOR_POD = "wait a moment, and run raftq doctor again"
+
 CHART_HINT = (
     "Replace CHART with the location of the chart that you installed, such as deploy/helm/raftq. If raftq is a "
     "subchart, use your parent chart instead"
