@@ -18,11 +18,12 @@ from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
-from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAITS, Issue, PodFinding, with_commands
+from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAIT_FOR_POD, WAITS, Issue, PodFinding, with_commands
 from raftq_k8s.cli.doctor.release.lost_agent import describe_lost_agent
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_defeated_policies, find_missing_rules
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
 from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
+from raftq_k8s.cli.doctor.release.rollout import excuse_symptom, find_replaced_pods
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.kube.objects import Pod
 
@@ -39,6 +40,8 @@ class Diagnosis(NamedTuple):
     """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
     is_down: bool = False
     """Whether it is certain that raftq is installed, and that none of its pods is ready."""
+    replaced_pods: frozenset[str] = frozenset()
+    """The names of the pods that are being replaced, as in a rollout."""
 
 
 def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
@@ -73,7 +76,8 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     is_installed = bool(seen.releases or seen.lost_agents)
     has_ready_pod = any(pod.is_ready for each in seen.releases for pod in each.pods)
     is_down = is_installed and not has_ready_pod and "list pods" not in seen.denied
-    return Diagnosis(tuple(findings), seen.has_agents, of_pods, is_down)
+    replaced = frozenset(name for each in seen.releases for name in find_replaced_pods(each))
+    return Diagnosis(tuple(findings), seen.has_agents, of_pods, is_down, replaced)
 
 
 def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
@@ -175,8 +179,9 @@ def _check_proxy(release: ReleaseObjects, place: KubeContext) -> Iterator[Findin
 
 def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodFinding]:
     affected: dict[Issue, list[str]] = {}
-    for name, trouble in _find_troubles(release):
-        affected.setdefault(trouble, []).append(name)
+    replaced = find_replaced_pods(release)
+    for name, trouble in dict.fromkeys(_find_troubles(release)):  # a pod's containers can share a problem
+        affected.setdefault(excuse_symptom(trouble) if name in replaced else trouble, []).append(name)
     least = min(map(_rank, affected), default=())
     for trouble, names in affected.items():
         if _rank(trouble) == least:
@@ -210,12 +215,14 @@ def _rank(trouble: Issue) -> tuple[bool, ...]:
 
 def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
     """Yield each problem of a Helm release, together with the name of the affected object."""
+    replaced = find_replaced_pods(release)
     for claim in release.claims:
         if trouble := check_claim(claim, release.events.of(claim.metadata), release.storage_classes):
             yield claim.metadata.name, trouble
     for pod in release.pods:
         if not pod.is_ready:
-            yield from ((pod.metadata.name, trouble) for trouble in _check_pod(release, pod))
+            name = pod.metadata.name
+            yield from ((name, trouble) for trouble in _check_pod(release, pod, is_new=name in replaced))
     if release.statefulset is not None:
         for name, lost in (relabelled := release.lost_labels).items():
             found = f"the pod lacks the label {lost} of its StatefulSet's selector, so it cannot serve as the leader"
@@ -223,7 +230,10 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
             yield name, Issue("pods", found, f"run {command} to restore it", severity=Severity.WARNING)
         for name in (name for name in release.missing_pods if name not in relabelled):
             trouble = check_creation(release.events.of(release.statefulset.metadata))
-            if release.is_sidecar and trouble == check_creation(()):  # no Event shows a failure
+            has_no_cause = trouble == check_creation(())
+            if has_no_cause and name in replaced:
+                trouble = Issue(WAITS, "the pod is about to be recreated", WAIT_FOR_POD)
+            elif has_no_cause and release.is_sidecar:
                 advice = f"check the rollout: {ANY_CLUSTER.kubectl(f'rollout status statefulset {release.name}')}"
                 trouble = Issue(WAITS, "the pod does not exist, or has no agent yet", advice)
             yield name, trouble
@@ -236,7 +246,7 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
             yield name, Issue("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 
 
-def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
+def _check_pod(release: ReleaseObjects, pod: Pod, *, is_new: bool) -> Iterator[Issue]:
     if lost := check_node(pod):
         yield lost
     elif pod.metadata.deletion_timestamp is not None:
@@ -257,7 +267,7 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
             yield check_gates(pod)
         for container in pod.unready_containers:
             log = release.logs.get((pod.metadata.name, container.name), "")
-            issue = check_image(container, events) or check_container(container, events, log)
+            issue = check_image(container, events) or check_container(container, events, log, is_new=is_new)
             is_waiting = container.name == AGENT and container.state.running and issue.check in (WAITS, "DNS")
             if is_waiting and release.network and any(find_missing_rules(release.network)):
                 issue = issue._replace(check=WAITS, advice="first allow the connections that are listed above")

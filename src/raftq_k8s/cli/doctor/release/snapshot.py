@@ -1,5 +1,6 @@
 """What `raftq doctor` has read about the Helm releases in a namespace, in order to diagnose their pods."""
 
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -51,6 +52,8 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """`None` if the user may not list NetworkPolicies."""
     budgets: Sequence[Mapping[str, Any]] | None = None
     """The PodDisruptionBudgets of the namespace. `None` if they were not needed, or could not be read."""
+    read_at: float = msgspec.field(default_factory=time.time)
+    """When the objects were read, in seconds since the epoch."""
 
     @property
     def is_sidecar(self) -> bool:
