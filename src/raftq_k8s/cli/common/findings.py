@@ -1,15 +1,14 @@
 """Findings of `raftq doctor`: what was checked, what was found, and how to solve it."""
 
-import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum
 
 import msgspec
-from rich.console import Console, ConsoleOptions, Group, RenderResult
-from rich.measure import Measurement
-from rich.padding import Padding
-from rich.table import Table
+from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
+from rich.segment import Segment
 from rich.text import Text
+
+from raftq_k8s.cli.common.wrapping import wrap
 
 
 class Severity(Enum):
@@ -52,51 +51,54 @@ _SYMBOLS = {
 }
 """The symbol and the style of each severity, in the order in which the findings are shown."""
 
-
-_SHELL_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
-
-
-def _break_commands(text: str, width: int) -> str:
-    """Break the indented lines of `text` with backslashes, so that a command can be copied from a narrow terminal."""
-    lines = []
-    for line in text.split("\n"):
-        if line.startswith("  ") and len(line) > width:
-            first, *words = _SHELL_WORD.findall(line)
-            line = f"  {first}"
-            for word in words:
-                if len(f"{line} {word} \\") > width:
-                    lines.append(f"{line} \\")
-                    line = "   "
-                line += f" {word}"
-        lines.append(line)
-    return "\n".join(lines)
+_MIN_TEXT_WIDTH = 20
+_RIGHT_MARGIN = 3
 
 
-class _Explanation:
-    """The table cell with what a check has found, and its advice."""
+class _Report:
+    """The output of `raftq doctor`. It is not a rich table, because a table would break or crop long commands."""
 
-    def __init__(self, finding: Finding) -> None:
-        self._finding = finding
-
-    def __rich_measure__(self, console: Console, options: ConsoleOptions) -> Measurement:
-        return Measurement.get(console, options, Text(f"{self._finding.found}\n→ {self._finding.advice}"))
+    def __init__(self, headline: Text, findings: Sequence[Finding]) -> None:
+        self._headline = headline
+        self._findings = sorted(findings, key=lambda each: list(_SYMBOLS).index(each.state))
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        yield Text(_break_commands(self._finding.found, options.max_width))
-        if advice := self._finding.advice:
-            style = "bold" if self._finding.state is Severity.ERROR else ""
-            yield Text(_break_commands(f"→ {advice}", options.max_width), style)
+        for line in self._lines(options.max_width):
+            yield from line.render(console)
+            yield Segment.line()
+
+    def _lines(self, width: int) -> Iterator[Text]:
+        yield Text()
+        for line in wrap(self._headline.plain, width - 2):
+            yield Text.assemble(" ", (line, self._headline.style))
+        yield Text()
+        check_width = max((len(each.check) for each in self._findings), default=0)
+        for finding in self._findings:
+            yield from _draw_finding(finding, check_width, width)
+        yield Text()
+        yield _draw_summary(self._findings)
+        yield Text()
 
 
-def draw(headline: Text, findings: Sequence[Finding]) -> Padding:
-    """Draw `headline`, and then the worst findings first. Findings of equal severity keep their order."""
-    table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
-    for width in (1, None, None):
-        table.add_column(width=width, no_wrap=width == 1, overflow="fold")
-    for finding in sorted(findings, key=lambda each: list(_SYMBOLS).index(each.state)):
-        symbol, style = _SYMBOLS[finding.state]
-        table.add_row(Text(symbol, style=style), Text(finding.check, style=style), _Explanation(finding))
+def _draw_finding(finding: Finding, check_width: int, width: int) -> Iterator[Text]:
+    """Yield the lines of a finding, whose text is in a column beside the symbol and the name of the check."""
+    symbol, style = _SYMBOLS[finding.state]
+    margin = Text.assemble(" ", (f"{symbol}  {finding.check:{check_width}}", style), "  ")
+    text_width = max(width - len(margin) - _RIGHT_MARGIN, _MIN_TEXT_WIDTH)
+    lines = [(line, "") for line in wrap(finding.found, text_width)]
+    if finding.advice:
+        emphasis = "bold" if finding.state is Severity.ERROR else ""
+        lines += [(line, emphasis) for line in wrap(f"→ {finding.advice}", text_width)]
+    for number, line in enumerate(lines):
+        yield Text.assemble(margin if number == 0 else " " * len(margin), line)
+
+
+def _draw_summary(findings: Sequence[Finding]) -> Text:
     errors, warnings = (sum(each.state is state for each in findings) for state in (Severity.ERROR, Severity.WARNING))
     counts = f"errors: {errors}, warnings: {warnings}" if errors or warnings else "no problems found"
-    summary = Text(counts, style="bold red" if errors else "bold green")
-    return Padding(Group(headline, Text(), table, Text(), summary), (1, 1), expand=False)
+    return Text.assemble(" ", (counts, "bold red" if errors else "bold green"))
+
+
+def draw(headline: Text, findings: Sequence[Finding]) -> RenderableType:
+    """Draw `headline`, and then the worst findings first. Findings of equal severity keep their order."""
+    return _Report(headline, findings)

@@ -138,9 +138,12 @@ Markup and emoji codes are disabled, because IPv6 addresses can look like both.
 
 
 def show(picture: RenderableType) -> None:
-    """Print a rich renderable. A terminal gets colours, and a pipe or file gets plain text up to 240 columns wide."""
+    """Print a rich renderable. A terminal gets colours, and a pipe or file gets plain text up to 240 columns wide.
+
+    A line that the renderable leaves too long, such as a command to copy, is not cropped.
+    """
     if sys.stdout.isatty():
-        plain_console().print(picture)
+        plain_console().print(picture, crop=False)
     else:
         print(as_text(picture), flush=True)
 
@@ -149,7 +152,7 @@ def as_text(picture: RenderableType) -> str:
     """Convert a rich renderable to plain text without colours, up to 240 columns wide."""
     console = plain_console(width=_PIPE_WIDTH, color_system=None)
     with console.capture() as captured:
-        console.print(picture)
+        console.print(picture, crop=False)
     return "\n".join(line.rstrip() for line in captured.get().splitlines())
 
 

@@ -1,19 +1,97 @@
-"""How the findings of `raftq doctor` are drawn."""
+"""How the findings of `raftq doctor` are drawn. Every command in them can be copied as one line."""
 
-import shlex
+import ast
+import sys
+from functools import cache
 
+import pytest
 from rich.text import Text
 
 from raftq_k8s.cli.common.findings import Finding, draw
-from raftq_k8s.cli.common.output import plain_console
+from raftq_k8s.cli.common.output import as_text, show
+from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.doctor.release.issue import quote, with_commands
+from tests.support.paths import REPOSITORY
+
+DOCTOR = REPOSITORY / "src" / "raftq_k8s" / "cli" / "doctor"
+BUILDERS = {"kubectl": "kubectl", "kubectl_in": "kubectl", **{each: each for each in ("helm", "raftq", "in_agent")}}
+FAR_AWAY = KubeContext("n" * 63, "arn:aws:eks:eu-west-1:1234:cluster/" + "c" * 100, "mail", "/home/me/a (b), c. d")
+PATCH = """kubectl --namespace shop patch service headless --patch '{"spec": {"selector": null, "a": 1}}' --dry-run"""
 
 
-def test_command_can_be_copied_from_a_narrow_terminal():
-    command = """kubectl --namespace shop patch service headless --patch '{"spec": {"selector": null}}' --dry-run"""
-    console = plain_console(width=60, color_system=None)
-    with console.capture() as captured:
-        console.print(draw(Text(), [Finding.error("discovery", "wrong selector", f"run:\n  {command}")]))
-    shown = "\n".join(line.rstrip() for line in captured.get().splitlines())
-    copied = shown[shown.index("kubectl") :].partition("\n\n")[0].replace("\\\n", "")
-    assert "\n" not in copied
-    assert shlex.split(copied) == shlex.split(command)
+def as_string(node):
+    """Return the text of a string in a syntax tree, with a placeholder for everything that is computed."""
+    match node:
+        case ast.Constant(value=str(text)):
+            return text
+        case ast.JoinedStr(values=parts):
+            return "".join(map(as_string, parts))
+        case _:
+            return "upgrade"  # a word that may follow both helm and kubectl
+
+
+@cache
+def advised_commands():
+    """Return every command that the source of `raftq doctor` builds, with no options and with very long ones.
+
+    `test_suggestions.py` checks that no command is built in another way.
+    """
+    calls = [
+        (getattr(node.func, "attr", getattr(node.func, "id", "")), node.args)
+        for source in DOCTOR.rglob("*.py")
+        for node in ast.walk(ast.parse(source.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Call)
+    ]
+    commands = {PATCH}
+    for place in (NO_KUBECONFIG, FAR_AWAY):
+        commands.add(place.upgrade("raftq", ["rbac.create=true", "image.tag=0.6.0"]))
+        commands |= {getattr(place, BUILDERS[name])(as_string(args[-1])) for name, args in calls if name in BUILDERS}
+    assert len(commands) > 60
+    return sorted(commands)
+
+
+@pytest.fixture
+def on_terminal(monkeypatch, capsys):
+    """Return a function that gives the lines that `raftq doctor` prints on a terminal of some width."""
+
+    def printed(findings, width):
+        monkeypatch.setenv("COLUMNS", str(width))
+        monkeypatch.setenv("TERM", "xterm")
+        monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+        show(draw(Text("Traffic is unknown"), findings))
+        return Text.from_ansi(capsys.readouterr().out).plain.splitlines()
+
+    return printed
+
+
+def findings_with(command):
+    return [
+        Finding.error("pods", f"the agent says that you should run {command}", f"check the node ({command}); wait"),
+        Finding.warning("certificates", "wrong", with_commands("run:", [command])),
+    ]
+
+
+@pytest.mark.parametrize("width", [1, 40, 80, 120, 300])
+def test_no_advised_command_is_wrapped_or_cut(on_terminal, width):
+    for command in advised_commands():
+        lines = on_terminal(findings_with(command), width)
+        assert sum(command in line for line in lines) == 3, "\n".join(lines)
+
+
+def test_no_advised_command_is_wrapped_or_cut_in_a_pipe():
+    for command in advised_commands():
+        assert as_text(draw(Text(), findings_with(command))).count(command) == 3, command
+
+
+def test_text_around_a_command_is_wrapped(on_terminal):
+    words = "raftq is a word in this sentence " * 5
+    lines = on_terminal([Finding.error("pods", words, f"{words} ({PATCH}); {words}")], 60)
+    assert [line.strip() for line in lines if len(line) > 60] == [f"({PATCH});"]
+    assert " ".join(lines).split().count("sentence") == 15
+
+
+def test_command_in_a_long_log_line_is_not_cut():
+    for length in range(280, 400, 7):
+        quoted = quote(f"{'x' * length} run: {PATCH}. {'y' * 200}")
+        assert quoted.endswith("…")
+        assert PATCH in quoted or "kubectl" not in quoted

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.wrapping import shorten
 
 WAITS = "ready"
 """Name of the `raftq doctor` check for symptoms: a pod is not ready, but the root cause may be elsewhere.
@@ -68,6 +69,5 @@ def with_commands(advice: str, commands: Iterable[str]) -> str:
 
 
 def quote(message: str) -> str:
-    """Return a Kubernetes message as a single line, truncated to `_MAX_QUOTE` characters."""
-    line = re.sub(r"\s+", " ", message).strip()
-    return line if len(line) <= _MAX_QUOTE else f"{line[:_MAX_QUOTE]}…"
+    """Return a Kubernetes message as a single line, truncated to about `_MAX_QUOTE` characters."""
+    return shorten(re.sub(r"\s+", " ", message).strip(), _MAX_QUOTE)
