@@ -81,7 +81,8 @@ class FailoverLog:
 
     def failovers(self) -> tuple[Failover, ...]:
         """Return the most recent failovers that this member saw, oldest first."""
-        seen, record = self._node.failovers(), self._node.bootstrap_record
+        seen = self._node.failovers()
+        record = self._node.bootstrap_record
         if self._earlier is None or record is None or self._earlier.cluster != record.cluster:
             return seen
         return merge_failovers({self._node.status().member: (*self._earlier.failovers, *seen)})

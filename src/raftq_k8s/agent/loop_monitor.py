@@ -78,4 +78,5 @@ class LoopMonitor:
         log.warning(
             "%s for %.0f ms (%.0f ms CPU time): %s%s", log_markers.LOOP_STALLED, lag_s * 1000, cpu_s * 1000, cause, more
         )
-        self._next_log, self._not_logged = now + _LOG_INTERVAL_S, 0
+        self._next_log = now + _LOG_INTERVAL_S
+        self._not_logged = 0

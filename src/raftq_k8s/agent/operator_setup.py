@@ -15,7 +15,8 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 
 def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> OperatorSettings:
     """Return the settings of the controllers. `has_application` says whether the agent starts an application."""
-    config, follow = resolved.config, resolved.config.follow_pod_readiness
+    config = resolved.config
+    follow = resolved.config.follow_pod_readiness
     hold_s = math.inf if config.label_hold_s == "unlimited" else config.label_hold_s
     follows_readiness = follow == "on" or (follow == "auto" and not has_application)
     return OperatorSettings(

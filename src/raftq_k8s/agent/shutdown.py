@@ -47,7 +47,8 @@ requests.
 If the agent does not use the Kubernetes API, all three default to 0.
 """
 
-_POLL_S, _TRANSFER_POLL_S = 0.1, 0.02
+_POLL_S = 0.1
+_TRANSFER_POLL_S = 0.02
 
 
 class ShutdownTimeouts(msgspec.Struct, frozen=True):
@@ -182,7 +183,8 @@ def is_needed_for_quorum(status: NodeStatus) -> bool:
     That is the case if stopping would lose the quorum, and at least one voter is disconnected and could return. Waiting
     does not help if the quorum is already lost or all voters are connected.
     """
-    others, voters = len(_connected_others(status)), len(status.voters)
+    others = len(_connected_others(status))
+    voters = len(status.voters)
     return status.member in status.voters and others + 1 == majority(voters) and others < voters - 1
 
 

@@ -196,7 +196,8 @@ def _global_options(
         "impersonate": impersonate,
         "impersonate_groups": tuple(impersonate_groups or ()),
     }
-    path, context.obj = context.obj, {name: value for name, value in choices.items() if value not in (None, ())}
+    path = context.obj
+    context.obj = {name: value for name, value in choices.items() if value not in (None, ())}
     is_chosen = bool(context.obj) or release is not None
     needs_agents = path not in (*_IGNORE_CLUSTER, *_FIND_AGENTS_THEMSELVES)
     if context.invoked_subcommand in _WITHOUT_CLUSTER:

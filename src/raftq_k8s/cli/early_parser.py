@@ -60,7 +60,9 @@ def _split_options(
     """Return the kubeconfig options with their values, the other words, and the first argument of the command."""
     moved: list[str] = []
     kept: list[str] = []
-    command, words, first_argument = application, iter(arguments), ""
+    command = application
+    words = iter(arguments)
+    first_argument = ""
     for word in words:
         if word == "--":
             return moved, [*kept, word, *words], first_argument

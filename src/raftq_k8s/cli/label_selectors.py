@@ -18,7 +18,8 @@ def selects(selector: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
 
 def holds(requirement: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
     """Return whether these labels satisfy one condition of a label selector or of a node selector."""
-    value, values = labels.get(requirement["key"]), requirement.get("values") or ()
+    value = labels.get(requirement["key"])
+    values = requirement.get("values") or ()
     match requirement["operator"]:
         case "In":
             return value in values

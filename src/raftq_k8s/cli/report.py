@@ -257,6 +257,7 @@ def pack(name: str, files: Mapping[str, str], secrets: Collection[str]) -> bytes
         for path, text in files.items():
             content = f"{without_secrets(text, secrets).rstrip()}\n".encode()
             entry = tarfile.TarInfo(f"{name}/{path}")
-            entry.size, entry.mtime = len(content), int(time.time())
+            entry.size = len(content)
+            entry.mtime = int(time.time())
             archive.addfile(entry, io.BytesIO(content))
     return packed.getvalue()

@@ -84,7 +84,8 @@ async def _download(client: Client, file: BinaryIO) -> tuple[int, int, bool]:
 
     Return its size in bytes, its revision, and whether it has all those writes.
     """
-    latest, size = await _latest_revision(client), 0
+    latest = await _latest_revision(client)
+    size = 0
     async with client.snapshot() as received:
         async for chunk in received.chunks:
             size += file.write(chunk)
@@ -164,7 +165,8 @@ def _read_volume(directory: Path) -> _Contents:
 
 
 def _summarize(contents: _Contents) -> dict[str, object]:
-    heading, document = contents.heading, contents.state.document
+    heading = contents.heading
+    document = contents.state.document
     segments = document.snapshot().segments
     return {
         "cluster": heading.cluster,

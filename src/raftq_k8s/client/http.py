@@ -342,7 +342,8 @@ def normalize_endpoint(server: str, default_scheme: str = "http") -> str:
     scheme, separator, rest = trim(server).partition("://")
     if not separator:
         has_port = ":" in scheme.rpartition("]")[2]  # the colons of an IPv6 address are in square brackets
-        scheme, rest = default_scheme, scheme if has_port or not scheme else f"{scheme}:{_DEFAULT_PORT}"
+        rest = scheme if has_port or not scheme else f"{scheme}:{_DEFAULT_PORT}"
+        scheme = default_scheme
     scheme = scheme.lower()
     address = f"{scheme}://{rest.rstrip('/')}"
     if scheme not in ("http", "https") or any(letter <= " " for letter in rest) or not _has_host(address):

@@ -230,7 +230,8 @@ class InProcessCandidate(Generic[_T]):
             self._outcome = error
         else:
             self._outcome = result if self._outcome is None else self._outcome
-        self._run, self._work_state = None, WorkState(self._state)
+        self._run = None
+        self._work_state = WorkState(self._state)
         self._schedule.ended(failed=isinstance(self._outcome, Exception))
 
     def _watch_blocked_loop(self) -> None:
@@ -272,7 +273,9 @@ class InProcessCandidate(Generic[_T]):
     def _receive(self) -> None:
         if self._open is None or not self._open.result.done():
             return
-        (request, asked_at, future), self._open, now = self._open, None, boottime()
+        request, asked_at, future = self._open
+        self._open = None
+        now = boottime()
         # The work may have ended since the request was sent. A response about its lease must not start it again.
         if (result := future.result()) is None or request is None or request != self._state.next_request(asked_at):
             return

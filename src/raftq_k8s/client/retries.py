@@ -327,11 +327,14 @@ async def resuming_events(
     """
     now = asyncio.get_running_loop().time
     endpoints = transport.endpoints
-    last_id, timeout_s = "", min(transport.timeout_s, reconnect_timeout_s)
+    last_id = ""
+    timeout_s = min(transport.timeout_s, reconnect_timeout_s)
     failed: dict[str, AttemptOutcome] = {}
     has_begun = False
     while True:
-        budget, failures, connected = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now()), 0, False
+        budget = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now())
+        failures = 0
+        connected = False
         timeout_s = reconnect_timeout_s
         while not connected:
             server = endpoints.next(only_leader=False)

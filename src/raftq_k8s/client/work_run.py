@@ -42,7 +42,8 @@ class WorkRun(Generic[_T]):
                 raise TypeError(f"the work {work!r} returned no coroutine: define it with `async def`")
             result = await running
         finally:
-            self._is_revoked, self.ended_at = True, boottime()
+            self._is_revoked = True
+            self.ended_at = boottime()
         return None if self._was_told_to_stop else (result,)
 
     def _check_lease(self) -> bool:

@@ -35,7 +35,8 @@ class WorkState:
 
     def next_action(self, now: float) -> WorkAction | None:
         """Return the action that is due, if any. Call `record` after carrying it out."""
-        candidate, done_at = self._candidate, self._done_at
+        candidate = self._candidate
+        done_at = self._done_at
         if WorkAction.START not in done_at:
             if candidate.may_start(now):
                 return WorkAction.START

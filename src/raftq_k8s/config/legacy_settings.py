@@ -33,7 +33,8 @@ def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[st
     Raise `ConfigError` if a setting is given under both names with different values. The deprecated setting `birth` is
     left unchanged, because `replace_birth` handles it.
     """
-    values, warnings = dict(given), []
+    values = dict(given)
+    warnings = []
     for earlier, key in RENAMED.items():
         if earlier not in values:
             continue

@@ -135,7 +135,8 @@ def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> Age
         _from_environment(environment),
         _converted({_readable_settings()[key].flag: (key, value) for key, value in options.items()}),
     ]
-    values, warnings = _from_pod(environment), []
+    values = _from_pod(environment)
+    warnings = []
     for source in sources:
         current, about_source = use_current_names(source)
         values |= current

@@ -218,7 +218,8 @@ class AuthSecret(Reconciler):
 
     async def _read_or_refill(self) -> Values:
         """Return the mounted values. If some are missing and an attempt is due, return the result of `_fill`."""
-        values, timings = self._mounted(), self._timings
+        values = self._mounted()
+        timings = self._timings
         if self._is_complete(values):
             self._attempts.succeeded()
             self._next_attempt_at = loop_time()

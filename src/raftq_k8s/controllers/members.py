@@ -59,7 +59,8 @@ def is_scaled_away(member: MemberId, statefulset: StatefulSet | None) -> bool:
     if statefulset is None or statefulset.metadata.deletion_timestamp is not None or not statefulset.spec.replicas:
         return False
     ordinal = pod_ordinal(member, statefulset.metadata.name)
-    start, replicas = statefulset.spec.ordinals.start, statefulset.spec.replicas
+    start = statefulset.spec.ordinals.start
+    replicas = statefulset.spec.replicas
     return ordinal is not None and ordinal not in range(start, start + replicas)
 
 

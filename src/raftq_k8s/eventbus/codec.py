@@ -81,7 +81,8 @@ def encode(
     event, fields = _event_of(sender.member, message)
     data: tuple[Entry, ...] = ()
     if isinstance(message, AppendEntries):
-        data, message = message.entries, msgspec.structs.replace(message, entries=())
+        data = message.entries
+        message = msgspec.structs.replace(message, entries=())
     payload = _Payload(destination, timeout_ms, sender, getattr(message, "term", term), message, data)
     encoded = fields | msgspec.to_builtins(payload)
     return event, legacy_codec.encode_earlier(encoded) if earlier else encoded
@@ -100,7 +101,9 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
         valid = _has_valid_integers(msgspec.to_builtins(decoded))
     except (ValueError, OverflowError, RecursionError) as error:
         raise BadMessage(f"invalid {event} message: {error}") from None
-    sender, destination, message = decoded.sender, decoded.destination.id, decoded.message
+    sender = decoded.sender
+    destination = decoded.destination.id
+    message = decoded.message
     expected_event, fields = _event_of(sender.member, message)
     fields["term"] = getattr(message, "term", decoded.term)
     given = cast("Mapping[str, object]", payload)

@@ -85,7 +85,8 @@ class KubeApi(ABC):
         dry_run: bool = False,
     ) -> _Model:
         """Create an object, or the `subresource` of the object `name`. Raises `KubeConflict` if the object exists."""
-        path, body = resource.path(self.namespace, name, subresource), msgspec.json.encode(manifest)
+        path = resource.path(self.namespace, name, subresource)
+        body = msgspec.json.encode(manifest)
         request = KubeRequest("POST", path, _DRY_RUN if dry_run else None, body, _accept(resource))
         return await self.call(request, resource.decode)
 
@@ -147,7 +148,8 @@ class KubeApi(ABC):
         content_type: str,
         query: Mapping[str, str],
     ) -> _Model:
-        path, body = resource.path(self.namespace, name), msgspec.json.encode(content)
+        path = resource.path(self.namespace, name)
+        body = msgspec.json.encode(content)
         return await self.call(KubeRequest(method, path, query, body, _accept(resource), content_type), resource.decode)
 
 

@@ -75,7 +75,8 @@ class Driver:
         `connected` is a function that returns whether a message can currently be sent to the given peer.
         """
         restored = config.restored
-        member, record = restored.member, restored.bootstrap_record
+        member = restored.member
+        record = restored.bootstrap_record
         cluster = record.cluster if record is not None else None
         self.identity = Identity(cluster, member, restored.incarnation, restored.generation, config.boot)
         self.bootstrap_record = record
@@ -198,7 +199,8 @@ class Driver:
                 self.failovers.message_received(message, consensus.state.leadership, now)
 
     def _has_space_for(self, chunk: SnapshotChunk, consensus: Consensus) -> bool:
-        incoming, metadata = consensus.state.incoming_snapshot, chunk.metadata
+        incoming = consensus.state.incoming_snapshot
+        metadata = chunk.metadata
         received_bytes = incoming.size if incoming is not None else 0  # freed if the chunk is of another snapshot
         return metadata.index <= consensus.state.commit or self._snapshots.accepts(metadata, received_bytes)
 
@@ -341,7 +343,8 @@ class Driver:
     @property
     def wake_at(self) -> Instant:
         """Time of the node's next timeout or retry. Call `tick` and `next_actions` no later than this."""
-        leader, established = self.leadership.leader, self.leadership.established
+        leader = self.leadership.leader
+        established = self.leadership.established
         wake_at = min(
             self._reads.wake_at(leader is not None),
             self._transfers.wake_at,
@@ -542,7 +545,8 @@ class Driver:
         self._session_clock.propose_if_due(consensus, now)
 
     def _update_leadership(self, consensus: Consensus, actions: Actions, now: Instant) -> None:
-        before, leadership = self.leadership, consensus.state.leadership
+        before = self.leadership
+        leadership = consensus.state.leadership
         if leadership.established and self._applied_term < leadership.term:
             # The state may lack earlier committed entries until the first entry of this term is applied.
             leadership = msgspec.structs.replace(leadership, established=False)
@@ -598,7 +602,8 @@ class Driver:
         return () if consensus is None else member_statuses(consensus, self._peers, self._connected, now)
 
     def status(self, now: Instant) -> NodeStatus:
-        leadership, leaderless_since = self.leadership, self.failovers.leaderless_since
+        leadership = self.leadership
+        leaderless_since = self.failovers.leaderless_since
         status = NodeStatus(
             member=self.identity.member,
             cluster=self.identity.cluster,
@@ -624,7 +629,8 @@ class Driver:
         )
         if (consensus := self.consensus) is None:
             return status
-        state, is_leader = consensus.state, leadership.role == "leader"
+        state = consensus.state
+        is_leader = leadership.role == "leader"
         voters = state.configuration.voters
         return msgspec.structs.replace(
             status,

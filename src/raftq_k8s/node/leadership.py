@@ -161,7 +161,8 @@ class FailoverHistory:
         """
         leader_term, commit = self._leader_commit
         if self.leadership.established:
-            leader_term, commit = self.leadership.term, index
+            leader_term = self.leadership.term
+            commit = index
         if term == leader_term != NO_TERM and index >= commit:
             self.caught_up = True
 

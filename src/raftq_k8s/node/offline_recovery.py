@@ -70,7 +70,8 @@ def _read_header(line: bytes) -> BackupHeader:
     found = _FIRST_LINE.fullmatch(line)
     if found is None:
         raise SnapshotDamaged("the file is not a raftq backup, or its first line is damaged; use another backup")
-    version, fields = int(found[1]), found[2]
+    version = int(found[1])
+    fields = found[2]
     try:
         if version > _FORMAT:
             writer = msgspec.json.decode(fields, type=dict[str, Any]).get("release", "a later release")

@@ -122,8 +122,10 @@ def member_statuses(
     consensus: Consensus, peers: KnownPeers, connected: Callable[[MemberId], bool], now: Instant
 ) -> tuple[MemberStatus, ...]:
     """Return the status of each member, sorted by name. Uncommitted membership changes are included."""
-    state, followers = consensus.state, consensus.followers
-    membership, last_index = state.configuration.membership, state.log.last_index
+    state = consensus.state
+    followers = consensus.followers
+    membership = state.configuration.membership
+    last_index = state.log.last_index
 
     def status_of(member: Member) -> MemberStatus:
         follower = followers.get(member.name)

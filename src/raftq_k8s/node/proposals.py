@@ -472,7 +472,8 @@ class SessionClock:
         """
         if term != self._term:
             self._term = term
-            self._reported_until, self._next_at = now, now + self._interval
+            self._reported_until = now
+            self._next_at = now + self._interval
             self._pending = None
 
     def propose_if_due(self, consensus: Consensus, now: Instant) -> None:

@@ -131,7 +131,8 @@ class RunningNode:
         """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
-        token, future = Token(next(self._tokens)), self._loop.create_future()
+        token = Token(next(self._tokens))
+        future = self._loop.create_future()
         self._calls[token] = _Call(future, outcome_if_stopped)
         return token, self.clock() + timeout_s * 1000.0, future
 

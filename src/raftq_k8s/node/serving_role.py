@@ -80,7 +80,8 @@ def serving_role(node: Raftq, application: PromotedApplication | None) -> Leadin
     `Leading` requires that the member is the leader, is in contact with a quorum, and has committed an entry in its
     term. If there is an `application`, it must also have been promoted in this term.
     """
-    leadership, status = node.leadership(), node.status()
+    leadership = node.leadership()
+    status = node.status()
     serves = application is None or application.promoted_in() == leadership.term
     if leads_for_sure(status) and serves and status.cluster is not None:
         leaders = {failover.term: failover.to for failover in node.failovers()}

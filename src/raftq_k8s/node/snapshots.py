@@ -226,7 +226,9 @@ class SnapshotManager:
         return self._has_reached(OVERDUE_FACTOR) or self._frees_scarce_space
 
     def _has_reached(self, times: int) -> bool:
-        entries, size, bounds = self._entries_since, self._bytes_since, self._bounds
+        entries = self._entries_since
+        size = self._bytes_since
+        bounds = self._bounds
         if entries < times * bounds.after_entries and size < times * bounds.after_bytes:
             return False
         return self._last is None or size >= times * self._last.size
@@ -271,7 +273,9 @@ class SnapshotManager:
         self._is_writing = False
         if self._writer is None or self._writer.metadata is None:
             return None
-        self._last, self._writer, self._has_earlier_tags = self._writer.metadata, None, False
+        self._last = self._writer.metadata
+        self._writer = None
+        self._has_earlier_tags = False
         self._entries_since -= self._covered[0]
         self._bytes_since -= self._covered[1]
         self._assess_space()
@@ -318,7 +322,9 @@ class SnapshotManager:
 
         Call this after every change to the state, the last snapshot or the disk space.
         """
-        size, after_bytes, space = self._state.snapshot_bytes, self._bounds.after_bytes, self.disk_space
+        size = self._state.snapshot_bytes
+        after_bytes = self._bounds.after_bytes
+        space = self.disk_space
         obsolete = self._bytes_since + self.size_bytes  # bytes that the next snapshot makes obsolete
         left = space.limit_bytes - obsolete - size  # bytes left while both snapshots and the log exist
         is_scarce = space.is_full or left < size // 2 + after_bytes // 4
@@ -360,6 +366,7 @@ class SnapshotManager:
         if restore.size < restore.metadata.size:
             return None
         self._state.install(restore.state)
-        self._restore, self._has_earlier_tags = None, restore.state.has_earlier_tags
+        self._restore = None
+        self._has_earlier_tags = restore.state.has_earlier_tags
         self._assess_space()
         return restore.metadata

@@ -181,7 +181,8 @@ class SlowDisk:
         `write_age` is the age in milliseconds of the oldest write that is not on stable storage yet.
         """
         if write_age >= self._HANGING_MS:
-            self.sync_time, self._slow_at = write_age, now
+            self.sync_time = write_age
+            self._slow_at = now
         elif now - self._slow_at >= self._QUIET_MS:
             self.sync_time = 0.0
         if self._is_reported == bool(self.sync_time):

@@ -272,7 +272,8 @@ class Forwarder:
     def _end_handshake(self, client: _WaitingClient) -> socket.SocketType | None:
         if client.handshake is None:
             return None
-        (leader, timeout), client.handshake = client.handshake, None
+        leader, timeout = client.handshake
+        client.handshake = None
         timeout.cancel()
         self._loop.remove_writer(leader.fileno())
         return leader

@@ -65,7 +65,9 @@ class LeaderChoice:
             self._confirmations.pop(agent, None)
             return
         if (leader, term) != (self.leader, self.term):
-            self.leader, self.term, self._confirmations = leader, term, {}
+            self.leader = leader
+            self.term = term
+            self._confirmations = {}
         self._confirmations[agent] = now
         self._keep_term(now)
 

@@ -152,14 +152,17 @@ class LeaderWatch:
 
     async def _resolve(self, member: str) -> None:
         """Keep a member's addresses up to date, for when no agent reports them. They survive an outage of DNS."""
-        loop, has_failed = asyncio.get_running_loop(), False
+        loop = asyncio.get_running_loop()
+        has_failed = False
         try:
             while True:
-                term, due = self._choice.term, self._now() + LOOKUP_INTERVAL_S
+                term = self._choice.term
+                due = self._now() + LOOKUP_INTERVAL_S
                 try:
                     host = self._choice.pod_ip(member) or _host_of(member)
                     found = await loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-                    self._resolved[member], has_failed = tuple(str(each[4][0]) for each in found), False
+                    self._resolved[member] = tuple(str(each[4][0]) for each in found)
+                    has_failed = False
                     self._changed.enqueue()
                 except (OSError, UnicodeError) as error:
                     if not has_failed:
@@ -178,7 +181,8 @@ class LeaderWatch:
         for attempt in itertools.count():
             try:
                 if urls := self._urls(agent):
-                    url, announced = urls[attempt % len(urls)], ControlLoop(log)
+                    url = urls[attempt % len(urls)]
+                    announced = ControlLoop(log)
                     if self._needs_confirmation:
                         await self._poll(agent, url, announced)  # learn the addresses before forwarding to any
                         await run_until_first_ends(
@@ -209,7 +213,8 @@ class LeaderWatch:
         return http.HttpRequest("GET", path, headers={} if agent in self._servers else {"Host": agent})
 
     async def _read_stream(self, agent: str, url: str, announced: ControlLoop) -> None:
-        decoder, request = http.EventStreamDecoder(), self._request(agent, "/v1/leader/events")
+        decoder = http.EventStreamDecoder()
+        request = self._request(agent, "/v1/leader/events")
         # The polls notice a silent agent on a clock that omits the proxy's own delays.
         idle_timeout_s = _POLL_BACKSTOP_S if self._needs_confirmation else STREAM_IDLE_TIMEOUT_S
         async with aclosing(self._transport.stream(url, request, idle_timeout_s)) as stream:

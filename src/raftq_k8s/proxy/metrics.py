@@ -39,7 +39,8 @@ def render_metrics(forwarders: Sequence[Forwarder]) -> str:
     }
     lines = []
     for (suffix, meaning), samples in families.items():
-        name, kind = f"raftq_proxy_{suffix}", "counter" if suffix.endswith("_total") else "gauge"
+        name = f"raftq_proxy_{suffix}"
+        kind = "counter" if suffix.endswith("_total") else "gauge"
         lines += [f"# HELP {name} {meaning}", f"# TYPE {name} {kind}"]
         lines += [f"{name}{labels} {value}" for labels, value in samples]
     return "\n".join(lines) + "\n"

@@ -195,7 +195,10 @@ class Relay:
         if events & FAILED and (error := end.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
             end.fail(error)
         if events & WRITABLE:
-            held, end.held, end.is_full, self.silent_s = end.held, b"", False, None
+            held = end.held
+            end.held = b""
+            end.is_full = False
+            self.silent_s = None
             if not held or end.send(held):
                 self._copy(other, end)
         if events & READABLE:

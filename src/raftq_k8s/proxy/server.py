@@ -66,7 +66,8 @@ async def serve(
     `doctor` is the command that the log suggests when there is no leader. If pods are reached through the Kubernetes
     API, `resolver` and `locate` return the local address for a pod's port.
     """
-    stop, unread = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    unread = asyncio.Event()
     loop = asyncio.get_running_loop()
     if sys.platform != "win32":
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -79,14 +80,16 @@ async def serve(
     nonblocking_output.install_stdout(end_unread)
     raise_open_file_limit()
     limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
-    slots, close_after_s = ConnectionSlots(limit), options.close_after_s or 0.0
+    slots = ConnectionSlots(limit)
+    close_after_s = options.close_after_s or 0.0
     memory = SharedMemory(Budget.within(container_limit_bytes() or DEFAULT_LIMIT_BYTES, limit), slots.relays, limit)
     report = print_event if options.json else log_event
     token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
     trust = ServerTrust(
         options.servers, ca_file=options.ca_file, ca_pem=options.ca_pem, server_name=options.server_name
     )
-    poller, own_ports = SystemPoller(), source_ports()
+    poller = SystemPoller()
+    own_ports = source_ports()
     forwarders = {
         port: Forwarder(
             port,

@@ -120,8 +120,10 @@ def _record_process(state: RaftState, identity: Identity) -> None:
 
 
 def _rejection_reason(state: RaftState, hello: Hello) -> Rejection | None:
-    identity, me = hello.identity, state.identity
-    name, member = identity.member, Member(identity.member, identity.incarnation)
+    identity = hello.identity
+    me = state.identity
+    name = identity.member
+    member = Member(identity.member, identity.incarnation)
     committed = state.configurations.at(state.commit).membership
     if not hello.is_valid:
         return Rejection("malformed", f"the handshake message from {name} is invalid")

@@ -106,7 +106,8 @@ class JoinClient:
         if response.granted:
             self.record = record
         elif response.leader in self._reachable and response.leader != response.source:
-            self._leader, self._retry_at = response.leader, NEVER
+            self._leader = response.leader
+            self._retry_at = NEVER
         else:
             self._answer = f"{response.source} responded: {response.reason}"
 

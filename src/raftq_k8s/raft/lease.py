@@ -115,7 +115,8 @@ def _record_acknowledgement(
 
     The duration of the promise is measured from when the leader sent the heartbeat.
     """
-    peer, round_ = response.source, response.round
+    peer = response.source
+    round_ = response.round
     period = min(response.vote_refusal_period, state.config.vote_refusal_period)
     previous_round = leader.acknowledged_rounds.get(peer, 0)
     leader.acknowledged_rounds[peer] = max(previous_round, round_)

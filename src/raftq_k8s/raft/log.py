@@ -165,7 +165,8 @@ class Log:
 
         The first entry is returned even if it is larger than `max_bytes`.
         """
-        entries, size = self._entries, 0
+        entries = self._entries
+        size = 0
         begin = end = first - self.first_cached
         while end < len(entries):
             size += len(entries[end].command) + ENTRY_OVERHEAD_BYTES

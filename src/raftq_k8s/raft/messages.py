@@ -340,7 +340,8 @@ def _is_valid_chunk(chunk: SnapshotChunk) -> bool:
 
     A chunk may be empty only if the whole snapshot is empty.
     """
-    metadata, end = chunk.metadata, chunk.offset + len(chunk.data)
+    metadata = chunk.metadata
+    end = chunk.offset + len(chunk.data)
     if not (0 < metadata.index < MAX_INDEX and 0 < metadata.term <= chunk.term and 0 <= metadata.checksum < 1 << 32):
         return False
     if not metadata.membership.is_valid:

@@ -75,7 +75,8 @@ def open_question(state: RaftState) -> str | None:
     """
     if state.leader_changes:
         return None
-    mine, meets_until = state.identity.cluster, state.meets_peers_until
+    mine = state.identity.cluster
+    meets_until = state.meets_peers_until
     for name, hello in _present(state).items():
         theirs = hello.identity.cluster
         if meets_until is not None and _is_obstacle(state, hello):

@@ -423,7 +423,9 @@ class PeerHistory:
 
     def enter_term(self, term: Term) -> None:
         if term > self.term:
-            self.term, self.voted, self.acknowledged_index = term, False, NO_INDEX
+            self.term = term
+            self.voted = False
+            self.acknowledged_index = NO_INDEX
 
     def contradicts(self, hello: Hello, me: MemberId) -> bool:
         if hello.term != self.term:

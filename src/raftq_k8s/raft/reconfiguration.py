@@ -178,7 +178,8 @@ def _on_configuration_committed(state: RaftState, configuration: Configuration, 
     If either applies to this node, it stops taking part in Raft. A leader that is no longer a voter transfers its
     leadership.
     """
-    tombstones, version = configuration.membership.tombstones, configuration.membership.cluster_version
+    tombstones = configuration.membership.tombstones
+    version = configuration.membership.cluster_version
     state.removal_requests = {member: None for member in state.removal_requests if configuration.includes(member)}
     for process in state.accepted_processes:
         if Member(process.member, process.incarnation) in tombstones:

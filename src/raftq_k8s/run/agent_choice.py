@@ -91,7 +91,9 @@ class AgentChoice:
         """
         if now < self._check_at or self._failures:
             return False
-        self.address, self._check_at, self._is_checking = self.server, now + CHECK_MS, True
+        self.address = self.server
+        self._check_at = now + CHECK_MS
+        self._is_checking = True
         return True
 
     def begin_request(self, now: float, *, is_resolved: bool = True) -> str | None:
@@ -120,10 +122,13 @@ class AgentChoice:
         # An error without an ID proves nothing, because an agent that is still starting names no cluster either.
         has_changed = cluster != self.cluster and (is_success or cluster is not None)
         if has_changed or self._check_at == math.inf:
-            self.cluster, self._changed_at, self._check_at = cluster, now, now + CHECK_MS
+            self.cluster = cluster
+            self._changed_at = now
+            self._check_at = now + CHECK_MS
             self._is_checking = False
         elif self._is_checking and self._asks_server and cluster == self.cluster:
-            self._check_at, self._is_checking = now + max(CHECK_MS, now - self._changed_at), False
+            self._check_at = now + max(CHECK_MS, now - self._changed_at)
+            self._is_checking = False
         self._timed_out_at.pop(self.address, None)
         if is_success:
             self._begin_round()

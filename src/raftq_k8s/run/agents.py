@@ -215,7 +215,9 @@ class AgentsClient:
             idle.close()
         # A standby that knows the members must not wait for DNS either, because the DNS pod's node may be the lost one.
         may_wait = not urgent and not self._choice.members
-        timeout_ms, began_at, self._ip_address = self._timeout.milliseconds(urgent=urgent), boottime(), ""
+        timeout_ms = self._timeout.milliseconds(urgent=urgent)
+        began_at = boottime()
+        self._ip_address = ""
         connected, self._ip_address = self._names.connect(*address, timeout_ms / 1000, may_wait=may_wait)
         name, _ = address if address in self._choice.given else self._choice.server  # certificates have no pod IPs
         connection = AgentConnection(connected, address, 2 * timeout_ms / 1000, self._tls, name)

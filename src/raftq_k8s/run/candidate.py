@@ -196,7 +196,8 @@ class RunCandidate:
         self._cluster = cluster or self._cluster
 
     def _forget_request(self) -> None:
-        self._request, self._answers = None, self._watchdog.socket
+        self._request = None
+        self._answers = self._watchdog.socket
 
     def _failed(self, error: AgentUnavailable) -> None:
         if self._agents.begins_round:
@@ -285,7 +286,8 @@ class RunCandidate:
         """
         if problem is not None:
             self._log_problem(f"stopping the program so that a standby can run it, because {problem}")
-            self._is_ending, self._exit_code = True, 1
+            self._is_ending = True
+            self._exit_code = 1
 
     def _interrupt_wait(self) -> None:
         """Interrupt the current `_wait`. This may be called from other threads."""
@@ -341,7 +343,8 @@ def main() -> int:
     except ValueError as error:
         print(f"raftq run: --server: {error}", file=sys.stderr)
         return 2
-    readiness, probes = None, _probes_of(options)
+    readiness = None
+    probes = _probes_of(options)
     patience_ms = 1000 * probes.patience_s if probes else 0.0
     if port := options["readiness_port"]:
         try:
@@ -350,7 +353,8 @@ def main() -> int:
             problem = f"cannot listen on port {port} ({os.strerror(error.errno or 0)}): choose another port"
             print(f"raftq run: --readiness-port: {problem}", file=sys.stderr)
             return 2
-    key, trial = urandom(16).hex(), None if readiness is None else readiness.trial
+    key = urandom(16).hex()
+    trial = None if readiness is None else readiness.trial
     lease_ms, stop_timeout_ms = options["lease_ms"], options["stop_timeout_ms"]
     place = describe_place(container_of_watchdog() or "")
     state = CandidateState(place, key, lease_ms, stop_timeout_ms, time.time(), variables_for_command(), trial)

@@ -226,7 +226,8 @@ def _parse_port(text: str) -> int:
 
 
 def _parse_seconds_within(limits: tuple[float, float], text: str) -> float:
-    seconds, (shortest, longest) = _parse_seconds(text), limits
+    seconds = _parse_seconds(text)
+    shortest, longest = limits
     if not shortest <= seconds <= longest:
         raise argparse.ArgumentTypeError(f"{text} is not between {shortest:g} and {longest:g} seconds")
     return seconds

@@ -223,7 +223,8 @@ class CandidateState:
             self._kill_at = max(self._kill_at, asked_at + answer["lease_ms"])
             self._start_by = asked_at + self._pace_ms / 2
             if not self.may_run:
-                self._start, self.may_run = self._start + 1, True
+                self._start = self._start + 1
+                self.may_run = True
             if answer["stop"]:
                 self._stop(now + self._stop_timeout_ms)
 
@@ -268,7 +269,8 @@ class CandidateState:
     def _stop(self, by: float) -> None:
         """Ask the program to stop before the time `by`. A later call can shorten the deadline but not extend it."""
         if self._stop_by is None:
-            self._stops, self._stop_by = self._stops + 1, by
+            self._stops = self._stops + 1
+            self._stop_by = by
         self._stop_by = min(self._stop_by, by)
 
     def end(self, now: float) -> None:
@@ -297,7 +299,10 @@ class CandidateState:
         if self.fencing_token is not None:
             self._unreported.append(ElectionRequest("stopped", self._election_of_start, _ANSWER_MS, failed=failed))
             self._key = next(self._keys)
-        self.fencing_token, self.may_run, self._stop_by, self._kill_at = None, False, None, 0.0
+        self.fencing_token = None
+        self.may_run = False
+        self._stop_by = None
+        self._kill_at = 0.0
         self._is_lost = False
         if self.trial is not None:
             self.trial.end_run()

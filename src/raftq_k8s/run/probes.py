@@ -239,7 +239,9 @@ def _health_check_action(target: str) -> HttpGet | TcpSocket:
         parts = urlsplit(target if "://" in target else f"tcp://{target}")
         host, port = parts.hostname or "", parts.port
     except ValueError:  # the original message does not include the target, so a better one is raised below
-        parts, host, port = urlsplit(""), "", None
+        parts = urlsplit("")
+        host = ""
+        port = None
     if not (target.isascii() and target.isprintable()) or " " in target:
         raise ValueError(f"{target!r} contains whitespace or other characters that are not allowed in a URL")
     is_url = parts.scheme in DEFAULT_PORTS

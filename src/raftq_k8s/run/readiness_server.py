@@ -76,6 +76,7 @@ class ReadinessServer:
 
 
 def _response(readiness: Readiness) -> bytes:
-    status, body = "200 OK" if readiness.is_ready else "503 Service Unavailable", f"{readiness.reason}\n".encode()
+    status = "200 OK" if readiness.is_ready else "503 Service Unavailable"
+    body = f"{readiness.reason}\n".encode()
     head = f"HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
     return head.encode() + body

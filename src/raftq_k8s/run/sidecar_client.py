@@ -210,7 +210,8 @@ class SidecarClient:
             self._order_stop()
             if self._may_run:
                 return
-            self._start, self._term = self._start + 1, state["term"]
+            self._start = self._start + 1
+            self._term = state["term"]
             self._wanted = self._may_run = True
         self._kill_at = asked_at + state["lease_left_ms"]
         environment = {"RAFTQ_ROLE": "leader", "RAFTQ_TERM": str(self._term), "RAFTQ_LEADER": state["holder"] or ""}

@@ -80,7 +80,8 @@ class TrialState:
         if "trials" not in answer:  # agents of version 0.2.0 hold no trials
             self._has_passed = True
             return
-        self._records, self._revision_outcome = answer["trials"], answer["outcome"]
+        self._records = answer["trials"]
+        self._revision_outcome = answer["outcome"]
         self._has_passed = self._has_passed or self._revision_outcome == "passed"
 
     def to_store(self) -> dict[str, Any]:

@@ -108,7 +108,8 @@ class WatchdogState:
 
         They get the rest of COMMAND's stop time if it was asked to stop, and at most `_REMAINDER_MS` otherwise.
         """
-        self._exited, self._terminated = True, False
+        self._exited = True
+        self._terminated = False
         self._terminate_at = now
         if not self.asked:
             self._terminate_at = now + _HELPER_MS

@@ -86,7 +86,9 @@ class CowMap:
         process.
         """
         dicts: list[dict[str, Any]] = [*self._segments.values(), *self._segment_of]
-        self._segments, self._segment_of, self._length = {}, (), 0
+        self._segments = {}
+        self._segment_of = ()
+        self._length = 0
         return dicts
 
     def freeze(self) -> tuple[dict[str, VersionedValue], ...]:

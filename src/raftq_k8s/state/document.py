@@ -225,10 +225,13 @@ class Document:
         `text` is the JSON of a document that is not an object. For an object, pass `None` and add its keys with
         `restore_key`.
         """
-        self.applied_index, self._changed = applied_index, changed
+        self.applied_index = applied_index
+        self._changed = changed
         self.changes = ChangeHistory(changed)
         if text is not None:
-            self._keys, self._text, self.size_bytes = None, text, len(text)
+            self._keys = None
+            self._text = text
+            self.size_bytes = len(text)
 
     def restore_key(self, key: str, value: VersionedValue) -> bool:
         """Add a key that was read from a snapshot, and return whether it was added.
@@ -290,7 +293,9 @@ class Document:
         """Replace all keys by those of `other`, without copying them. `other` must not be used afterwards."""
         if self._keys is not None:
             self._replaced += self._keys.take_dicts()
-        self._keys, self._text, self.size_bytes = other._object(), b"", other.size_bytes
+        self._keys = other._object()
+        self._text = b""
+        self.size_bytes = other.size_bytes
         self._keys.minimum_revision = index
         self._changed = index
         self.changes = ChangeHistory(index)  # the change is too large for the history

@@ -231,7 +231,8 @@ class StateMachine:
 
         The state changes only when that object is passed to `install`.
         """
-        document, sessions = self.document, self.sessions
+        document = self.document
+        sessions = self.sessions
         return SnapshotRestore(
             Document(document.limit_bytes), SessionTable(sessions.limit, sessions.timeout_ms), ClusterFlags()
         )
@@ -321,8 +322,11 @@ class StateSnapshot:
         upload: tuple[int, DocumentSnapshot] | None,
     ) -> None:
         """Create the snapshot. `upload` holds the session ID and the keys of an unfinished upload, or is `None`."""
-        self._document, self._sessions, self._flags = document, sessions, flags
-        self._elections, self._upload = elections, upload
+        self._document = document
+        self._sessions = sessions
+        self._flags = flags
+        self._elections = elections
+        self._upload = upload
 
     def chunks(self, max_bytes: int) -> Iterator[bytes]:
         """Encode the snapshot lazily, in chunks of at most `max_bytes`."""
@@ -382,7 +386,9 @@ class SnapshotRestore:
     """Decodes a snapshot incrementally. The document, session table and flags passed to it must be empty."""
 
     def __init__(self, document: Document, sessions: SessionTable, flags: ClusterFlags) -> None:
-        self._document, self._sessions, self._flags = document, sessions, flags
+        self._document = document
+        self._sessions = sessions
+        self._flags = flags
         self._unread = bytearray()
         self._checksum = 0
         self._started = self._ended = False

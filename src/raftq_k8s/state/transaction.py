@@ -100,11 +100,17 @@ class DocumentDraft:
     def _replace(self, text: bytes) -> None:
         members = members_of(text) if is_object(text) else None
         self.replaced = True
-        self._changed, self.steps, self._count = {}, [], 0
+        self._changed = {}
+        self.steps = []
+        self._count = 0
         if members is None:
-            self._keys, self.text, self.size_bytes = None, text, len(text)
+            self._keys = None
+            self.text = text
+            self.size_bytes = len(text)
             return
-        self._keys, self.text, self.size_bytes = CowMap(), None, BRACES
+        self._keys = CowMap()
+        self.text = None
+        self.size_bytes = BRACES
         for key, value in members.items():
             self._put(key, value)
 

@@ -87,7 +87,8 @@ class Database:
         """
         try:
             contents = read_contents(self._connection)
-            self._snapshots, self._log = contents.snapshot_table, contents.log_table
+            self._snapshots = contents.snapshot_table
+            self._log = contents.log_table
             self._batch = contents.batch
             if (loss := integrity.describe_loss(contents.end, self._recorded_position)) is not None:
                 self._raise_data_lost(self._recorded_position, loss)
@@ -112,7 +113,9 @@ class Database:
             self._commit(group)
 
     def _commit(self, writes: Sequence[Write]) -> None:
-        batch, owner, hard_state = self._next_batch, self._owner, None
+        batch = self._next_batch
+        owner = self._owner
+        hard_state = None
         processes: tuple[KnownProcess, ...] = ()
         statements: list[Statement] = []
         for write in writes:

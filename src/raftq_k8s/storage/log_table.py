@@ -191,7 +191,9 @@ class LogTable:
             run = _decode_run(encoded)[: run[0].index - first] + run
             statements.append(("DELETE FROM entries WHERE first >= ?", (first,)))
             self._cached_run = []
-        first, encoded, summary = run[0].index, _encode(run), _encode(_summary_of(run))
+        first = run[0].index
+        encoded = _encode(run)
+        summary = _encode(_summary_of(run))
         self.last_index = run[-1].index
         self.checksum = integrity.run_checksum(first, batch, summary, encoded, previous)
         insert = "INSERT INTO entries VALUES (?, ?, ?, ?, ?)"

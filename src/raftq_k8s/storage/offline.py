@@ -206,7 +206,9 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
     with _collecting_problems(report):
         owner, batch = schema.read_owner(connection)
         batches.append(batch)
-        report.member, report.incarnation, report.generation = owner.member, owner.incarnation, owner.generation
+        report.member = owner.member
+        report.incarnation = owner.incarnation
+        report.generation = owner.generation
         if owner.bootstrap_record is not None:
             report.cluster = owner.bootstrap_record.cluster
             report.bootstrap_members = tuple(member.name for member in owner.bootstrap_record.members)
@@ -357,7 +359,8 @@ def _unused_folder(directory: Path, name: str) -> Path:
 
     Use `name` if it is free, and otherwise `name-2`, `name-3` and so on.
     """
-    folder, number = directory / ARCHIVE_FOLDER / name, 1
+    folder = directory / ARCHIVE_FOLDER / name
+    number = 1
     while folder.exists():
         number += 1
         folder = directory / ARCHIVE_FOLDER / f"{name}-{number}"

@@ -161,7 +161,8 @@ class PersistAgentVolume:
                     f"cannot start {self._member}: the persist agent returned the saved state of another member, "
                     f"{state.member}"
                 )
-            self._state, self._data = _volume_state(state), (state.data_index, found["data"])
+            self._state = _volume_state(state)
+            self._data = (state.data_index, found["data"])
         restored = self._state.open(TAIL_BYTES)
         try:
             await self._persist(self._persistent_data())
@@ -234,7 +235,8 @@ class PersistAgentVolume:
         self._persist_task = None
 
     def _persistent_data(self) -> RaftPersistentData:
-        contents, hard_state = self._state, self._state.hard_state
+        contents = self._state
+        hard_state = self._state.hard_state
         applied = self._get_applied_data()
         # After a restart, the node reapplies entries that `data` already reflects. Do not let `data` regress.
         if applied[0] >= self._data[0]:
@@ -292,7 +294,8 @@ def _decode(found: RaftPersistentData) -> _PersistedState:
             )
         if version == 1:
             earlier = msgspec.convert(found["raft"], _PersistedStateFormat1)
-            state, checksum = earlier.migrated(), _checksum(earlier)
+            state = earlier.migrated()
+            checksum = _checksum(earlier)
         else:
             state = msgspec.convert(found["raft"], _PersistedState)
             checksum = _checksum(state)
@@ -316,7 +319,8 @@ def _volume_state(state: _PersistedState) -> VolumeState:
     contents = VolumeState(state.member, state.incarnation)
     contents.generation = state.generation
     contents.bootstrap_record = state.bootstrap_record
-    contents.hard_state, contents.known_processes = state.hard_state, state.known_processes
+    contents.hard_state = state.hard_state
+    contents.known_processes = state.known_processes
     contents.base, contents.base_term = state.base, state.base_term
     contents.entries = state.entries
     contents.snapshot, contents.snapshot_data = state.snapshot, state.snapshot_data

@@ -71,7 +71,8 @@ class SnapshotTable:
         if incomplete is None or not follows or (incomplete.size > 0 and not chunk.data):
             return []
         incomplete.size, incomplete.checksum = incomplete.size + len(chunk.data), crc32(chunk.data, incomplete.checksum)
-        key, data = (incomplete.snapshot_id, chunk.offset), chunk.data
+        key = (incomplete.snapshot_id, chunk.offset)
+        data = chunk.data
         insert = "INSERT INTO snapshot_chunks VALUES (?, ?, ?, ?)"
         return [(insert, (*key, data, integrity.chunk_checksum(*key, data)))]
 
@@ -84,7 +85,8 @@ class SnapshotTable:
         incomplete = self._incomplete or _IncompleteSnapshot(NO_INDEX, _NO_ID)
         check_snapshot_complete(metadata, incomplete.index, incomplete.size, incomplete.checksum)
         check_snapshot_newer(metadata, self.current.metadata if self.current is not None else None)
-        self.current, self._incomplete = StoredSnapshot(metadata, incomplete.snapshot_id), None
+        self.current = StoredSnapshot(metadata, incomplete.snapshot_id)
+        self._incomplete = None
         self.has_garbage = True
 
     def read(self, index: Index, offset: int, max_bytes: int) -> bytes | None:

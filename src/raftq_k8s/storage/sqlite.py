@@ -109,7 +109,8 @@ class SqliteVolume:
         if isinstance(restored, Exception):
             thread.join()
             raise restored
-        self._queue, self._thread = queue, thread
+        self._queue = queue
+        self._thread = thread
         return restored
 
     def write(self, write: Write) -> "Future[None]":
@@ -144,7 +145,8 @@ class SqliteVolume:
 
     def close(self) -> None:
         with self._lock:
-            queue, self._queue = self._queue, None
+            queue = self._queue
+            self._queue = None
         if queue is not None:
             queue.put(None)
         if self._thread is not None:
@@ -285,7 +287,8 @@ def _next_batch(queue: _Queue, timeout_s: float | None) -> _WorkBatch:
             item = queue.get_nowait()
         except Empty:
             return batch
-    batch.read, batch.closing = item, item is None
+    batch.read = item
+    batch.closing = item is None
     return batch
 
 

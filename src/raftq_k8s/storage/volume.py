@@ -208,12 +208,16 @@ class VolumeState:
         index, data = self._incomplete or (NO_INDEX, b"")
         check_snapshot_complete(metadata, index, len(data), crc32(data))
         check_snapshot_newer(metadata, self.snapshot)
-        self.snapshot, self.snapshot_data, self._incomplete = metadata, bytes(data), None
+        self.snapshot = metadata
+        self.snapshot_data = bytes(data)
+        self._incomplete = None
 
     def _compact(self, compaction: Compaction) -> None:
         check_compaction(compaction, self.base, self.snapshot)
         kept = self.entries[compaction.index - self.base :] if compaction.keep_rest else []
-        self.base, self.base_term, self.entries = compaction.index, compaction.term, kept
+        self.base = compaction.index
+        self.base_term = compaction.term
+        self.entries = kept
 
     def load(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
         if first <= self.base:

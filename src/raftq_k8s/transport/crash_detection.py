@@ -82,7 +82,8 @@ async def _connect_until_closed(address: HostPort) -> int:
     Return the errno if connecting fails, and otherwise 0. `loop.sock_connect` is avoided because uvloop resolves even
     an IP address in a thread, which takes milliseconds the first time.
     """
-    loop, writable = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    writable = asyncio.Event()
     with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as sock:
         sock.setblocking(False)
         if (error := sock.connect_ex(address)) == errno.EINPROGRESS:

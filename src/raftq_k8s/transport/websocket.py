@@ -328,7 +328,8 @@ class WebsocketTransport:
         except Exception as error:  # a peer can trigger errors in aiohttp or the loop; they must not stop the node
             self._unexpected_error(f"connecting to {member} at {address.host}", error)
             return None
-        websocket, peer = PeerWebSocket(response, self._task_done), self._peers[member]
+        websocket = PeerWebSocket(response, self._task_done)
+        peer = self._peers[member]
         reason = "no hello message was received"
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):

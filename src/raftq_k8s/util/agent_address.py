@@ -41,7 +41,9 @@ def parse_address(url: str) -> tuple[str, int]:
         parts = urlsplit(url if "//" in url else f"//{url}")
         host, port = parts.hostname, parts.port or _DEFAULT_PORT
     except ValueError:  # the original message does not include the address, so a better one is raised below
-        parts, host, port = urlsplit(""), None, 0
+        parts = urlsplit("")
+        host = None
+        port = 0
     if not host or parts.scheme not in ("", "http", "https"):
         raise ValueError(f"{url!r} is not of the form http://HOST:PORT or https://HOST:PORT")
     if parts.path not in ("", "/") or parts.query or parts.fragment:

@@ -70,7 +70,8 @@ def plan_steps(deployment: Manifest, patch: Manifest, writer: str, scaler: str |
 
     `scaler` is the name of the Deployment's KEDA ScaledObject, if it has one.
     """
-    workload, patch = _Target("Deployment", deployment["metadata"]["name"]), _in_order(deployment, patch)
+    workload = _Target("Deployment", deployment["metadata"]["name"])
+    patch = _in_order(deployment, patch)
     if scaler is None:
         delivery = _choose_delivery(deployment, writer, [workload])
         text = "Scale the Deployment to 0, and wait until all of its pods have terminated"

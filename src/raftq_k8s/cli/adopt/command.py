@@ -164,7 +164,8 @@ def adopt(
 
     namespace, name = _parse_deployment(deployment)
     container = trim(container or "").lower() or None
-    signal_name, config_map = _parse_signal(stop_signal or ""), _parse_config_map(ca_configmap or "")
+    signal_name = _parse_signal(stop_signal or "")
+    config_map = _parse_config_map(ca_configmap or "")
     outage = _parse_outage(lease, on_outage or "")
     if remove and (container or command or signal_name or config_map or trial is not None or outage.is_given):
         raise typer.BadParameter(
@@ -175,7 +176,8 @@ def adopt(
     for option, seconds, (least_s, most_s) in (("--trial", trial, TRIAL_RANGE_S), ("--lease", lease, LEASE_RANGE_S)):
         if seconds is not None and not least_s <= seconds <= most_s:
             raise typer.BadParameter(f"must be between {least_s:g} and {most_s:g} seconds", param_hint=f"'{option}'")
-    options, release = ClusterOptions(**(context.obj or {})), context.find_root().params.get("release")
+    options = ClusterOptions(**(context.obj or {}))
+    release = context.find_root().params.get("release")
 
     async def work(workflow: AdoptWorkflow) -> int:
         if remove:

@@ -164,7 +164,8 @@ def decide_again(
         has_room_for_surge=result.has_room_for_surge,
         has_room_for_port=has_room_for_port(proposal),
     )
-    notes, leaders = (*result.as_notes("Fix this first."), *outage.notes), find_leader_services(proposal)
+    notes = (*result.as_notes("Fix this first."), *outage.notes)
+    leaders = find_leader_services(proposal)
     if writer is not None:
         stop, *start = plan_steps(original, patch, writer, find_scaler(found.own_autoscalers))
         return Advice(writer, (stop, *_follow_steps(proposal, leaders), *start), notes, merge(original, patch))
@@ -186,7 +187,8 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
             f"cannot undo the adoption, because the Deployment is now managed by {writer}. Change the Deployment's "
             f"source files instead, and deploy each step separately: {_REMOVAL_STEPS}"
         )
-    original, autoscalers = _without_wrapper(found.deployment, record), found.own_autoscalers
+    original = _without_wrapper(found.deployment, record)
+    autoscalers = found.own_autoscalers
     _check_not_paused(original)
     replicas = original["spec"].get("replicas", 1)
     for each in autoscalers:

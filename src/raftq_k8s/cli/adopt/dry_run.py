@@ -32,12 +32,14 @@ async def check_recreate(
     `annotated` are the leader Services whose annotation will change, and `verified` are those that must get an
     endpoint. Nothing is changed. Raises `CannotAdopt` if a request is denied, and `KubeError` if one fails.
     """
-    api, name = rollout.api, target["metadata"]["name"]
+    api = rollout.api
+    name = target["metadata"]["name"]
     if not await api.is_allowed("delete", REPLICA_SETS):
         raise CannotAdopt(f"your account needs the permission to delete ReplicaSets in the namespace {api.namespace}")
     await _check_deployment(rollout, merge(rollout.current, {"spec": {"replicas": 0}}))
     await _check_deployment(rollout, target)
-    election, notes = name if election_of(target["spec"]["template"]) else None, []
+    election = name if election_of(target["spec"]["template"]) else None
+    notes = []
     for service in annotated:
         denial = await _find_denial(api.patch(SERVICES.raw, service, follow_patch(election), dry_run=True))
         if denial is not None and election is not None:

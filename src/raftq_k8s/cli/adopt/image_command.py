@@ -56,7 +56,8 @@ async def find_command(api: RemoteClient, deployment: Manifest, container: str, 
 
     Raises `CannotAdopt` if the command cannot be found or must be PID 1, and `KubeError` if the pods cannot be read.
     """
-    template, chosen = deployment["spec"]["template"], find_container(deployment, container)
+    template = deployment["spec"]["template"]
+    chosen = find_container(deployment, container)
     current = await _read_current_pods(api, template, chosen, pods)
     specs = [template["spec"], *(each["spec"] for each in current)]
     names = {each["metadata"]["name"] for each in current}

@@ -155,7 +155,8 @@ def wrapper_patch(
     `has_room_for_surge` is whether a third pod can run during a rollout, and `has_room_for_port` is whether both pods
     can open the readiness port. Without that port, there are no trials.
     """
-    spec, pod = deployment["spec"], deployment["spec"]["template"]["spec"]
+    spec = deployment["spec"]
+    pod = deployment["spec"]["template"]["spec"]
     container = find_container(deployment, program.container)
     has_trials = has_room_for_port and not agents.is_outdated
     options = _wrapper_options(deployment, container, agents, dict(chosen), has_trials=has_trials)
@@ -317,7 +318,8 @@ def recorded_program(original: Manifest, record: Record) -> AdoptedProgram:
 
     `original` is the Deployment with the wrapper removed.
     """
-    program, container = record.program, find_container(original, record.program.container)
+    program = record.program
+    container = find_container(original, record.program.container)
     has_lost_args = program.keeps_args and not container.get("args")  # the image's CMD applies again
     if container.get("command") == _container_patch(record).get("command") and not has_lost_args:
         return program

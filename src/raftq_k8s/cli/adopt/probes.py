@@ -100,7 +100,8 @@ def _convert(container: Manifest, name: str) -> _Conversion:
     kind = next((each for each in _ACTIONS if each in settings), None)
     if kind is None:
         return _Conversion(None, ("will be removed, because raftq run does not support this kind of probe.",))
-    action, losses = settings.pop(kind), []
+    action = settings.pop(kind)
+    losses = []
     if kind == "exec":
         values = {each["name"]: each.get("value") for each in container.get("env") or ()}
         words = action.get("command") or []

@@ -171,7 +171,8 @@ async def read_workload(api: RemoteClient, name: str) -> WorkloadSnapshot:
 
     spec = deployment["spec"]
     selector = ",".join(f"{key}={value}" for key, value in (spec["selector"].get("matchLabels") or {}).items())
-    services, pods = await read(SERVICES.raw), await read(PODS.raw, selector)
+    services = await read(SERVICES.raw)
+    pods = await read(PODS.raw, selector)
     has_leaders = any(SOURCE_LABEL in (each["metadata"].get("labels") or {}) for each in services)
     return WorkloadSnapshot(
         deployment=deployment,

@@ -118,7 +118,8 @@ def _without_additions(field: str, live: Any, applied: Any) -> Any:
         return [_without_additions(field, each, _counterpart(live, index, applied)) for index, each in enumerate(live)]
     if not isinstance(live, dict):
         return live
-    written, added = applied if isinstance(applied, dict) else {}, _additions(field, live)
+    written = applied if isinstance(applied, dict) else {}
+    added = _additions(field, live)
     kept = {
         name: _without_additions(name, value, written.get(name))
         for name, value in live.items()

@@ -88,7 +88,8 @@ def plan_update(
         trials = _Change(tls.options, {}, (note,))
     options = with_option(trials.options, "--stop-signal", stop_signal) if stop_signal else trials.options
     options = outage.apply_to(options)
-    patch, notes = combine(tls.patch, trials.patch), [*tls.notes, *trials.notes, *outage.notes]
+    patch = combine(tls.patch, trials.patch)
+    notes = [*tls.notes, *trials.notes, *outage.notes]
     if options != present:
         patch = combine(patch, _pod_patch(containers=[{"name": container["name"], **with_options(container, options)}]))
         # The pods may still copy a wrapper of version 0.2.0, which rejects https and most of these options.
@@ -162,7 +163,8 @@ def _find_trial_obstacle(deployment: Manifest, container: Manifest, *, is_reques
 
 def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInfo, options: list[Option]) -> _Change:
     """Plan to add the wrapper's readiness probe, and to give the wrapper the probes from before the adoption."""
-    template, record = deployment["spec"]["template"], read_record(deployment)
+    template = deployment["spec"]["template"]
+    record = read_record(deployment)
     plain = merge(container, readiness.removal_patch(container))
     former = with_recorded_probes(plain, record)
     # A probe that the user has added since the adoption stays with the kubelet, and replaces the recorded one.
@@ -200,7 +202,8 @@ def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInf
 
 def _describe_strategy(spec: Manifest) -> Iterator[str]:
     """Yield a note if a rollout of the Deployment may stop all old pods before a trial has passed."""
-    strategy, replicas = spec.get("strategy") or {}, max(spec.get("replicas", 1), 1)
+    strategy = spec.get("strategy") or {}
+    replicas = max(spec.get("replicas", 1), 1)
     limit = (strategy.get("rollingUpdate") or {}).get("maxUnavailable", 0)
     unavailable = int(limit.rstrip("%")) * replicas // 100 if isinstance(limit, str) else limit
     if strategy.get("type") == "Recreate" or unavailable >= replicas:

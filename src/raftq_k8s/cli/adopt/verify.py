@@ -205,12 +205,14 @@ async def _until_reached(
     polls: Counter[Stage] = Counter()
     instance: Hashable = None
     first_holder: Pod | None = None
-    steady_s, most_old_pods = 0.0, 0
+    steady_s = 0.0
+    most_old_pods = 0
     while True:
         seen = await _observe(rollout, goal, elections)
         previous, instance = instance, goal.instance(seen)
         steady_s = steady_s + POLL_S if instance is not None and instance == previous else 0.0
-        first_holder, most_old_pods = first_holder or seen.holder, max(most_old_pods, len(seen.old_pods))
+        first_holder = first_holder or seen.holder
+        most_old_pods = max(most_old_pods, len(seen.old_pods))
         if (obstacle := goal.judge(seen, steady_s)) is None:
             return seen
         stage = obstacle.stage

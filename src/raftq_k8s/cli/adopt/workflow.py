@@ -224,10 +224,8 @@ class AdoptWorkflow:
                 f" in {replicas} pods at the same time" if replicas > 1 else ""
             )
         else:
-            fact, consequence = (
-                f"{self._title} will stop now.",
-                "It will stay stopped, because it had 0 replicas before the adoption.",
-            )
+            fact = f"{self._title} will stop now."
+            consequence = "It will stay stopped, because it had 0 replicas before the adoption."
             text = f"{self._title} is no longer adopted, and is scaled to 0"
         if (refused := self._confirm(notes, fact, consequence)) is not None:
             return refused
@@ -274,7 +272,8 @@ class AdoptWorkflow:
                 choices.outage,
             )
         except CommandMissing as missing:
-            container, writer = missing.container, missing.writer
+            container = missing.container
+            writer = missing.writer
         else:
             return plan, ()
         pods = await RecreateRollout(self._api, found.deployment).pods()
@@ -287,7 +286,8 @@ class AdoptWorkflow:
                 f"the Deployment is managed by {writer}, so raftq adopt can only print the steps for changing its "
                 f"source. Those steps need the program's command, but {error}"
             ) from error
-        stop_signal, notes = choices.stop_signal or command.stop_signal, command.notes
+        stop_signal = choices.stop_signal or command.stop_signal
+        notes = command.notes
         if agents.is_outdated and stop_signal != choices.stop_signal:
             stop_signal = ""
             notes += (

@@ -48,7 +48,8 @@ def choose_access(servers: Sequence[str], ca_file: Path | None, local: LocalTls 
     invalid address.
     """
     if ca_file is not None and local is not None and all(map(_is_by_address, servers)):
-        local, ca_file = local._replace(ca_file=str(ca_file)), None  # keep the agent's TLS server name
+        local = local._replace(ca_file=str(ca_file))  # keep the agent's TLS server name
+        ca_file = None
     if ca_file is not None:
         # A certificate names localhost, but not its IP address.
         return AgentAccess([normalize_endpoint(each, "https") for each in servers or ["localhost"]], ca_file)

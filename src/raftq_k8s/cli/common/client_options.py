@@ -321,7 +321,8 @@ def run_work(
 async def _run_until_signal(
     resource: AbstractAsyncContextManager[Any], work: Callable[[], Awaitable[int | None]]
 ) -> int | None:
-    this, loop = asyncio.current_task(), asyncio.get_running_loop()
+    this = asyncio.current_task()
+    loop = asyncio.get_running_loop()
     assert this is not None
 
     def interrupt(*_: object) -> None:

@@ -84,5 +84,6 @@ class LiveView(NamedTuple, Generic[_View]):
                         Group(*last, Text(f" not updated for {silence}: {seen}; retrying\n", style="red")), refresh=True
                     )
                 else:
-                    last, seen_at = [self.draw(seen)], time.monotonic()
+                    last = [self.draw(seen)]
+                    seen_at = time.monotonic()
                     live.update(last[0], refresh=True)

@@ -179,7 +179,8 @@ class FittedTable(Generic[_Row]):
         self._min_columns = min_columns
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        headings, unlimited = list(self._columns), options.update(width=_UNLIMITED_WIDTH)
+        headings = list(self._columns)
+        unlimited = options.update(width=_UNLIMITED_WIDTH)
         while console.measure(self._table(headings), options=unlimited).maximum > options.max_width:
             if len(headings) <= self._min_columns:
                 yield self._table(headings, overflow="fold")

@@ -37,7 +37,8 @@ def find_wrapped(pod: Mapping[str, Any]) -> dict[str, Any] | None:
 def read_options(container: Mapping[str, Any]) -> list[Option]:
     """Return the options of `raftq run` in a container that uses it, in their order."""
     words = words_of(container)
-    own, options = words[2 : words.index("--")], []
+    own = words[2 : words.index("--")]
+    options = []
     while own:
         name, equals, value = own.pop(0).partition("=")
         if not equals and own and not own[0].startswith("--"):
@@ -59,7 +60,8 @@ def with_option(options: list[Option], name: str, value: str) -> list[Option]:
 
 def with_options(container: Mapping[str, Any], options: Sequence[Option]) -> dict[str, list[str]]:
     """Return the fields (`command`, `args` or both) that change when `options` replace those of `raftq run`."""
-    words, command = words_of(container), container.get("command") or []
+    words = words_of(container)
+    command = container.get("command") or []
     end = words.index("--")
     changed = [*words[:2], *(word for option in options for word in option), *words[end:]]
     # Keep the division into `command` and `args`, because a chart or an overlay may set only one of them.

@@ -163,7 +163,8 @@ def _on_terminal() -> bool:
 
 def _cancel_on_signals() -> Callable[[], None]:
     """Cancel the current task on SIGINT, SIGTERM or SIGHUP. Return a thread-safe function that does the same."""
-    task, loop = asyncio.current_task(), asyncio.get_running_loop()
+    task = asyncio.current_task()
+    loop = asyncio.get_running_loop()
     assert task is not None
 
     def cancel() -> None:

@@ -64,7 +64,8 @@ def _member_table(state: DemoState) -> Table:
 
 
 def _draw_writes(state: DemoState) -> Iterable[Text]:
-    ledger, rates = state.ledger, list(state.rates)
+    ledger = state.ledger
+    rates = list(state.rates)
     recent = rates[-_RATE_INTERVALS:]
     rate = sum(recent) / len(recent) if recent else 0.0
     yield Text.assemble(

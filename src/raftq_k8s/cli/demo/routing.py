@@ -201,7 +201,8 @@ class RoutingDemo(DemoState):
             text = f"{response.status} {response.body.decode().strip()}"
             self._responder = text.split()[-1] if response.status == 200 else None
         except (RequestNotSent, NoResponse):
-            text, self._responder = "no response", None
+            text = "no response"
+            self._responder = None
         if self._responder is not None:
             self._responses[self._responder] += 1
         if text == self._series.text:

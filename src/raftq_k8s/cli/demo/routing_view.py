@@ -42,7 +42,8 @@ def _draw_pods(demo: RoutingDemo) -> Iterator[Text]:
     api = demo.service.api
     yield Text("  " + _ROW.format("POD", "READY", "LABEL", "raftq_role", "raftq_term") + " ← from /metrics", "dim")
     for name, pod in demo.service.pods.items():
-        role, is_ready = api.role(name), api.is_ready(name)
+        role = api.role(name)
+        is_ready = api.is_ready(name)
         if not pod.agent.running:
             remark, style = "agent killed", "red"
         elif not pod.is_application_ready:

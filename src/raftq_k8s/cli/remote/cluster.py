@@ -118,7 +118,10 @@ class RemoteCluster(AbstractResolver):
         self._release = release
         self._options = options
         thread = _ApiThread(options)
-        self._api, self._run, self._wait_for, self.disconnect = thread.api, thread.run, thread.wait_for, thread.close
+        self._api = thread.api
+        self._run = thread.run
+        self._wait_for = thread.wait_for
+        self.disconnect = thread.close
         self._namespace = self._api.namespace
         select(selected().in_namespace(self._namespace))
         self._ports: dict[tuple[str, int], int] = {}

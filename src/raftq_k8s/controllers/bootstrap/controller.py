@@ -168,7 +168,8 @@ class BootstrapController:
             is_due = loop_time() >= next_lookup or proposal not in (None, proposed)
             if is_due and loop_time() >= self._next_request_at:
                 self._node.observe_bootstrap(await self._look_up())
-                proposed, next_lookup = proposal, loop_time() + self._timings.lookup
+                proposed = proposal
+                next_lookup = loop_time() + self._timings.lookup
             await asyncio.sleep(self._timings.poll)
 
     async def _look_up(self) -> RecordLookup:
@@ -186,7 +187,8 @@ class BootstrapController:
     async def _read_or_propose(self) -> RecordLookup:
         for _ in range(_MAX_ATTEMPTS):
             found = await self._read()
-            highest_term, holders = NO_TERM, None
+            highest_term = NO_TERM
+            holders = None
             if found.record is None:
                 highest_term = await self._highest_pod_term()
             elif self._new_cluster_if_empty and self._node.bootstrap_proposal is not None:
@@ -227,7 +229,8 @@ class BootstrapController:
             f"{write.record.cluster} at term {write.term}, as the setting new_cluster_if_empty allows"
         )
         log.warning(message)
-        name, subject = f"{self._name}.{write.record.cluster}", ObjectReference("ConfigMap", self._name, write.on.uid)
+        name = f"{self._name}.{write.record.cluster}"
+        subject = ObjectReference("ConfigMap", self._name, write.on.uid)
         try:
             await create_event(self._client, name, subject, "ClusterReplaced", message, warning=True)
         except KubeError as error:
@@ -296,7 +299,8 @@ class BootstrapController:
         last: ClusterNode | None = None
         next_check = loop_time()
         while True:
-            node, seen_before = self._cluster_node(), seen
+            node = self._cluster_node()
+            seen_before = seen
             seen = node
             concerned = node.leading_term is not None or node.recovered_from is not None or node.leaderless
             is_due = node == seen_before and (node != last or loop_time() >= next_check)
@@ -315,7 +319,9 @@ class BootstrapController:
             await asyncio.sleep(self._timings.upkeep)
 
     def _cluster_node(self) -> ClusterNode:
-        record, status, recovered = self._node.bootstrap_record, self._node.status(), self._recovered
+        record = self._node.bootstrap_record
+        status = self._node.status()
+        recovered = self._recovered
         assert record is not None  # a node never forgets its cluster while it runs
         if status.waiting_for is not None:
             recovered = None  # it is not yet decided whether the recovered cluster is the valid one

@@ -207,7 +207,8 @@ def decide_upkeep(
 ) -> RecordWrite | JoinRecovered | ReportProblem | UpToDate:
     if found.invalid is not None:
         return ReportProblem(_invalid_data(found))
-    mine, recorded = node.record.cluster, found.record.cluster if found.record is not None else None
+    mine = node.record.cluster
+    recorded = found.record.cluster if found.record is not None else None
     if recorded is None:
         may_write = node.leading_term is not None
     elif recorded == mine:

@@ -47,7 +47,8 @@ PodListener: TypeAlias = Callable[[MemberId, ObservedPod | None], None]
 
 
 def setup(context: Context) -> None:
-    settings, manager = context.settings, context.manager
+    settings = context.settings
+    manager = context.manager
     controller = PodController(
         context.client,
         settings.pods,

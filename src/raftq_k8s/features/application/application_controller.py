@@ -129,7 +129,9 @@ class ApplicationController:
             await self._promoted_changed.wait()
 
     def state(self) -> ApplicationState:
-        phase, lease, now = self._lease.phase, self._lease.lease, self._clock()
+        phase = self._lease.phase
+        lease = self._lease.lease
+        now = self._clock()
         holder = self._node.state.application
         if holder is not None and holder.holder == UNKNOWN_HOLDER:
             holder = None
@@ -296,7 +298,8 @@ class ApplicationController:
                 await self._transfer_leadership(term)
 
     def _raft_view(self) -> rules.ApplicationView:
-        now, status = self._clock(), self._node.status()
+        now = self._clock()
+        status = self._node.status()
         raft = view_raft(now, status, self._node.bootstrap_record, self._node.state.latest_application_term)
         return rules.ApplicationView(
             **msgspec.structs.asdict(raft),

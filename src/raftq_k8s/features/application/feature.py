@@ -39,7 +39,8 @@ def create_application(
 def create_health_watch(
     resolved: ResolvedConfig, application: ApplicationController | None
 ) -> StartedApplicationWatch | PermanentApplicationWatch | None:
-    config, unhealthy_after = resolved.config, resolved.config.application_unhealthy_after_ms
+    config = resolved.config
+    unhealthy_after = resolved.config.application_unhealthy_after_ms
     if not config.application_health_check:
         return None
     own_addresses = list(filter(None, config.pod_ips.split(",")))

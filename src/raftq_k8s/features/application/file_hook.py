@@ -93,7 +93,8 @@ class FileHook(Hook):
         if self._has_written and found is not None and found.member != notice.member:
             self._other_writer = found.member
         if self._other_writer is not None:
-            notice, lease = msgspec.structs.replace(notice, role="follower"), None
+            notice = msgspec.structs.replace(notice, role="follower")
+            lease = None
         temporary = self._path.with_name(f".{self._path.name}.{notice.member}.{os.getpid()}")
         temporary.write_bytes(msgspec.json.encode(_leader_file(notice, lease)) + b"\n")
         temporary.replace(self._path)

@@ -28,7 +28,9 @@ class ApplicationHealthCheck:
             parts = urlsplit(target if "://" in target else f"tcp://{target}")
             self._host, self._port = parts.hostname or "", parts.port
         except ValueError:  # the original message does not include the target, so a better one is raised below
-            parts, self._host, self._port = urlsplit(""), "", None
+            parts = urlsplit("")
+            self._host = ""
+            self._port = None
         self._is_url = parts.scheme in ("http", "https")
         if not self._host or not (self._is_url or (parts.scheme == "tcp" and self._port and not parts.path)):
             raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")

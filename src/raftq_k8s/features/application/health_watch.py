@@ -116,7 +116,8 @@ class PermanentApplicationWatch:
         self.problem = await self._check.find_problem()
         if self.problem is None:
             self._loop.resolved("the application is healthy again")
-            self._unhealthy_since, self.has_failed = math.inf, False
+            self._unhealthy_since = math.inf
+            self.has_failed = False
             return
         self._loop.report("the application is unhealthy", self.problem)
         self._unhealthy_since = min(self._unhealthy_since, began)

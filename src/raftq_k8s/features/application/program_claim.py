@@ -77,7 +77,8 @@ class ProgramClaim:
         elif not self._is_promoted and self._key_seen_at is not None and now < self._key_seen_at + _KEYS_REMEMBERED:
             return False
         if self._program is None or self._only_polled(now):
-            self._program, self._told = program, None
+            self._program = program
+            self._told = None
         if self._program.key != program.key:
             return False
         self._asked_at = now

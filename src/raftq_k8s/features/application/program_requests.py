@@ -110,11 +110,13 @@ class ProgramRequests:
 
         Pass `has_stopped` if the request is an exit report, so that the program is not told to run again.
         """
-        claim, term = self._claim, None if has_stopped else self._running_term()
+        claim = self._claim
+        term = None if has_stopped else self._running_term()
         if claim is None:
             return self._application.state()
         if term is not None and claim.admits(program, self._clock()) and await self._record.names(program, term):
-            state, lease = self._application.state(), self._lease.lease
+            state = self._application.state()
+            lease = self._lease.lease
             if self._running_term() == term and lease is not None and claim.admits(program, self._clock()):
                 claim.told(lease)
                 # The program may be on a machine with a slower clock.

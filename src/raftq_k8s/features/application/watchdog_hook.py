@@ -53,7 +53,9 @@ class WatchdogHook(Hook):
         self._listening = False
 
     async def start(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
-        self._start, self._term, self._running = next(self._starts), notice.term, None
+        self._start = next(self._starts)
+        self._term = notice.term
+        self._running = None
         self._environment = environment(notice)
         while self._running is None:
             self._order_run(lease)

@@ -47,7 +47,8 @@ def candidates(slices: Iterable[EndpointSlice]) -> dict[Uid, CandidatePod]:
         if each.metadata.labels.get(MANAGER_LABEL) != SLICE_CONTROLLER:
             continue
         for endpoint in each.endpoints or ():
-            pod, conditions = endpoint.target_ref, endpoint.conditions
+            pod = endpoint.target_ref
+            conditions = endpoint.conditions
             if pod is None or pod.kind != "Pod" or not endpoint.addresses:
                 continue
             ready = conditions.ready is not False

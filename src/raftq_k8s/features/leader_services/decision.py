@@ -302,7 +302,8 @@ class Decider:
         ready = {uid for uid, each in seen.listed.items() if each.serving}
         self._just_ready |= ready - {uid for uid, each in self.seen.listed.items() if each.serving}
         self._just_ready &= ready
-        self.seen, self._has_observed = seen, True
+        self.seen = seen
+        self._has_observed = True
         self._arrivals.observe(seen.listed.values())
         self.probes.keep(seen.listed)
 
@@ -314,7 +315,9 @@ class Decider:
         The Raft leader calls this before each reconciliation.
         """
         if term != self._term:
-            self._term, self._troubled_since, self._unheard_since = term, None, None
+            self._term = term
+            self._troubled_since = None
+            self._unheard_since = None
             self.probes.forget_silence()
 
     @property
@@ -371,7 +374,8 @@ class Decider:
             return []
         if self._unheard_since is not None:
             return []
-        self._unheard_since, self._others_probed_at = now, -math.inf
+        self._unheard_since = now
+        self._others_probed_at = -math.inf
         return self._others_to_probe(now, now)
 
     def _others_to_probe(self, unheard_since: float, now: float) -> list[Uid]:
@@ -403,7 +407,8 @@ class Decider:
         These are the active pod and up to 15 others. Each call returns the next batch of the others.
         """
         others = sorted(uid for uid in self.seen.listed if uid != self.seen.leader)
-        start, self._poll_offset = self._poll_offset % max(len(others), 1), self._poll_offset + _MAX_PROBED - 1
+        start = self._poll_offset % max(len(others), 1)
+        self._poll_offset = self._poll_offset + _MAX_PROBED - 1
         batch = (others[start:] + others[:start])[: _MAX_PROBED - 1]
         return {each.pod.uid: each for each in (self.leading, *map(self.seen.listed.get, batch)) if each is not None}
 
@@ -448,7 +453,8 @@ class Decider:
             return SEARCH_S if now - self._troubled_since < LONG_SEARCH_S else 1.0
         if self.probes.is_hidden(now):
             return self._hidden_s(now)
-        leader, port = self.leading, self._port_of_leader(now)
+        leader = self.leading
+        port = self._port_of_leader(now)
         if leader is not None and self._is_heard(leader) and port is PortState.UNKNOWABLE:
             return PROXY_S
         if leader is not None and (at := self.probes.deciding_attempt_at(leader.pod.uid)) is not None:
@@ -515,7 +521,8 @@ class Decider:
         Return `None` if no other pod should take over, and `KeepRoute` if rule 8 postpones the change. `is_gone` is
         whether the active pod has been missing for so long that its address must be removed.
         """
-        leader, listed = self.seen.leader, self.seen.listed
+        leader = self.seen.leader
+        listed = self.seen.listed
         for wanted, reason in ((self.move_to, Reason.MOVED), (self.seen.elsewhere, Reason.JOINED)):
             if wanted is not None and wanted in listed and wanted != leader and self.can_take(wanted, now):
                 return Lead(wanted, reason)

@@ -180,7 +180,8 @@ def routable(leader_service: LeaderService, listed: Mapping[Uid, CandidatePod]) 
 
     A canary pod, for example, may lack a port. Raises `InvalidService` if pods are listed but none of them qualifies.
     """
-    found, problem = {}, None
+    found = {}
+    problem = None
     for uid, each in listed.items():
         try:
             _check_families(leader_service, each)

@@ -135,7 +135,8 @@ class NamespaceCache(Reconciler):
         match observed:
             case Service():
                 source = _source(observed)
-                known, lease = self._services.get(name), followed_lease(observed)
+                known = self._services.get(name)
+                lease = followed_lease(observed)
                 needs_list = source is not None and (
                     _source(known) != source or (lease is not None and followed_lease(known) != lease)
                 )
@@ -249,7 +250,8 @@ class NamespaceCache(Reconciler):
         list, or will be followed by a newer watch event.
         """
         self._list_count += 1
-        number, changed = self._list_count, set[tuple[type[Watched], str]]()
+        number = self._list_count
+        changed = set[tuple[type[Watched], str]]()
         self._lists[number] = changed
         try:
             listed = await request

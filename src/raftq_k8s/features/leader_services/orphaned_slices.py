@@ -97,7 +97,8 @@ class OrphanedSliceCollector(Reconciler):
         services = {
             each.metadata.name: SOURCE_LABEL in each.metadata.labels for each in await self._client.list(SERVICES)
         }
-        now, left = loop_time(), []
+        now = loop_time()
+        left = []
         known, self._unlabelled = self._unlabelled, {}
         for each in ours:
             name = each.service or ""

@@ -17,10 +17,12 @@ async def probe(candidate: CandidatePod, probes: ProbeResults) -> None:
 
     Do nothing if the Service has no TCP port. If necessary, also probe `CLOSED_PORT`.
     """
-    port, uid = candidate.tcp_port, candidate.pod.uid
+    port = candidate.tcp_port
+    uid = candidate.pod.uid
     if port is None:
         return
-    address, probed_at = next(iter(candidate.addresses.values())), loop_time()
+    address = next(iter(candidate.addresses.values()))
+    probed_at = loop_time()
     if probes.needs_closed_port(uid, probed_at):
         result, closed = await asyncio.gather(
             attempt(address, port, TIMEOUT_S), attempt(address, CLOSED_PORT, TIMEOUT_S)

@@ -127,7 +127,8 @@ class ProbeResults:
 
     def _note(self, result: Attempt, now: float) -> None:
         if result is not Attempt.SILENT:
-            self._silent_since, self._was_heard = None, True
+            self._silent_since = None
+            self._was_heard = True
         elif self._silent_since is None:
             self._silent_since = now
 

@@ -96,7 +96,8 @@ def next_writes(
         annotations[SOURCE_ANNOTATION] = route.source
     writes: list[SliceWrite] = []
     for address_type in address_types:
-        name, endpoints = f"{service}-raftq-{address_type.lower()}", route.endpoints(address_type)
+        name = f"{service}-raftq-{address_type.lower()}"
+        endpoints = route.endpoints(address_type)
         found = observed.get(name)
         if found is None:
             if endpoints:

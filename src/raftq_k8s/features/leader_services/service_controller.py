@@ -326,7 +326,8 @@ class ServiceController(Reconciler):
         self._unclear = why
 
     async def _probe(self, pods: Iterable[Uid]) -> None:
-        listed, probes = self._decider.seen.listed, self._decider.probes
+        listed = self._decider.seen.listed
+        probes = self._decider.probes
         await all_completed([probe(listed[uid], probes) for uid in pods])
 
     async def _has_quorum(self) -> bool:
@@ -391,9 +392,11 @@ class ServiceController(Reconciler):
         """
         if isinstance(decision, KeepRoute) and self._decider.leading is None:
             return
-        before, to = self._decider.seen.leader, self._decider.target(decision)
+        before = self._decider.seen.leader
+        to = self._decider.target(decision)
         reason = decision.reason if isinstance(decision, Lead) else None
-        change, has_written = RouteChange(reason, rfc3339()) if to != before else None, False
+        change = RouteChange(reason, rfc3339()) if to != before else None
+        has_written = False
         for _ in range(_MAX_ROUNDS):
             if not self._next_writes(definition, to):
                 break
@@ -435,8 +438,10 @@ class ServiceController(Reconciler):
         leader. Return the seconds until the next check, or `None` to wait for a change.
         """
         routes = [each for each in self._cache.slices(self.name) if is_written_by(each, self._release)]
-        pod, source = routed_pod(routes), self._cache.route_source(self.name)
-        listed, probes = candidates(self._cache.slices(source or "")), self._decider.probes
+        pod = routed_pod(routes)
+        source = self._cache.route_source(self.name)
+        listed = candidates(self._cache.slices(source or ""))
+        probes = self._decider.probes
         is_doubtful = pod in listed and not listed[pod].serving
         if is_doubtful and pod is not None:
             await probe(listed[pod], probes)
@@ -465,7 +470,8 @@ class ServiceController(Reconciler):
 
     def status(self) -> ServiceStatus:
         """Return the status of the leader Service as this agent sees it. This works on any agent."""
-        leader, service = self._decider.leading, self._cache.service(self.name)
+        leader = self._decider.leading
+        service = self._cache.service(self.name)
         routes = self._routes.values() if leader is not None else ()
         shown = next((each.metadata.annotations for each in routes), {})
         return ServiceStatus(

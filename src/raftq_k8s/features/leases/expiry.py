@@ -41,7 +41,8 @@ class HolderHistory:
         if spec.holder_identity != self._spec.holder_identity or spec.renew_time is None:
             return
         if self._spec.renew_time is None or spec.renew_time > self._spec.renew_time:
-            self._spec, self._refusal_of_exit = spec, None
+            self._spec = spec
+            self._refusal_of_exit = None
 
     def note_refusal(self, refusal: Unproven) -> None:
         self._last_refusal = refusal

@@ -191,7 +191,8 @@ class LeaseController(Reconciler):
         If the holder has changed, count and report whether this agent released the Lease or the Lease expired. A
         Lease that its holder released is not counted.
         """
-        last, identity = self._holder, spec.holder_identity
+        last = self._holder
+        identity = spec.holder_identity
         if last is not None and last.identity == identity:
             self._history.note_spec(spec)
             self._release = None
@@ -204,7 +205,8 @@ class LeaseController(Reconciler):
             refusal = self._history.refusal
             self.ran_out[refusal.reason] += 1
             self._announce("ran-out", f"raftq could not release the Lease of the holder {last.identity}: {refusal}")
-        self._history, self._release = HolderHistory(spec), None
+        self._history = HolderHistory(spec)
+        self._release = None
         return self._holder
 
     # -------------------------------------------------------------------------------------------------------- reporting

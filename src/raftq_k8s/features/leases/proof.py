@@ -168,7 +168,8 @@ def _pod_of_holder(lease: Lease, pod: Pod | None, container: str | None) -> Pod:
             "another namespace, set the field pods in releaseLeases. If the pod was deleted, the Lease expires "
             "normally",
         )
-    name, spec = pod.metadata.name, pod.spec
+    name = pod.metadata.name
+    spec = pod.spec
     # The pods of a StatefulSet have a generateName too, although their names are not generated.
     if not pod.metadata.generate_name or any(each.kind == "StatefulSet" for each in pod.metadata.owner_references):
         raise Unproven(

@@ -353,7 +353,8 @@ class ElectionApi:
         """
         self._check_candidate(request)
         asked = await self._renewals.read(request)
-        name, digest = _named(request, asked.namespace), _digest(asked.key)
+        name = _named(request, asked.namespace)
+        digest = _digest(asked.key)
         _end_with_connection(request)
         call = RenewCall(name, asked.token, digest, _version(request), asked.hold_ms, _trial_report(request))
         reply = await self._call(request, call)
@@ -379,7 +380,8 @@ class ElectionApi:
         """
         self._check_candidate(request)
         report = await self._stops.read(request)
-        namespace, digest = report.namespace, None if report.key is None else _digest(report.key)
+        namespace = report.namespace
+        digest = None if report.key is None else _digest(report.key)
         container = ""
         if report.key is None:
             pod, container = await self._callers.identify(request, report.namespace, report.pod, report.container)
@@ -409,7 +411,8 @@ class ElectionApi:
             "no Raft leader confirmed this request, for example because the leader is unreachable or has changed: try "
             "again, or send the request to another member"
         )
-        members, status = self._members(request), self._raftq.status()
+        members = self._members(request)
+        status = self._raftq.status()
         leader = members[0] if members and status.leader not in (None, status.member) else None
         known = {"members": members, "leader": leader}
         return Problem(503, "not-leader", "Not the leader", detail, headers=RETRY_AFTER, members=known)
@@ -485,7 +488,8 @@ def _end_with_connection(request: web.BaseRequest) -> None:
 
     This prevents the leader from choosing a candidate that can no longer receive the response.
     """
-    connection, task = request.protocol, asyncio.current_task()
+    connection = request.protocol
+    task = asyncio.current_task()
     if isinstance(connection, Connection) and task is not None:
         connection.call_at_end(partial(_cancel, task))
 

@@ -269,7 +269,8 @@ class ElectionCoordinator:
                 f"cannot add a singleton, because this raftq cluster already has the maximum of {MAX_ELECTIONS}: use a "
                 "second raftq cluster"
             )
-        limits, namespace = self._limits, namespace_of(name)
+        limits = self._limits
+        namespace = namespace_of(name)
         if not limits.elections and not limits.candidates:
             return
         waiting = {key: len(each.waiting) for key, each in _in_namespace(self.elections, namespace) if each.waiting}
@@ -385,11 +386,13 @@ class ElectionCoordinator:
         running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter than the default or never
         expires. If the cluster is known to replace an earlier one, as after a recovery, the wait lasts 60 seconds.
         """
-        elected_at, forgotten = self.leadership.elected_at, NEVER
+        elected_at = self.leadership.elected_at
+        forgotten = NEVER
         if self.leadership.may_lack_start:
             probable = next_lease if USUAL_LEASE < next_lease <= LONGEST_LEASE else USUAL_LEASE
             forgotten = forgotten_until(raft, elected_at, LONGEST_LEASE, in_new_cluster=probable)
-        holder, election = table.holders.get(name), self._of(name)
+        holder = table.holders.get(name)
+        election = self._of(name)
         if holder is None:
             return forgotten
         may_be_granted_by_others = holder.term != self.leadership.term
@@ -417,7 +420,8 @@ class ElectionCoordinator:
     ) -> Renewal:
         if not raft.leads:
             return NotRaftLeader()
-        holder, election = table.holders.get(name), self._of(name)
+        holder = table.holders.get(name)
+        election = self._of(name)
         if (
             holder is None
             or (holder.token, holder.key_digest) != (token, key_digest)
@@ -436,7 +440,8 @@ class ElectionCoordinator:
         if report is not None:
             self._learn(table, name, holder.pod, report, Trial(revision_of(holder.pod), token, report.outcome))
         steady = [each.candidate for each in election.waiting if raft.now >= each.since + trials.STEADY_MS]
-        standbys, run = [(each.pod, each.report is not None) for each in steady], report.outcome if report else None
+        standbys = [(each.pod, each.report is not None) for each in steady]
+        run = report.outcome if report else None
         stop = move is not None or trials.gives_way(self.trials(table, name), holder.pod, standbys, run)
         return Renewed(lease_ms, is_first=election.renewed_at == NEVER, stop=stop)
 
@@ -445,7 +450,8 @@ class ElectionCoordinator:
 
         It must not be delayed if the caller has lost the election or has yet to be told to stop.
         """
-        holder, move = table.holders.get(name), self._of(name).move
+        holder = table.holders.get(name)
+        move = self._of(name).move
         is_told = move is None or move.token != token or move.is_told
         return holder is not None and holder.token == token and self._may_renew(name, holder) and is_told
 
@@ -479,7 +485,8 @@ class ElectionCoordinator:
     def _learn(self, table: ElectionTable, name: str, pod: str, report: TrialReport | None, *own: Trial) -> None:
         """Add the records that the wrapper in `pod` has sent, and the record of its `own` run."""
         if report is not None:
-            election, holder = self._of(name), table.holders.get(name)
+            election = self._of(name)
+            holder = table.holders.get(name)
             pods = [pod, *(each.candidate.pod for each in election.waiting), *([holder.pod] if holder else [])]
             records = (*election.trials, *report.trials, *own)
             self._change(name, trials=trials.merge(records, {revision_of(each) for each in pods}))

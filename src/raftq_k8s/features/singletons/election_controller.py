@@ -225,7 +225,8 @@ class Elections:
         if known is not None:
             return known
         requests = self._requests.setdefault(name, _Requests())
-        loop, key = asyncio.get_running_loop(), candidate.key_digest
+        loop = asyncio.get_running_loop()
+        key = candidate.key_digest
         answer = requests.candidates[key] = loop.create_future()
         requests.enqueued.set()
         if requests.serving is None or requests.serving.done():
@@ -492,7 +493,8 @@ class Elections:
 
         An election with neither a holder nor a standby is omitted. Only the Raft leader knows the standbys.
         """
-        raft, waiting = self._observe(), (name for name, each in self._coordinator.elections.items() if each.waiting)
+        raft = self._observe()
+        waiting = (name for name, each in self._coordinator.elections.items() if each.waiting)
         names = sorted(name for name in {*self._table.holders, *waiting} if namespace in (None, namespace_of(name)))
         versions = dict(self._wrappers.values())
         for election in self._coordinator.elections.values():
@@ -507,7 +509,8 @@ class Elections:
 
     def find_conflict(self, name: str) -> str | None:
         """Return a warning if pods of different workloads appear to share the election, or `None` otherwise."""
-        holder, election = self._table.holders.get(name), self._coordinator.elections.get(name)
+        holder = self._table.holders.get(name)
+        election = self._coordinator.elections.get(name)
         return None if holder is None or election is None else find_conflict(holder, election.waiting)
 
 

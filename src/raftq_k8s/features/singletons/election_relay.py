@@ -106,7 +106,8 @@ class ElectionRelay:
 
     async def serve(self, call: Call) -> Reply:
         """Serve `call` on the Raft leader, which may be this member. Raise the same errors as `carry_out`."""
-        began_at, rest = loop_time(), call
+        began_at = loop_time()
+        rest = call
         for _ in range(_ATTEMPTS):
             before = self._node.leadership()
             with contextlib.suppress(NotServing):  # during a Raft election, this first waits for the result
@@ -137,7 +138,8 @@ class ElectionRelay:
         Return a `CallFailure` without a reason if that leader has been replaced. Raise `NotServing` if no other member
         is the leader, or if the leader does not serve the call.
         """
-        leader, number = leadership.leader, secrets.randbits(63)
+        leader = leadership.leader
+        number = secrets.randbits(63)
         if leader is None or self._is_closed or self._peers is None:
             raise NotServing
         if not self._peers.relay(leader, _encode(Forwarded(number, call))):  # also if this member is the leader

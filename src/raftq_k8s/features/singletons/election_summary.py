@@ -21,7 +21,8 @@ def describe(
 
     `wrappers` contains the raftq version of each candidate, by key digest.
     """
-    holder, election = table.holders.get(name), coordinator.elections.get(name)
+    holder = table.holders.get(name)
+    election = coordinator.elections.get(name)
     trials = coordinator.trials(table, name)
     waiting = [] if election is None else list(_in_order(election.waiting, election.last_pod, trials))
     namespace, _, short_name = name.rpartition("/")
@@ -42,7 +43,8 @@ def describe(
             unprotected_wrappers=_legacy_wrappers(everyone, wrappers, FIRST_PROTECTED),
             trials=_describe_trials(trials, _pods(waiting)),
         )
-    has_ended, silent_ms = coordinator.has_ended(raft, table, name), coordinator.silent_ms(raft, name)
+    has_ended = coordinator.has_ended(raft, table, name)
+    silent_ms = coordinator.silent_ms(raft, name)
     keeps = holder.stops_within_ms > LONGEST_LEASE
     return ElectionStatus(
         namespace,

@@ -18,7 +18,9 @@ from raftq_k8s.node.status import NodeStatus, RaftRole
 
 
 def setup(context: FeatureContext) -> None:
-    config, timings, manager = context.resolved.config, context.resolved.timings, context.manager
+    config = context.resolved.config
+    timings = context.resolved.timings
+    manager = context.manager
     limits = NamespaceLimits(
         config.namespace_election_limit, config.namespace_candidate_limit, config.namespace_join_limit
     )

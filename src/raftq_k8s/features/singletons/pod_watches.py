@@ -48,7 +48,8 @@ log = logging.getLogger(__name__)
 
 
 def setup(context: Context, elections: Elections, timings: WatchTimings = WatchTimings()) -> None:  # noqa: B008 (it is frozen)
-    manager, client = context.manager, context.client
+    manager = context.manager
+    client = context.client
     preparation = manager.add("singleton-permissions", WatchPreparation(client, elections.may_watch_pods, timings))
     record_exit = manager.get(SingletonCrashController).record_exit
     watches = PodWatches(client, context.node, elections, manager, preparation, record_exit, timings)
@@ -79,7 +80,9 @@ class PodStream:
 
     async def run(self) -> None:
         """Watch until cancelled. If the Kubernetes API refuses the permission, call `on_forbidden` and return."""
-        client, retries, timings = self._client, ControlLoop(log), self._timings
+        client = self._client
+        retries = ControlLoop(log)
+        timings = self._timings
         while True:
             delay_s = timings.interval
             try:

@@ -156,7 +156,9 @@ class _Issuer:
         if proxy is not None and proxy.scheme.startswith("socks"):
             from raftq_k8s.kube.remote import socks  # needs the pip extra `kubectl`
 
-            session["connector"], errors, proxy = socks.create_connector(proxy), errors + socks.ERRORS, None
+            session["connector"] = socks.create_connector(proxy)
+            errors = errors + socks.ERRORS
+            proxy = None
         try:
             async with (
                 aiohttp.ClientSession(**session) as http,

@@ -25,8 +25,10 @@ def check_pull_secrets(proposal: ProposedAdoption) -> Iterator[Concern]:
 
 
 def check_dns_policy(proposal: ProposedAdoption) -> Iterator[Concern]:
-    pod, host = proposal.pod, urlsplit(proposal.agents.server).hostname or ""
-    policy, service = pod.get("dnsPolicy"), _service_host(proposal.agents)
+    pod = proposal.pod
+    host = urlsplit(proposal.agents.server).hostname or ""
+    policy = pod.get("dnsPolicy")
+    service = _service_host(proposal.agents)
     is_service = host == service or f"{host}.".startswith(f"{service}.svc.")
     if policy not in ("Default", "None") or not is_service or _has_host_alias(proposal):
         return

@@ -125,7 +125,8 @@ def check_own_probes(proposal: ProposedAdoption) -> Iterator[Concern]:
 
 
 def check_stop_signal(proposal: ProposedAdoption) -> Iterator[Concern]:
-    container, agents = proposal.container, proposal.agents
+    container = proposal.container
+    agents = proposal.agents
     name = (container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM"
     if name != "SIGTERM" and stop_signal(container, agents) is None and "--stop-signal" not in proposal.options:
         reason = "before version 0.3.0" if agents.is_outdated else "with this signal"

@@ -27,9 +27,11 @@ def check_foreign_pods(proposal: ProposedAdoption) -> Iterator[Concern]:
     For example, an Argo Rollout with `workloadRef` runs the Deployment's template in ReplicaSets of its own, possibly
     in an earlier revision. In contrast, the selectors of unrelated workloads often overlap, which is harmless.
     """
-    program, concerns = proposal.container, {}
+    program = proposal.container
+    concerns = {}
     for pod in proposal.found.pods:
-        name, labels = pod["metadata"]["name"], pod["metadata"].get("labels") or {}
+        name = pod["metadata"]["name"]
+        labels = pod["metadata"].get("labels") or {}
         if proposal.owns(pod) or not selects(proposal.original["spec"]["selector"], labels):
             continue
         replica_set = proposal.replica_set_of(pod)
@@ -56,7 +58,8 @@ def check_autoscalers(proposal: ProposedAdoption) -> Iterator[Concern]:
     # Raising the minimum before the adoption would start a second instance of the program.
     advice = "which leaves no standby. Wait until the adoption is complete, and then set the autoscaler's minReplicas"
     for each in autoscalers:
-        name, spec = each["metadata"]["name"], each["spec"]
+        name = each["metadata"]["name"]
+        spec = each["spec"]
         if spec["maxReplicas"] < 2:
             yield warning(f"The autoscaler {name} allows only one pod, {advice} and maxReplicas to 2.")
         elif (spec.get("minReplicas") or 1) < 2:

@@ -50,7 +50,8 @@ def find_node_limits(proposal: ProposedAdoption) -> Iterator[RoomLimit]:
     for term in _required(pod, "podAntiAffinity"):
         if not _repels_own_pods(term, proposal):
             continue
-        key, nodes = term["topologyKey"], _eligible_nodes(proposal)
+        key = term["topologyKey"]
+        nodes = _eligible_nodes(proposal)
         values = {_labels_of(each).get(key) for each in nodes}
         if key == _HOSTNAME:
             count = count_nodes(proposal)
@@ -107,7 +108,8 @@ def _listed_nodes(term: Manifest) -> list[str]:
 
 
 def _eligible_nodes(proposal: ProposedAdoption) -> list[Manifest]:
-    pod, tolerations = proposal.pod, proposal.admitted_pod.get("tolerations") or ()
+    pod = proposal.pod
+    tolerations = proposal.admitted_pod.get("tolerations") or ()
     terms = _required(pod, "nodeAffinity")
     return [
         node

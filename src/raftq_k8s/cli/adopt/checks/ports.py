@@ -24,7 +24,8 @@ _THIS_POD: Final = (None, "", "localhost", "127.0.0.1", "::1")
 def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
     """Check that each Service for a port of the program has a leader Service."""
     for service in _services_of_pods(proposal):
-        name, leaders = service["metadata"]["name"], _leaders_of(service, proposal)
+        name = service["metadata"]["name"]
+        leaders = _leaders_of(service, proposal)
         if not service["spec"].get("ports"):
             yield warning(f"The Service {name} has no ports, so its DNS name will also resolve to the standby pod.")
         elif not (ports := _program_targets(service, proposal)):
@@ -65,7 +66,8 @@ def check_other_follows(proposal: ProposedAdoption) -> Iterator[Concern]:
         for leader in _leaders_of(service, proposal):
             if _may_follow(leader, proposal):
                 continue
-            name, follow = leader["metadata"]["name"], followed_by(leader)
+            name = leader["metadata"]["name"]
+            follow = followed_by(leader)
             if follow.startswith("election/") and _program_targets(service, proposal):
                 yield refusal(
                     f"the leader Service {name} follows {follow}, so it would not route to the pod that runs this "
@@ -84,7 +86,8 @@ def check_leader_services(proposal: ProposedAdoption) -> Iterator[Concern]:
     routed = {each.service for each in proposal.found.routes if each.endpoints}
     remedy = f"leaderServices.enabled is true and leaderServices.namespaces includes {proposal.namespace}"
     for leader in find_leader_services(proposal):
-        name, follow = leader["metadata"]["name"], followed_by(leader)
+        name = leader["metadata"]["name"]
+        follow = followed_by(leader)
         if name in routed:
             continue
         if follow or ENDPOINT_SLICES.kind in proposal.found.unreadable or not any(map(_is_ready, proposal.own_pods)):
@@ -113,7 +116,8 @@ def check_probes_and_hooks(proposal: ProposedAdoption) -> Iterator[Concern]:
         for kind, action in actions.items():
             if not action or "sleep" in action:
                 continue
-            subject, port = f"{kind} of the container {container['name']}", _port_of(action, container)
+            subject = f"{kind} of the container {container['name']}"
+            port = _port_of(action, container)
             numbers = re.findall(r"\b\d{1,5}\b", " ".join((action.get("exec") or {}).get("command") or ()))
             if port in certain:
                 yield refusal(
@@ -159,7 +163,8 @@ def _leaders_of(service: Manifest, proposal: ProposedAdoption) -> list[Manifest]
 
 def _program_targets(service: Manifest, proposal: ProposedAdoption) -> list[int | str]:
     """Return the target ports of a Service that may belong to the program."""
-    program, others = proposal.container, proposal.other_containers
+    program = proposal.container
+    others = proposal.other_containers
 
     def may_be_the_programs(port: int | str) -> bool:
         if port in _declared(program) or isinstance(port, str):  # a Service ignores pods that lack a named port

@@ -95,10 +95,12 @@ def _find_quota_limits(proposal: ProposedAdoption) -> Iterator[RoomLimit]:
     The wrapper's init container has the resources of the program's container, so it adds nothing to a pod's usage.
     """
     for quota in proposal.found.quotas:
-        pod, status = proposal.admitted_pod, quota.get("status") or {}
+        pod = proposal.admitted_pod
+        status = quota.get("status") or {}
         if not _applies(quota["spec"], pod):
             continue
-        needed, fits = _usage(pod), {}
+        needed = _usage(pod)
+        fits = {}
         current = [_usage(each["spec"]) for each in proposal.own_pods]
         for resource, hard in (status.get("hard") or {}).items():
             name = resource if resource in needed else f"requests.{resource}"

@@ -207,7 +207,9 @@ class RegistryClient:
 
     async def _send(self, url: URL, headers: Mapping[str, str], form: Mapping[str, str] | None = None) -> _Reply:
         """Send one request, which is a POST if there is a `form`. The body of an unsuccessful response is not read."""
-        server, proxy, body = url.host_port_subcomponent or "", _choose_proxy(url), bytearray()
+        server = url.host_port_subcomponent or ""
+        proxy = _choose_proxy(url)
+        body = bytearray()
         try:
             async with self._http.request(
                 "POST" if form else "GET", url, headers=headers, data=form, proxy=proxy, allow_redirects=False

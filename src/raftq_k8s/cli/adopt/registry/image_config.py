@@ -60,7 +60,8 @@ async def read_configs(
     if image.is_image_id:
         with suppress(NotInRegistry):  # with containerd's image store, Docker's ID is the digest of the manifest
             return {_decode(await client.get_blob(image.version), _ConfigFile).config}
-    configs, versions = set(), [image.version]
+    configs = set()
+    versions = [image.version]
     for version in versions:  # the list grows with each index
         found = _decode(await client.get_manifest(version), _ManifestOrIndex)
         if found.config is not None:

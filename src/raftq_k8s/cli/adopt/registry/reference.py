@@ -31,7 +31,8 @@ def parse_image(name: str) -> ImageReference | None:
     host, slash, rest = named.partition("/")
     if not slash or not ("." in host or ":" in host or host == "localhost" or host != host.lower()):
         host, rest = DOCKER_HUB, named
-    registry, found = canonical_registry(host), _PATH.fullmatch(rest)
+    registry = canonical_registry(host)
+    found = _PATH.fullmatch(rest)
     if found is None or not _HOST.fullmatch(registry) or (at and not DIGEST.fullmatch(digest)):
         return None
     path = f"library/{found['path']}" if registry == DOCKER_HUB and "/" not in found["path"] else found["path"]

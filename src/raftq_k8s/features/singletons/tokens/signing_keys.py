@@ -71,7 +71,8 @@ class SigningKeys(Reconciler):
             self._failures += 1
             self._next_fetch_at = loop_time() + backoff(self._failures, _FIRST_THROTTLE_S, _MIN_REFRESH_S)
             raise
-        self._failures, self._next_fetch_at = 0, loop_time() + _MIN_REFRESH_S
+        self._failures = 0
+        self._next_fetch_at = loop_time() + _MIN_REFRESH_S
         if keys != self.by_id:
             self.by_id = keys
         if keys != self._saved:

@@ -126,7 +126,8 @@ class TokenReviews:
         if (result := tokens.results.get(digest)) is None:
             result = tokens.results[digest] = _Result(expires_at)
             self._token_count += 1
-        now, timings = loop_time(), self._timings
+        now = loop_time()
+        timings = self._timings
         age_s = now - result.reviewed_at
         if age_s < (timings.recheck if result.is_rejected else timings.refresh) or now < self._paused_until:
             return result.is_rejected
@@ -179,7 +180,8 @@ class TokenReviews:
 
     async def _review_next(self, tokens: _Namespace) -> None:
         digest, review = next(iter(tokens.reviews.items()))
-        result, sent_at = tokens.results[digest], loop_time()
+        result = tokens.results[digest]
+        sent_at = loop_time()
         try:
             result.is_rejected = not await self._client.is_token_valid(review.token, self._audience)
         except KubeError as error:
