@@ -2,12 +2,15 @@
 
 import asyncio
 import contextlib
+from functools import partial
 
 import pytest
 
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.controllers.routing import label
+from raftq_k8s.controllers.routing.label import LabelController, LabelTimings
 from tests.support.kube.fake_leadership import VOTERS
 from tests.support.kube.operators import context_for
 
@@ -43,7 +46,7 @@ class Member:
 
 @pytest.fixture
 async def members(api, tmp_path, monkeypatch):
-    """Return a function that starts the member with an ordinal and agent settings. All pods are Ready."""
+    """Return a function that starts a member, given its ordinal, label timings and settings. All pods are Ready."""
     for runnable in (PodController, BootstrapController):
         monkeypatch.setattr(runnable, "run", lambda _: asyncio.Event().wait())
     for name in VOTERS:
@@ -51,7 +54,8 @@ async def members(api, tmp_path, monkeypatch):
         api.set_ready(name, True)
     tasks = []
 
-    async def start(ordinal, **settings):
+    async def start(ordinal, label_timings=None, **settings):
+        monkeypatch.setattr(label, "LabelController", partial(LabelController, timings=label_timings or LabelTimings()))
         name = VOTERS[ordinal]
         pod = {"name": name, "namespace": "test", "pod_uid": api.pods[name]["metadata"]["uid"]}
         settings = pod | {"pod_ips": f"10.0.0.{ordinal},fd00::{ordinal}", "direct_route": DIRECT} | settings

@@ -5,9 +5,10 @@ from itertools import groupby
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.controllers.routing import bridge, bridge_rules
+from raftq_k8s.controllers.routing.endpoint_check import EndpointCheck
+from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.node.status import Failover
 from tests.support.kube.fake_leadership import FakeApplication
 from tests.support.kube.logged import logged
@@ -26,17 +27,9 @@ def web(api, monkeypatch):
     api.create_service("web")
 
 
-def set_timings(member, **timings):
-    label = member.operator.label
-    label._timings = replace(label._timings, **timings)
-    label._endpoint_check._interval_s = label._timings.endpoints
-
-
-async def patient(members, ordinal):
+async def patient(members, ordinal, removal=0):
     """Return a member whose label waits for the bridge, but neither waits for Kubernetes nor is reapplied."""
-    member = await members(ordinal)
-    set_timings(member, bridge=600, removal=0, endpoints=600)
-    return member
+    return await members(ordinal, LabelTimings(bridge=600, removal=removal, endpoints=600))
 
 
 async def published_leader(api, members):
@@ -107,8 +100,7 @@ async def test_former_leader_is_in_every_service_before_its_label_goes_and_until
 async def test_label_waits_until_kubernetes_has_removed_the_former_leader(api, members):
     """Otherwise, the EndpointSlice controller often finds its cache outdated, and backs off for a second."""
     await published_leader(api, members)
-    leader = await patient(members, 1)
-    set_timings(leader, removal=600)
+    leader = await patient(members, 1, removal=600)
     await leader.lead(6)
     await api.until(lambda: not api.labelled())
     requests = len(api.requests)
@@ -199,18 +191,22 @@ async def test_follower_withdraws_the_leaders_copy_when_that_pod_becomes_unready
     await api.until(lambda: not published(api, "web"))
 
 
-async def test_label_is_not_reapplied_for_an_empty_service_while_another_one_has_the_leader(api, members):
+async def test_label_is_not_reapplied_for_an_empty_service_while_another_one_has_the_leader(api, members, monkeypatch):
     api.create_service("other-family", ipFamilies=["IPv6"])
     api.publish("other-family")
     api.publish("web", "raftq-0")
-    member = await members(0)
-    set_timings(member, endpoints=600)
-    await member.take_the_label(5)
-    written = len(api.history)
-    check = member.operator.label._endpoint_check
-    check._interval_s = 0.0
-    await check._check_endpoints(5, api.pods["raftq-0"]["metadata"]["uid"])
-    assert all(each == {"raftq-0"} for each in api.history[written:])
+    checked = asyncio.Event()
+    check_endpoints = EndpointCheck._check_endpoints
+
+    async def check_and_tell(*arguments):
+        await check_endpoints(*arguments)
+        checked.set()
+
+    monkeypatch.setattr(EndpointCheck, "_check_endpoints", check_and_tell)
+    await (await members(0, LabelTimings(endpoints=0.001))).take_the_label(5)
+    await api.until(checked.is_set)
+    assert [each for each, _ in groupby(api.history)].count(frozenset({"raftq-0"})) == 1
+    assert api.labelled() == {"raftq-0"}
 
 
 async def test_settled_leader_reads_only_its_own_slices_at_the_interval_of_repairs(api, members):
@@ -239,8 +235,7 @@ async def test_label_does_not_wait_for_a_bridge_that_hangs(api, members, monkeyp
 
 async def test_label_is_reapplied_if_kubernetes_keeps_the_former_leader(api, members):
     api.publish("web", "raftq-1")
-    member = await members(0)
-    set_timings(member, endpoints=0.001)
+    member = await members(0, LabelTimings(endpoints=0.001))
     await member.take_the_label(5)
     await api.until(lambda: [each for each, _ in groupby(api.history)].count(frozenset({"raftq-0"})) == 2)
 
