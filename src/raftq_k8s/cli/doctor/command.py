@@ -162,6 +162,8 @@ async def _examine_once(
     local = None if planned is None else _local_tls(planned)
     if planned is not None:
         servers = _servers_to_ask(servers, planned.config)
+    if release is not None and servers:  # an agent that shuts down or starts may have an outdated view
+        servers = sorted(servers, key=lambda url: any(f"//{pod}:" in url for pod in release.replaced_pods))
     known = () if release is None else release.pod_findings
     of_release = () if release is None else release.findings
     place = selected()

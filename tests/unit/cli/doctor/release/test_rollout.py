@@ -1,7 +1,7 @@
 """An ordinary rollout causes only warnings, and a stuck one causes errors."""
 
 from datetime import datetime
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -120,6 +120,15 @@ async def test_rollout_excuses_no_other_outage(voters, outage):
 
 async def test_pod_that_is_deleted_during_the_checks_causes_no_error(voters):
     assert await voters(after(10, ready_pod(2)), after(10, TERMINATING)) is Severity.WARNING
+
+
+async def test_agent_of_a_replaced_pod_is_asked_last(monkeypatch):
+    make_client = Mock(side_effect=InterruptedError)
+    monkeypatch.setattr(command, "make_client", make_client)
+    monkeypatch.setattr(command, "diagnose_release", AsyncMock(return_value=after(10, TERMINATING)))
+    with pytest.raises(InterruptedError):
+        await command.examine(["http://raftq-2:7480", "http://raftq-0:7480"], None, ())
+    assert make_client.call_args.args[0] == ["http://raftq-0:7480", "http://raftq-2:7480"]
 
 
 async def test_unavailable_voter_in_a_ready_pod_is_an_error(voters):
