@@ -41,7 +41,7 @@ class Diagnosis(NamedTuple):
     is_down: bool = False
     """Whether it is certain that raftq is installed, and that none of its pods is ready."""
     replaced_pods: frozenset[str] = frozenset()
-    """The names of the pods that are being replaced, as in a rollout."""
+    """The names of the pods that are being replaced, as in a rollout, and show no error."""
 
 
 def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
@@ -76,7 +76,8 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     is_installed = bool(seen.releases or seen.lost_agents)
     has_ready_pod = any(pod.is_ready for each in seen.releases for pod in each.pods)
     is_down = is_installed and not has_ready_pod and "list pods" not in seen.denied
-    replaced = frozenset(name for each in seen.releases for name in find_replaced_pods(each))
+    failed = {name for each in of_pods if each.finding.state is Severity.ERROR for name in each.pods}
+    replaced = frozenset(name for each in seen.releases for name in find_replaced_pods(each) - failed)
     return Diagnosis(tuple(findings), seen.has_agents, of_pods, is_down, replaced)
 
 

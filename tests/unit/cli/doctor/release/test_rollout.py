@@ -118,6 +118,10 @@ async def test_rollout_excuses_no_other_outage(voters, outage):
     assert await voters(after(10, TERMINATING), **outage) is Severity.ERROR
 
 
+async def test_voter_of_a_new_pod_that_has_failed_is_an_error(voters):
+    assert await voters(after(10, last_pod(terminated(1)))) is Severity.ERROR
+
+
 async def test_pod_that_is_deleted_during_the_checks_causes_no_error(voters):
     assert await voters(after(10, ready_pod(2)), after(10, TERMINATING)) is Severity.WARNING
 
