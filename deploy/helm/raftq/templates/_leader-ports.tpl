@@ -1,5 +1,5 @@
 {{/*
-The value leaderPorts. Its rules are those of `raftq sidecar` (cli/sidecar/routing.py), and a test compares the two.
+The value leaderPorts. Its rules are those of `raftq sidecar` (cli/sidecar/routing), and a test compares the two.
 Each entry becomes a route, which is a map with these keys:
 
 - name, port, protocol, appProtocol: the port of the Services NAME-leader and NAME-leader-direct

@@ -1,0 +1,100 @@
+"""Adds the leader's Services, and prepares the Service through which the agents find each other."""
+
+from collections.abc import Iterator, Sequence
+
+from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.sidecar.documents import Manifest
+from raftq_k8s.cli.sidecar.routing.existing import is_headless, selector_of, services_of, target_of
+from raftq_k8s.cli.sidecar.routing.ports import RAFT_PORT, Route
+from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.pod_model import LEADER
+
+
+def prepare_discovery(workload: Workload) -> None:
+    """Check the Service in `serviceName`, and let it publish unready pods unless it may have clients.
+
+    The agents also work without that: an unready pod connects to the Ready ones, and traffic needs a Ready pod anyway.
+    """
+    name = workload.spec.get("serviceName")
+    if not name:
+        raise Unsuitable(
+            f"the StatefulSet {workload.name} has no serviceName, so its pods have no DNS names; set that field to a "
+            "headless Service, which requires recreating the StatefulSet"
+        )
+    service = workload.find("Service", name)
+    if service is None:
+        raise Unsuitable(
+            f"the input lacks the Service {name}, through which the agents find each other because it is the "
+            "StatefulSet's serviceName; add that Service, or a headless Service of that name if there is none"
+        )
+    if service not in (services := services_of(workload)):
+        raise Unsuitable(
+            f"the Service {name} is the StatefulSet's serviceName, so the agents find each other through it, but its "
+            "selector does not match all pods; select only labels of the pod template, and never the leader label"
+        )
+    if not is_headless(service) or len(services) == 1:
+        condition = "" if is_headless(service) else ", which requires CoreDNS"
+        workload.notes.append(
+            f"The Service {name} is unchanged, because it has clients. The agents find each other through it"
+            f"{condition}. Never add the leader label to its selector."
+        )
+        return
+    ports = ensure(service["spec"], "ports", [])
+    if all(each.get("name") not in (None, "raft") and each["port"] != RAFT_PORT for each in ports):
+        ports.append({"name": "raft", "port": RAFT_PORT, "protocol": "TCP", "appProtocol": "tcp"})
+    service["spec"]["publishNotReadyAddresses"] = True
+    workload.notes.append(f"The agents find each other through the headless Service {name}, which lists unready pods.")
+
+
+def leader_services(workload: Workload, routes: Sequence[Route], label_key: str, *, direct: bool) -> Iterator[Manifest]:
+    """Yield the Service that selects the leader label, unless the user has written it, and the direct route."""
+    name = object_names.leader_service(workload.name)
+    services = []
+    own = workload.find("Service", name)
+    if own and selector_of(own).get(label_key) == LEADER:
+        _check_targets(workload, own, routes)
+        workload.notes.append(f"Your own Service {name} is unchanged. Remove it from the input to get the filter's.")
+    else:
+        ports = [each.fields | {"targetPort": each.entry_name} for each in routes]
+        selector = {SIDECAR_LABEL: workload.name, label_key: LEADER}
+        spec: Manifest = {"selector": selector, "ports": ports}
+        if all(each.has_proxy for each in routes):
+            # The proxy of an unready leader holds new connections until an application accepts them.
+            spec["publishNotReadyAddresses"] = True
+        services.append(workload.new("v1", "Service", name, spec=spec))
+    if direct:
+        services.append(_direct_service(workload, routes))
+    yield from services
+    if services:
+        numbers = ", ".join(dict.fromkeys(str(each.fields["port"]) for each in routes))
+        ingress = f" An Ingress or Gateway uses {name_of(services[-1])} instead." if direct else ""
+        workload.notes.append(f"Clients reach the leader at {name}, port {numbers}.{ingress}")
+
+
+def _direct_service(workload: Workload, routes: Sequence[Route]) -> Manifest:
+    """Return the Service of the direct route, which selects no pod.
+
+    Its target ports are numbers, because some readers resolve a name through the selected pods. Its selector also has
+    the pods' labels, because the NetworkPolicies of Amazon EKS compare them with the selector of an egress rule.
+    """
+    labels = (workload.spec.get("selector") or {}).get("matchLabels") or {}
+    selector = {**labels, SIDECAR_LABEL: workload.name, "raftq.io/direct": "written-by-the-leader"}
+    ports = [each.fields | {"targetPort": each.entry} for each in routes]
+    name = object_names.direct_leader_service(workload.name)
+    return workload.new("v1", "Service", name, spec={"selector": selector, "ports": ports})
+
+
+def _check_targets(workload: Workload, service: Manifest, routes: Sequence[Route]) -> None:
+    """Raise `Unsuitable` if the user's Service routes to a proxy's port that will not exist, or has another meaning."""
+    declared = workload.declared_ports()
+    for port in service["spec"].get("ports") or ():
+        target = target_of(port, declared)
+        valid = {each.target.number for each in routes} | {
+            each.entry for each in routes if each.fields["port"] == port["port"]
+        }
+        if target is None or target.number not in valid:
+            raise Unsuitable(
+                f"your Service {name_of(service)} leads to the port {port.get('targetPort') or port['port']}, which "
+                "may not reach the application with this sidecar; point it at the application's port, or remove it"
+            )
