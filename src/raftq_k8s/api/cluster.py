@@ -95,6 +95,8 @@ class MemberReport(MemberStatus, frozen=True, kw_only=True):
     ]
     pod_ip: str | None = None
     """IP address of the member's pod. `None` outside of Kubernetes, and if the member is not connected."""
+    pod_ports: dict[str, int] = msgspec.field(default_factory=dict)
+    """The numbers of the named TCP ports of the member's pod, by name. Empty outside of Kubernetes."""
 
 
 class LabelHolder(msgspec.Struct, frozen=True):
@@ -145,6 +147,7 @@ class ClusterApi:
         hold: LabelHold | None = None,
         tls: MemberTls | None = None,
         pod_ip: Callable[[MemberId], str | None],
+        pod_ports: Callable[[MemberId], dict[str, int]],
     ) -> None:
         """Create the handlers.
 
@@ -159,6 +162,7 @@ class ClusterApi:
         self._hold = hold
         self._tls = tls
         self._pod_ip = pod_ip
+        self._pod_ports = pod_ports
         self._view: asyncio.Task[ClusterView] | None = None
         self._transfer_requests = JsonReader(TransferRequest)
         self._pause_requests = JsonReader(PauseRequest)
@@ -205,6 +209,7 @@ class ClusterApi:
                 **asdict(member),
                 heard_ms=member.last_seen_ms,
                 pod_ip=self._pod_ip(member.name) if member.connected else None,
+                pod_ports=self._pod_ports(member.name),
             )
             for member in self._raftq.members.statuses()
         )

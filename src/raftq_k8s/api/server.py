@@ -135,6 +135,9 @@ class HttpApi:
                 return None
             return identity.address if member == raftq.status().member else parts.transport.remote_host(member)
 
+        def pod_ports(member: MemberId) -> dict[str, int]:
+            return {} if parts.operator is None else parts.operator.readiness.named_ports(member)
+
         cluster = ClusterApi(
             raftq,
             timeout_s,
@@ -144,6 +147,7 @@ class HttpApi:
             hold=parts.operator.hold if parts.operator else None,
             tls=tls,
             pod_ip=pod_ip,
+            pod_ports=pod_ports,
         )
         self.metrics = Metrics(raftq, identity.version, self.requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)

@@ -38,6 +38,8 @@ class Destination(NamedTuple):
     """The leader's advertised host. Connections stay open as long as it is the same."""
     addresses: tuple[str, ...]
     """The addresses to try, in order. There are none until the host has been resolved."""
+    ports: tuple[tuple[str, int], ...] = ()
+    """The name and the number of each named TCP port of the leader's pod."""
 
 
 class DropReason(StrEnum):
@@ -95,13 +97,16 @@ class Forwarder:
         report: Report,
         doctor: str,
         locate: Callable[[str, int], tuple[str, int]] = HostPort,
+        port_name: str | None = None,
     ) -> None:
         """Prepare to forward to the leader's `port`, from the local ports `own_ports`.
 
         A new client waits up to `wait_s` for a leader. A connection to a former leader stays open for `close_after_s`.
-        `locate` returns the address at which this machine reaches a port of the leader.
+        `locate` returns the address at which this machine reaches a port of the leader. If the leader's pod has a port
+        named `port_name`, that port replaces `port`.
         """
         self.port = port
+        self._port_name = port_name
         self.destination: Destination | None = None
         self.accepted = 0
         self.closed_by_change = 0
@@ -233,7 +238,7 @@ class Forwarder:
             client.meets_listener = False
         for address in addresses:
             try:
-                target = self._locate(address, self.port)
+                target = self._locate(address, self._leader_port())
                 if self._is_own_listener(target):
                     client.meets_listener = True
                     continue
@@ -255,6 +260,11 @@ class Forwarder:
         else:
             self._queue[client] = None
             self._retry_later()
+
+    def _leader_port(self) -> int:
+        if self.destination is None or self._port_name is None:
+            return self.port
+        return dict(self.destination.ports).get(self._port_name, self.port)
 
     def _is_own_listener(self, target: tuple[str, int]) -> bool:
         return target[1] in self._listening_ports and any(sockets.leads_to(target, each) for each in self._listeners)

@@ -13,7 +13,7 @@
 """
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
@@ -26,6 +26,7 @@ class ListedMember(msgspec.Struct, frozen=True):
     name: str
     http_address: str | None = None
     pod_ip: str | None = None
+    pod_ports: Mapping[str, int] = {}
 
 
 class LeaderChoice:
@@ -44,15 +45,23 @@ class LeaderChoice:
         self._confirmations: dict[str, float] = {}
         self._outranked: dict[str, tuple[str | None, int]] = {}
         """The latest report of each agent whose term was too low."""
-        self._pod_ips: dict[str, dict[str | None, str]] = {}
+        self._listed: dict[str, dict[str | None, ListedMember]] = {}
+        """The members that each agent has last listed, by address."""
 
     def is_confirmed(self, now: float) -> bool:
         return any(now - at < self._max_age_s for at in self._confirmations.values())
 
     def pod_ip(self, member: str) -> str | None:
         """Return the IP address of a member's pod, if an agent reports it. The member's own report takes precedence."""
-        reports = self._pod_ips.get(member, {}), *self._pod_ips.values()
-        return next((each[member] for each in reports if member in each), None)
+        return next((each.pod_ip for each in self._reports_on(member) if each.pod_ip), None)
+
+    def pod_ports(self, member: str) -> Mapping[str, int]:
+        """Return the named ports of a member's pod, if an agent reports them, with the same precedence."""
+        return next((each.pod_ports for each in self._reports_on(member) if each.pod_ports), {})
+
+    def _reports_on(self, member: str) -> list[ListedMember]:
+        lists = self._listed.get(member, {}), *self._listed.values()
+        return [each[member] for each in lists if member in each]
 
     def leader_reported(self, agent: str, leader: str | None, term: int, now: float) -> None:
         """Record that `agent` is in `term`, and follows `leader` or knows no leader."""
@@ -82,7 +91,7 @@ class LeaderChoice:
             self.leader_reported(agent, holder, term, now)
 
     def members_reported(self, agent: str, members: Sequence[ListedMember]) -> None:
-        self._pod_ips[agent] = {each.http_address: each.pod_ip for each in members if each.pod_ip}
+        self._listed[agent] = {each.http_address: each for each in members}
         # An agent that has just restarted lists no members at first, and then lists them without their addresses.
         if agent in self._servers and members:
             addresses = {each.name: each.http_address or self.members.get(each.name) for each in members}
@@ -93,7 +102,7 @@ class LeaderChoice:
         self._keep_term(now)
         self._confirmations.pop(agent, None)
         self._outranked.pop(agent, None)
-        self._pod_ips.pop(agent, None)
+        self._listed.pop(agent, None)
 
     def _keep_term(self, now: float) -> None:
         if self.is_confirmed(now):

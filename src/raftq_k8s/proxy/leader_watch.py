@@ -134,7 +134,7 @@ class LeaderWatch:
         leader = self._choice.leader
         if leader is None or (self._needs_confirmation and not self._choice.is_confirmed(self._now())):
             return None
-        return Destination(_host_of(leader), self._addresses(leader))
+        return Destination(_host_of(leader), self._addresses(leader), tuple(self._choice.pod_ports(leader).items()))
 
     def _warn_if_unconfirmed(self) -> None:
         now = self._now()

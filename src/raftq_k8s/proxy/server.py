@@ -49,6 +49,8 @@ class ProxyOptions(msgspec.Struct, frozen=True):
     ca_file: str | None
     ca_pem: str | None
     server_name: str | None
+    port_names: dict[int, str] = {}
+    """For some of the leader's ports, the name under which its pod may declare another number."""
 
 
 class CannotListen(Exception):
@@ -102,6 +104,7 @@ async def serve(
             report=report,
             doctor=doctor,
             locate=locate or HostPort,
+            port_name=options.port_names.get(port),
         )
         for _, port in options.ports
     }

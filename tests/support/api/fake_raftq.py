@@ -298,6 +298,9 @@ class FakePodReadiness:
     def health(self, name: MemberId) -> PodHealth | None:
         return self.pod
 
+    def named_ports(self, name: MemberId) -> dict[str, int]:
+        return {"web": 8080} if name == OTHER else {}
+
     def ready_leaders(self) -> tuple[MemberId, ...] | None:
         return self.endpoints
 

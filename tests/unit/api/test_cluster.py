@@ -50,21 +50,23 @@ async def test_members_are_listed_with_their_state(http: ClientSession) -> None:
         "http_address": None,
         "volume_full": False,
         "pod_ip": None,
+        "pod_ports": {"web": 8080},
     }
 
 
 @pytest.mark.parametrize("on_kubernetes", [True, False])
-async def test_pod_addresses_of_connected_members_are_listed(raftq: FakeRaftq, on_kubernetes: bool) -> None:
+async def test_addresses_and_ports_of_the_pods_are_listed(raftq: FakeRaftq, on_kubernetes: bool) -> None:
     transport = SimpleNamespace(remote_host=lambda member: "10.0.0.2")
     parts = AgentParts(transport=transport, operator=fake_operator(FakeLeaderServices()) if on_kubernetes else None)
     api = HttpApi(raftq, "127.0.0.1", 0, identity=AgentIdentity(address="10.0.0.1"), parts=parts)
     await api.start()
     try:
         async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/v1/members") as response:
-            addresses = [member["pod_ip"] for member in (await response.json())["members"]]
+            members = (await response.json())["members"]
     finally:
         await api.close()
-    assert addresses == (["10.0.0.1", "10.0.0.2", None] if on_kubernetes else [None] * 3)
+    assert [each["pod_ip"] for each in members] == (["10.0.0.1", "10.0.0.2", None] if on_kubernetes else [None] * 3)
+    assert [each["pod_ports"] for each in members] == [{}, {"web": 8080} if on_kubernetes else {}, {}]
 
 
 @pytest.mark.parametrize(("leader", "term", "is_named"), [(None, 6, True), (None, None, False), ("raftq-1", 6, False)])

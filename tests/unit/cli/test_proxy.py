@@ -51,6 +51,8 @@ def test_port_in_use_is_named(capsys, monkeypatch):
         ("--metrics-listen", "7481"),
         ("--close-after", "-1"),
         ("--close-after", "nan"),
+        ("--follow-port", "web"),
+        ("--follow-port", "web=81"),
     ],
 )
 def test_invalid_option_is_named(capsys, option, value):

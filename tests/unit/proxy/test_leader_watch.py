@@ -31,7 +31,7 @@ async def world(monkeypatch, tmp_path, follows_held_label):
     world.destination, world.events, world.token, world.token_file, port = None, [], "first", tmp_path / "token", 0
     world.token_file.write_text(world.token)
     world.dns_error, world.holder, world.stall_s, world.published = socket.EAI_AGAIN, None, 0, []
-    world.requests = set()
+    world.requests, world.pod_ports = set(), {}
     for name in ("POLL_INTERVAL_S", "RETRY_DELAY_S", "LOOKUP_INTERVAL_S", "TICK_S"):
         monkeypatch.setattr(leader_watch, name, 0.02)
     monkeypatch.setattr(leader_watch, "POLL_TIMEOUT_S", 0.5)
@@ -46,6 +46,7 @@ async def world(monkeypatch, tmp_path, follows_held_label):
         stall_s, world.stall_s = world.stall_s, 0
         time.sleep(stall_s)  # noqa: ASYNC251 - the proxy shares this event loop
         members = [{"name": each, "http_address": f"{each}:{port}", "pod_ip": world.pod_ips.get(each)} for each in "ab"]
+        members = [each | {"pod_ports": world.pod_ports.get(each["name"], {})} for each in members]
         body = {"term": world.term, "leader": world.leader, "members": members, "label_holder": world.holder}
         return web.Response(text=json.dumps(body))
 
@@ -90,6 +91,12 @@ async def test_other_agent_is_followed_while_the_given_one_is_frozen_and_dns_is_
     await until(lambda: world.failed_lookups > 4)
     world.leader, world.term = "b", 2
     await forwards_to(world, "b", B)
+
+
+async def test_destination_has_the_ports_of_the_leaders_pod(world):
+    world.pod_ports = {"a": {"web": 8080}, "b": {"web": 9090}}
+    world.leader, world.term = "b", 2
+    await until(lambda: world.destination == Destination("b", (B,), (("web", 9090),)))
 
 
 async def test_member_is_reached_by_address_and_named_in_the_host_header(world):

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import closing
 
+import pytest
+
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 from raftq_k8s.proxy import idle_rules, memory, server, slots
 from raftq_k8s.proxy.events import ClientDisconnected
@@ -43,3 +45,32 @@ async def test_server_connects_from_its_own_ports_and_ends_abandoned_connections
         ports = [(HostPort(HOST, entry), application.sockets[0].getsockname()[1])]
         options = server.ProxyOptions(ports, None, 60, None, False, False, [], None, None, None, None)
         await run_until_first_ends(server.serve(options, "raftq doctor"), half_close_in_the_application())
+
+
+@pytest.mark.parametrize("has_moved", [True, False])
+async def test_followed_port_has_the_number_that_the_leaders_pod_declares(monkeypatch, has_moved):
+    entry, given, moved = free_ports(3)
+    arrivals = asyncio.Queue()
+
+    async def lead_here(_, publish):
+        publish(Destination(HOST, (HOST,), (("web" if has_moved else "other", moved),)))
+        await asyncio.Event().wait()
+
+    async def connect():
+        await until(lambda: events, "the listener")
+        _, client = await asyncio.open_connection(HOST, entry)
+        _, writer = await arrivals.get()
+        with closing(client), closing(writer):
+            assert writer.get_extra_info("sockname")[1] == (moved if has_moved else given)
+
+    async def listen(port):
+        return await asyncio.start_server(lambda *ends: arrivals.put_nowait(ends), HOST, port)
+
+    monkeypatch.setattr(LeaderWatch, "run", lead_here)
+    monkeypatch.setattr(server, "log_event", (events := []).append)
+    monkeypatch.setattr(nonblocking_output, "install_stdout", lambda _: None)
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
+    with closing(await listen(given)), closing(await listen(moved)):
+        ports = [(HostPort(HOST, entry), given)]
+        options = server.ProxyOptions(ports, None, 60, None, False, False, [], None, None, None, None, {given: "web"})
+        await run_until_first_ends(server.serve(options, "raftq doctor"), connect())

@@ -2,6 +2,7 @@
 
 import math
 import os
+import re
 import sys
 from typing import Annotated
 
@@ -29,6 +30,14 @@ def parse_listen(text: str, option: str = "--listen") -> HostPort:
     if not colon or not port.isdecimal() or int(port) > 65535 or (":" in host and not host.startswith("[")):
         raise typer.BadParameter(f"{text!r} must have the form HOST:PORT", param_hint=f"'{option}'")
     return HostPort(host.removeprefix("[").removesuffix("]"), int(port))
+
+
+def _parse_followed_port(text: str, ports: list[int]) -> tuple[int, str]:
+    match = re.fullmatch(r"(?P<name>[^=]+)=(?P<port>[0-9]{1,5})", text)
+    if match is None or int(match["port"]) not in ports:
+        message = f"{text!r} must have the form NAME=PORT, where PORT is a value of --port"
+        raise typer.BadParameter(message, param_hint="'--follow-port'")
+    return int(match["port"]), match["name"]
 
 
 @commands.command(
@@ -74,6 +83,14 @@ def proxy(
             help="With --close-after, keep forwarding to a leader that has lost its quorum while it holds its label.",
         ),
     ] = False,
+    follow_port: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=PORT",
+            help="With --close-after, replace a --port with the container port of this name, if the leader's pod has "
+            "one (repeatable).",
+        ),
+    ] = None,
     metrics_listen: Annotated[
         str | None, typer.Option(metavar="HOST:PORT", help="Address at which to serve /metrics, /readyz and /livez.")
     ] = None,
@@ -111,6 +128,7 @@ def proxy(
         ca_file=str(access.ca_file) if access.ca_file else None,
         ca_pem=access.ca_pem,
         server_name=access.server_name or os.environ.get("RAFTQ_HTTP_TLS_SERVER_NAME"),
+        port_names=dict(_parse_followed_port(each, port) for each in follow_port or ()),
     )
     if sys.platform == "linux" and close_after is not None and remote is None:
         # The libraries that parsed the options take 15 MiB, which a sidecar would keep in every pod.

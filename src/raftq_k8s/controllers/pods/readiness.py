@@ -76,6 +76,11 @@ class WatchedPod(NamedTuple):
         )
 
     @property
+    def named_ports(self) -> dict[str, int]:
+        """The number of each named TCP port. As in Kubernetes, the first container with a name takes precedence."""
+        return {each.name: each.container_port for each in reversed(self.ports) if each.name and each.protocol == "TCP"}
+
+    @property
     def is_serving(self) -> bool:
         """Whether the pod has the leader label, is Ready and is not terminating."""
         return self.metadata.role == LEADER and self.health == READY
@@ -145,6 +150,10 @@ class PodReadiness(Reconciler):
     def pod(self, name: str) -> WatchedPod | None:
         """Return a pod as it was last observed, or `None` if it is unknown."""
         return self._pods.get(MemberId(name))
+
+    def named_ports(self, name: MemberId) -> dict[str, int]:
+        """Return the numbers of a pod's named TCP ports. An unknown pod has none."""
+        return self._pods[name].named_ports if name in self._pods else {}
 
     def revision(self, name: MemberId) -> str | None:
         """Return the StatefulSet revision of a pod, or `None` if it is unknown."""

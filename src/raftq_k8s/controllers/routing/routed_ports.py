@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 def find_routed_ports(pod: WatchedPod, direct: Iterable[EndpointPort], services: Iterable[Service]) -> set[int]:
     """Return the TCP ports of `pod` that are targets of its proxy, of the direct route, or of `services`."""
-    named = {each.name: each.container_port for each in reversed(pod.ports) if each.protocol == "TCP"}
+    named = pod.named_ports
     targets = (port.target_port for each in services for port in each.spec.ports or () if port.protocol == "TCP")
     found = {
         *(named.get(target) if isinstance(target, str) else target for target in targets),
