@@ -34,6 +34,7 @@ def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> Ope
         raft_port=config.raft_port,
         direct_route=resolved.direct_route,
         bridge=None if has_application else resolved.bridge,
+        bridged_ports=() if has_application else resolved.bridged_ports,
         label_hold_s=0.0 if has_application else hold_s,
         auth_secret=Path(config.auth_secret) if config.auth_secret else None,
         auth_secret_name=resolved.auth_secret_name,

@@ -13,7 +13,8 @@ import msgspec
 from raftq_k8s.config.released_leases import ReleasedLease, parse_leases
 from raftq_k8s.config.settings import AgentConfig, ConfigError, Profile
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.own_address import OwnRoute, own_route
+from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute, own_route
+from raftq_k8s.controllers.routing.bridge_rules import reserved_slice
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.kube.objects import EndpointPort, PodReference
 from raftq_k8s.raft.bootstrap import BootstrapRule
@@ -57,6 +58,8 @@ class ResolvedConfig(NamedTuple):
     """
     bridge: OwnRoute | None
     """This pod's addresses for the bridge, without ports. It is `None` if the settings leave the bridge off."""
+    bridged_ports: tuple[OwnEndpoint, ...]
+    """This pod's endpoints for the Service `NAME-leader`, with the ports in the setting `bridge_ports`."""
     leader_services: tuple[str, ...]
     """Namespaces in which the agents manage leader Services."""
     released_leases: tuple[ReleasedLease, ...]
@@ -122,6 +125,8 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
             f"this agent listens on raft_port {config.raft_port}; use the same port in both settings, unless you "
             "use port forwarding"
         )
+    direct_route = _direct_route(config, name) if kubernetes and config.direct_route else None
+    bridge = _bridge(config, name, name_prefix) if kubernetes else None
     return ResolvedConfig(
         config=config,
         name=name,
@@ -129,8 +134,9 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
         peers=peers,
         bootstrap_rule=BootstrapRule(members, members[0], external_record=kubernetes),
         kubernetes=kubernetes,
-        direct_route=_direct_route(config, name) if kubernetes and config.direct_route else None,
-        bridge=_bridge(config, name, name_prefix) if kubernetes else None,
+        direct_route=direct_route,
+        bridge=bridge,
+        bridged_ports=_bridged_ports(config, direct_route, name_prefix) if direct_route and bridge else (),
         leader_services=_parse_namespaces(config.leader_services) if kubernetes else (),
         released_leases=_parse_leases(config.release_leases) if kubernetes else (),
         leader_priorities=_parse_priorities(config.leader_priority),
@@ -249,6 +255,27 @@ def _bridge(config: AgentConfig, name: MemberId, statefulset: str) -> OwnRoute |
     if config.bridge == "on" or (config.bridge == "auto" and may_write_slices and config.pod_uid and config.pod_ips):
         return _own_route("bridge", config, name, object_names.bridge(statefulset), ())
     return None
+
+
+def _bridged_ports(config: AgentConfig, direct_route: OwnRoute, statefulset: str) -> tuple[OwnEndpoint, ...]:
+    if not config.bridge_ports:
+        return ()
+    known = {str(each.port): each for each in direct_route.endpoints[0].ports if each.protocol == "TCP"}
+    numbers = [each.strip() for each in config.bridge_ports.split(",")]
+    if unknown := [each for each in numbers if each not in known]:
+        raise ConfigError(
+            f"invalid entry {unknown[0]!r} in the bridge_ports setting: use the number of a TCP port in "
+            "direct_route_ports"
+        )
+    return tuple(
+        msgspec.structs.replace(
+            each,
+            service=object_names.leader_service(statefulset),
+            slice_name=reserved_slice(statefulset, each.address_type),
+            ports=tuple(known[number] for number in numbers),
+        )
+        for each in direct_route.endpoints
+    )
 
 
 def _own_route(

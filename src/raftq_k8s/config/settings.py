@@ -475,6 +475,14 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "leader_services includes this namespace. If the agent starts the application, this is always off"
         ),
     ] = "auto"
+    bridge_ports: Annotated[
+        str,
+        _doc(
+            "comma-separated numbers from direct_route_ports that the leader also publishes in the Service NAME-leader "
+            "for its whole term, so that they keep working if an upgrade changes that Service's targetPort. List only "
+            "ports of the proxy. Ignored unless the direct route and the bridge are on"
+        ),
+    ] = ""
 
     leader_services: Annotated[
         str,

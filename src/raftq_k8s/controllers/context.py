@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
-from raftq_k8s.controllers.own_address import OwnRoute
+from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.handover.transfer import Transfers
@@ -44,6 +44,8 @@ class OperatorSettings:
     direct_route: OwnRoute | None
     bridge: OwnRoute | None
     """This pod's addresses for the bridge, or `None` if the bridge is off."""
+    bridged_ports: tuple[OwnEndpoint, ...]
+    """The endpoints that the direct route also publishes in the Service `NAME-leader`."""
     label_hold_s: float
     """How long a leader that has lost its quorum may keep its label. It can be infinite."""
     auth_secret: Path | None

@@ -210,6 +210,7 @@ def test_warning_if_peers_use_another_port():
         (in_a_pod(leader_priority="raftq-1=5"), "leader_priority"),
         (in_a_pod(leader_priority="1"), "leader_priority"),
         (AgentConfig(name="raftq-1", peers=PEERS, leader_zone="a"), "leader_zone"),
+        (in_a_pod(**DIRECT, direct_route_ports="dns=53/UDP", bridge_ports="53"), "bridge_ports"),
     ],
 )
 def test_invalid_combinations_are_rejected_with_one_line(settings, named, snapshot):

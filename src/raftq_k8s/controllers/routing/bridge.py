@@ -77,6 +77,8 @@ class BridgeController(Reconciler):
         self.services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
         families = [each.address_type for each in own.endpoints]
         pool = {name for family in families for name in bridge_rules.slice_names(settings.pods.statefulset, family)}
+        self._reserved = {each.slice_name for each in settings.bridged_ports}
+        pool -= self._reserved
         self._slices = OwnSlices(context.client, context.node, own.pod, pool, managed_by(MANAGER), self._loop)
         self._period = _Period()
         self._returned_to: frozenset[Target] = frozenset()
@@ -195,7 +197,13 @@ class BridgeController(Reconciler):
         )
         decisions = list(
             bridge_rules.decide_leader_writes(
-                self._pod_set.statefulset, slices, self._own, period.own_term, situation, self._returned_to
+                self._pod_set.statefulset,
+                slices,
+                self._own,
+                period.own_term,
+                situation,
+                self._returned_to,
+                self._reserved,
             )
         )
         if not self._returned_to and all(map(_only_fences, decisions)):

@@ -117,6 +117,11 @@ def slice_names(statefulset: str, address_type: str) -> list[str]:
     return [f"{object_names.bridge(statefulset)}-{slot}-{address_type.lower()}" for slot in range(MAX_SERVICES)]
 
 
+def reserved_slice(statefulset: str, address_type: str) -> str:
+    """Return the slice of the pool that the bridge leaves to `direct_route.py` if the setting `bridge_ports` is set."""
+    return slice_names(statefulset, address_type)[-1]
+
+
 def protected_copy(found: EndpointSlice, situation: Situation) -> Copy | None:
     """Return what a slice of the bridge must contain because its address must not be withdrawn (rule 3)."""
     target = target_of(found)
@@ -174,16 +179,17 @@ def decide_leader_writes(
     leader: LeaderAnnotations,
     situation: Situation,
     returned_to: Collection[Target] = (),
+    reserved: Collection[str] = (),
 ) -> Iterator[RouteDecision]:
     """Yield the leader's next decision for each slice that exists or is needed.
 
     The slices of `own` are unassigned: their label names a Service that does not exist. `returned_to` is the result of
-    `track_returns`.
+    `track_returns`. The slices named in `reserved` are left alone.
     """
     for unassigned in own.endpoints:
         family = unassigned.address_type
         covered = (each for each in situation.services[:MAX_SERVICES] if family in (each.spec.ip_families or ()))
-        names = slice_names(statefulset, family)
+        names = [name for name in slice_names(statefulset, family) if name not in reserved]
         for name, service in _assign(names, observed, [each.metadata.name for each in covered]).items():
             if (found := observed.get(name)) is None:
                 yield decide_route_write(None, replace(unassigned, slice_name=name), Withholding(leader))

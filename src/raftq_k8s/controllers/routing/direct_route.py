@@ -14,16 +14,26 @@ meantime, and an empty slice would delay the switch by another second. It remove
 known for 5 seconds and it no longer holds the label (see `hold.py`), if it shuts down without a successor, or if its
 pod has an application that must no longer receive traffic. Without a leader, members also remove the address of a pod
 that no longer exists.
+
+*Bridged ports.* If an upgrade changes a named `targetPort` of `NAME-leader`, Kubernetes drops that port until an
+updated pod leads. A write in response to the change would come too late for kube-proxy. The leader therefore always
+publishes the ports in the setting `bridge_ports` in `NAME-leader` too, by the same rules:
+
+ 1. These are ports of the proxy, which forwards to the real leader. A stale address never reaches a second application.
+ 2. The slice is one of the bridge's pool. A leader without the setting, even of version 0.5.0, therefore empties it,
+    and every version of the bridge's Role and of the admission policies covers it.
+ 3. The address goes only when the direct route loses it, so a reader that drops an address as soon as any slice loses
+    it (see `bridge_rules.py`) never loses a pod that leads.
 """
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.own_address import OwnRoute
+from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing.direct_ports import DirectPorts
@@ -40,7 +50,7 @@ from raftq_k8s.controllers.routing.slice_rules import (
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound
-from raftq_k8s.kube.objects import EndpointSlice, PodReference, Uid
+from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
@@ -86,14 +96,22 @@ def setup(context: Context) -> None:
 
     readiness.subscribe(pods_changed)
     hold = manager.get(LabelHold)
-    controller = DirectRouteController(client, context.node, route, hold, ports, application=context.application)
+    controller = DirectRouteController(
+        client,
+        context.node,
+        route,
+        hold,
+        ports,
+        bridged=context.settings.bridged_ports,
+        application=context.application,
+    )
     ports.subscribe(controller.ports_changed)
     manager.add("direct-route", controller)
     manager.add("direct-ports", ports)
 
 
 class DirectRouteController(Reconciler):
-    """Keeps the leader's address in the EndpointSlices of one Service."""
+    """Keeps the leader's address in the EndpointSlices of the direct route, and in those of the bridged ports."""
 
     def __init__(
         self,
@@ -103,6 +121,7 @@ class DirectRouteController(Reconciler):
         hold: LabelHold,
         ports: DirectPorts,
         *,
+        bridged: Sequence[OwnEndpoint] = (),
         application: PromotedApplication | None = None,
         timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
@@ -110,6 +129,7 @@ class DirectRouteController(Reconciler):
         self._client = client
         self._node = node
         self._own = own
+        self._bridged = bridged
         self._hold = hold
         self._ports = ports
         self._application = application
@@ -120,8 +140,9 @@ class DirectRouteController(Reconciler):
         """The same when the last reconciliation began."""
         self._releasing = False
         self._lock = asyncio.Lock()
-        names = [each.slice_name for each in own.endpoints]
-        self._slices = OwnSlices(client, node, own.pod, names, of_services(own.service), self._loop)
+        services = {each.slice_name: each.service for each in (*own.endpoints, *bridged)}
+        selector = of_services(*dict.fromkeys(services.values()))
+        self._slices = OwnSlices(client, node, own.pod, services.keys(), selector, self._loop)
         self._addresses: int | None = None
         hold.subscribe(self._leadership_changed)
         self.pending = False
@@ -228,10 +249,9 @@ class DirectRouteController(Reconciler):
         self._addresses = min(len((each and each.endpoints) or ()) for each in observed)
         role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
         ports = self._ports.for_slice(next((each.ports for each in observed if each and each.ports), ()))
-        return [
-            decide_route_write(each, replace(own, ports=ports), role)
-            for each, own in zip(observed, self._own.endpoints, strict=True)
-        ]
+        wanted = [replace(each, ports=ports) for each in self._own.endpoints]
+        wanted += [replace(each, ports=_among(ports, each.ports)) for each in self._bridged]
+        return [decide_route_write(slices.get(each.slice_name), each, role) for each in wanted]
 
     async def _absent_pods(self, slices: Iterable[EndpointSlice]) -> list[Uid]:
         """Return the pods that have an address in these EndpointSlices but no longer exist."""
@@ -243,3 +263,9 @@ class DirectRouteController(Reconciler):
             return (await self._client.get(POD_METADATA, pod.name)).uid != pod.uid
         except KubeNotFound:
             return True
+
+
+def _among(ports: Iterable[EndpointPort], allowed: Iterable[EndpointPort]) -> tuple[EndpointPort, ...]:
+    """Return the `ports` that have the number and the protocol of an `allowed` port, whatever their names are."""
+    numbers = {(each.port, each.protocol) for each in allowed}
+    return tuple(each for each in ports if (each.port, each.protocol) in numbers)

@@ -1,0 +1,82 @@
+"""The setting `bridge_ports`: the leader keeps its proxy's ports in `NAME-leader`, on a fake Kubernetes API."""
+
+import pytest
+
+from raftq_k8s.controllers.routing import bridge, bridge_rules
+from tests.support.kube.routing_members import DIRECT, published
+
+LEADER = "raftq-leader"
+SLICE = "raftq-bridge-15-ipv4"
+OLD = {"direct_route_ports": "web=17080/TCP,raw=6000/TCP,udp=17080/UDP", "bridge_ports": "17080"}
+MOVED = {"direct_route_ports": "web=17090/TCP", "bridge_ports": "17090"}
+WEB = {"name": "web", "port": 80, "targetPort": 17080}
+UNPROXIED = [
+    {"name": "raw", "port": 6000, "targetPort": 6000},
+    {"name": "udp", "port": 17080, "targetPort": 17080, "protocol": "UDP"},
+]
+
+
+@pytest.fixture(autouse=True)
+def services(api, monkeypatch):
+    monkeypatch.setattr(bridge, "FIRST_POLL_S", 0.01)
+    monkeypatch.setattr(bridge, "LONGEST_POLL_S", 0.02)
+    api.create_service(DIRECT, selector={"raftq.io/direct": "written-by-the-leader"}, ports=[WEB, *UNPROXIED])
+    api.create_service(LEADER)
+
+
+def route(api):
+    """Return the address and the ports in the reserved slice."""
+    found = api.slices.get(SLICE, {})
+    addresses = [each["addresses"][0] for each in found.get("endpoints") or ()]
+    return *addresses, {each["name"]: each["port"] for each in found.get("ports") or ()}
+
+
+async def first_leader(api, members):
+    member = await members(0, **OLD)
+    await member.take_the_label(5)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+    return member
+
+
+async def test_leader_service_gets_only_the_listed_ports_in_each_ip_family(api, members):
+    await first_leader(api, members)
+    await api.until(lambda: published(api, LEADER) == {"10.0.0.0", "fd00::0"})
+
+
+async def test_each_leader_publishes_the_port_of_its_own_pod_under_the_name_in_the_service(api, members):
+    old = await first_leader(api, members)
+    api.services[DIRECT]["spec"]["ports"] = [WEB | {"name": "site", "targetPort": 17090}]
+    api.announce("services", api.services[DIRECT])
+    await api.until(lambda: route(api) == ("10.0.0.0", {"site": 17080}))
+    new = await members(1, **MOVED)
+    await old.node.follow(6, new.name)
+    await new.lead(6)
+    await api.until(lambda: route(api) == ("10.0.0.1", {"site": 17090}))
+
+
+async def test_bridge_leaves_the_slice_alone_even_if_it_needs_its_whole_pool(api, members):
+    for number in range(bridge_rules.MAX_SERVICES):
+        api.create_service(f"web-{number}")
+    member = await first_leader(api, members)
+    api.set_ready(member.name, False)  # the bridge would now withdraw this address from a slice of its own
+    await api.until(lambda: not member.operator.readiness.ready_leaders())
+    metrics = member.operator.bridge.metrics
+    count = metrics.count
+    member.operator.bridge.enqueue()
+    await api.until(lambda: metrics.count > count and "raftq-bridge-14-ipv4" in api.slices)
+    assert all(patch["endpoints"] for name, patch in api.patches if name == SLICE)
+
+
+async def test_leader_without_the_setting_removes_the_former_leader(api, members):
+    old, new = await first_leader(api, members), await members(1)
+    await old.node.follow(6, new.name)
+    await new.take_the_label(6)
+    api.publish(LEADER, new.name)
+    await api.until(lambda: not api.slices[SLICE]["endpoints"])
+
+
+async def test_setting_is_ignored_without_the_bridge_which_would_clean_up(api, members):
+    member = await members(0, **OLD, bridge="off")
+    await member.lead(5)
+    await api.until(lambda: published(api, DIRECT) and not member.operator.direct_route.pending)
+    assert SLICE not in api.slices
