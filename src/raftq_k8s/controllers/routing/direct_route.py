@@ -150,7 +150,10 @@ class DirectRouteController(Reconciler):
 
     @property
     def addresses(self) -> int | None:
-        """The number of addresses that the leader last saw in its emptiest slice. `None` on other members."""
+        """The number of addresses that the leader last saw in its emptiest slice. `None` on other members.
+
+        A slice without a port routes nothing, so it counts as empty.
+        """
         return None if isinstance(self._role(), Following) else self._addresses
 
     async def run(self) -> None:
@@ -246,7 +249,7 @@ class DirectRouteController(Reconciler):
 
     async def _decide(self, slices: Slices) -> list[RouteDecision]:
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
-        self._addresses = min(len((each and each.endpoints) or ()) for each in observed)
+        self._addresses = min(len(each.endpoints or ()) if each and each.ports else 0 for each in observed)
         role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
         ports = self._ports.for_slice(next((each.ports for each in observed if each and each.ports), ()))
         wanted = [replace(each, ports=ports) for each in self._own.endpoints]

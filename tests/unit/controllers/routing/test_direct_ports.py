@@ -107,6 +107,16 @@ async def test_added_port_is_published_if_a_container_declares_it(api, members):
     await api.until(lambda: published(api) == {"web": 8081, "has": 8080})
 
 
+async def test_address_does_not_count_while_the_pod_has_no_port_of_the_service(api, members):
+    member = await start(api, members, 0)
+    await lead(api, member, 5)
+    change_ports(api, {"name": "lacks", "port": 82})
+    await api.until(lambda: member.operator.direct_route.addresses == 0)
+    assert is_routed_to(api, member)
+    change_ports(api, WEB)
+    await api.until(lambda: member.operator.direct_route.addresses == 1)
+
+
 async def test_without_the_watch_permission_the_periodic_check_quietly_finds_a_rename(api, members, caplog):
     forbid_watch(api)
     member = await start(api, members, 0)
