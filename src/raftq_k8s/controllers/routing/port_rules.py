@@ -7,7 +7,8 @@ name, protocol and `appProtocol` from the Service, and its number from the pod. 
  1. *No change.* A port keeps its previous number if rule 2 or 3 also gives that number. This tells two ports that have
     swapped their names from two ports that have swapped their numbers.
  2. *By name.* The setting `direct_route_ports` has the port's name. The number in the Service may be for newer pods.
- 3. *By target.* The setting or a container has the port's `targetPort`, as after a rename or for an added port.
+ 3. *By target.* The setting or a container has the port's `targetPort`, as after a rename or for an added port. An
+    added port does not get a number that another port is leaving, because it would reach that port's server.
  4. *By history.* The name and the target have both changed, so the port keeps its previous number.
 
 A port to which no rule applies is omitted, as Kubernetes omits a named `targetPort` that a pod lacks. The previous
@@ -56,7 +57,17 @@ def match_service(
     # An application port that takes over the API's number in the Service must not lead to the API.
     previous = {key: each.port for key, each in before.items() if not pod.is_api(each)}
     wanted = {(each.port, each.protocol): each for each in ports}
-    return {key: found for key, each in wanted.items() if (found := match_port(each, pod, previous.get(key)))}
+    matched = {key: found for key, each in wanted.items() if (found := match_port(each, pod, previous.get(key)))}
+    names = {each.name for each in pod.configured}
+    added = {key for key, each in wanted.items() if key not in previous and each.name not in names}
+    being_left = {
+        (found.port, found.protocol)
+        for key, found in matched.items()
+        if isinstance(wanted[key].target_port, int) and wanted[key].target_port != found.port
+    }
+    return {
+        key: each for key, each in matched.items() if key not in added or (each.port, each.protocol) not in being_left
+    }
 
 
 def keep_names(

@@ -107,6 +107,14 @@ async def test_added_port_is_published_if_a_container_declares_it(api, members):
     await api.until(lambda: published(api) == {"web": 8081, "has": 8080})
 
 
+async def test_added_port_does_not_reach_the_server_of_a_port_whose_number_it_takes_over(api, members):
+    await lead(api, await start(api, members, 0), 5)
+    declared = {"name": "has", "port": 82, "targetPort": 8080}
+    change_ports(api, {"name": "added", "port": 81, "targetPort": 8081}, WEB | {"targetPort": 8082}, declared)
+    await api.until(lambda: "has" in published(api))
+    assert published(api) == {"web": 8081, "has": 8080}
+
+
 async def test_address_does_not_count_while_the_pod_has_no_port_of_the_service(api, members):
     member = await start(api, members, 0)
     await lead(api, member, 5)
