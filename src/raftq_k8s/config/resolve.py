@@ -137,7 +137,7 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
         direct_route=direct_route,
         bridge=bridge,
         bridged_ports=_bridged_ports(config, direct_route, name_prefix) if direct_route and bridge else (),
-        leader_services=_parse_namespaces(config.leader_services) if kubernetes else (),
+        leader_services=parse_namespaces(config.leader_services) if kubernetes else (),
         released_leases=_parse_leases(config.release_leases) if kubernetes else (),
         leader_priorities=_parse_priorities(config.leader_priority),
         timings=_resolve_timings(config),
@@ -250,9 +250,14 @@ def _direct_route(config: AgentConfig, name: MemberId) -> OwnRoute:
     return _own_route("direct_route", config, name, config.direct_route, ports)
 
 
+def wants_bridge(config: AgentConfig) -> bool:
+    """Return whether these settings turn the bridge on in an agent that knows its pod's uid and addresses."""
+    may_write_slices = bool(config.direct_route) or config.namespace in parse_namespaces(config.leader_services)
+    return config.bridge == "on" or (config.bridge == "auto" and may_write_slices)
+
+
 def _bridge(config: AgentConfig, name: MemberId, statefulset: str) -> OwnRoute | None:
-    may_write_slices = config.direct_route or config.namespace in _parse_namespaces(config.leader_services)
-    if config.bridge == "on" or (config.bridge == "auto" and may_write_slices and config.pod_uid and config.pod_ips):
+    if wants_bridge(config) and (config.bridge == "on" or (config.pod_uid and config.pod_ips)):
         return _own_route("bridge", config, name, object_names.bridge(statefulset), ())
     return None
 
@@ -290,7 +295,8 @@ def _own_route(
         raise ConfigError(f"the pod_ips setting is invalid: {error}") from None
 
 
-def _parse_namespaces(text: str) -> tuple[str, ...]:
+def parse_namespaces(text: str) -> tuple[str, ...]:
+    """Parse the setting `leader_services`. Raise `ConfigError` if it is invalid."""
     names = tuple(dict.fromkeys(name.strip() for name in text.split(",") if name.strip()))
     for name in names:
         if not re.fullmatch(_DNS_LABEL, name):
