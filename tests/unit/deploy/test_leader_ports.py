@@ -47,7 +47,11 @@ def routing(objects: Objects, name: str) -> Object:
     [setting] = (each["value"] for each in objects.agent()["env"] if each["name"] == "RAFTQ_DIRECT_ROUTE_PORTS")
     found = {
         "forwarded": [each for each in proxy.get("args", ()) if each.startswith(("--listen", "--port"))],
-        "proxy": [(each["name"], each["containerPort"]) for each in proxy.get("ports", ())],
+        "proxy": [
+            (each["name"], each["containerPort"])
+            for each in proxy.get("ports", ())
+            if each.get("protocol", "TCP") == "TCP"
+        ],
         "setting": setting.removeprefix("http=7480,"),
     }
     for suffix in ("leader", "leader-direct"):
@@ -84,6 +88,19 @@ def test_chart_and_filter_route_other_service_ports_alike(deployment: Deployment
     filtered = Objects(add_sidecar(store, SidecarOptions("raftq:1"))[0])
     with fake_cluster() as cluster:
         assert routing(render(deployment, *ports, cluster=cluster), "raftq") == routing(filtered, "store")
+
+
+def test_chart_and_filter_grant_the_same_permissions_for_leader_services(deployment: Deployment) -> None:
+    def verbs(role: Object) -> set[tuple[str, str]]:
+        rules = (each for each in role["rules"] if "resourceNames" not in each)
+        return {(resource, verb) for each in rules for resource in each["resources"] for verb in each["verbs"]}
+
+    chart = deployment.template(leaderServices={"enabled": True})
+    [role] = (
+        each for each in chart if each["kind"] == "Role" and each["metadata"]["name"].endswith("-leader-services")
+    )
+    filtered = Objects(add_sidecar(parse(STORE), SidecarOptions("raftq:1", settings={"leader_services": "shop"}))[0])
+    assert verbs(filtered.one("Role", "store-raftq")) == verbs(role) | verbs(chart.one("Role", "raftq"))
 
 
 def test_order_of_the_entries_never_chooses_a_port_of_the_proxy_without_a_cluster(deployment: Deployment) -> None:

@@ -21,7 +21,9 @@ def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Seq
     ingress, egress = restriction_of(workload, "ingress"), restriction_of(workload, "egress")
     members = {"podSelector": {"matchLabels": {SIDECAR_LABEL: workload.name}}}
     proxied = {each.target: each.entry for each in routes if each.has_proxy}
-    between_members = _ports(RAFT_PORT, HTTP_PORT, *(each.number for each in proxied))
+    # While a port moves, only its name also reaches a leader in a pod that has not been replaced yet.
+    names = dict.fromkeys(each.target.name for each in routes if each.has_proxy and each.is_by_name)
+    between_members = _ports(RAFT_PORT, HTTP_PORT, *(each.number for each in proxied), *names)
     rules: dict[str, list[Manifest]] = {}
     if ingress.names:
         rules["ingress"] = [{"from": [members], "ports": between_members}]
@@ -48,8 +50,10 @@ def network_policy(workload: Workload, routes: Sequence[Route], api_servers: Seq
             note += " and to DNS and the API server" if api_servers else " and to DNS"
         if len(rules.get("ingress", ())) > 1:
             note += ". The clients that your policies admit may also use the proxy"
+            if names:
+                note += ", except in the old pods of a rollout that changes the number of a container port"
         workload.notes.append(f"{note}.")
 
 
-def _ports(*numbers: int) -> list[dict[str, Any]]:
-    return [{"port": number, "protocol": "TCP"} for number in numbers]
+def _ports(*ports: int | str) -> list[dict[str, Any]]:
+    return [{"port": port, "protocol": "TCP"} for port in ports]

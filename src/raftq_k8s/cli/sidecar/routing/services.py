@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing.existing import is_headless, selector_of, services_of, target_of
-from raftq_k8s.cli.sidecar.routing.ports import RAFT_PORT, Route
+from raftq_k8s.cli.sidecar.routing.ports import RAFT_PORT, Route, exclusive_ports
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import LEADER
@@ -33,10 +33,11 @@ def prepare_discovery(workload: Workload) -> None:
             f"the Service {name} is the StatefulSet's serviceName, so the agents find each other through it, but its "
             "selector does not match all pods; select only labels of the pod template, and never the leader label"
         )
-    if not is_headless(service) or len(services) == 1:
+    clients_have_another = is_headless(service) and not all(map(is_headless, services))
+    if not clients_have_another or exclusive_ports(workload, service):
         condition = "" if is_headless(service) else ", which requires CoreDNS"
         workload.notes.append(
-            f"The Service {name} is unchanged, because it has clients. The agents find each other through it"
+            f"The Service {name} is unchanged, because it may have clients. The agents find each other through it"
             f"{condition}. Never add the leader label to its selector."
         )
         return
@@ -56,13 +57,17 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
         _check_targets(workload, own, routes)
         workload.notes.append(f"Your own Service {name} is unchanged. Remove it from the input to get the filter's.")
     else:
-        ports = [each.fields | {"targetPort": each.entry_name} for each in routes]
-        selector = {SIDECAR_LABEL: workload.name, label_key: LEADER}
+        ports = [each.fields | {"targetPort": _target_port(each, routes)} for each in routes]
+        selector = _pod_selector(workload) | {label_key: LEADER}
         spec: Manifest = {"selector": selector, "ports": ports}
-        if all(each.has_proxy for each in routes):
+        if all(each.has_proxy for each in routes if not each.is_guess):
             # The proxy of an unready leader holds new connections until an application accepts them.
             spec["publishNotReadyAddresses"] = True
         services.append(workload.new("v1", "Service", name, spec=spec))
+        if not direct and any(each.has_proxy and each.is_by_name for each in routes):
+            workload.notes.append(
+                f"Without the direct route, {name} fails during a rollout that changes the number of a container port."
+            )
     if direct:
         services.append(_direct_service(workload, routes))
     yield from services
@@ -72,14 +77,34 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
         workload.notes.append(f"Clients reach the leader at {name}, port {numbers}.{ingress}")
 
 
+def _target_port(route: Route, routes: Sequence[Route]) -> int | str:
+    """Return the `targetPort` of `NAME-leader`.
+
+    Without the proxy, the user's own target survives whatever their Service survives. A number that several protocols
+    share keeps the generated name, because `kubectl apply` and Helm 3 would write a change to the wrong protocol.
+    """
+    is_shared = sum(each.fields["port"] == route.fields["port"] for each in routes) > 1
+    if route.has_proxy or is_shared:
+        return route.entry_name
+    return route.target.name if route.is_by_name else route.target.number
+
+
+def _pod_selector(workload: Workload) -> dict[str, str]:
+    """Return the labels by which a Service selects the pods.
+
+    They include the StatefulSet's own, because the NetworkPolicies of Amazon EKS compare a Service's selector with the
+    selector of an egress rule.
+    """
+    labels = (workload.spec.get("selector") or {}).get("matchLabels") or {}
+    return {**labels, SIDECAR_LABEL: workload.name}
+
+
 def _direct_service(workload: Workload, routes: Sequence[Route]) -> Manifest:
     """Return the Service of the direct route, which selects no pod.
 
-    Its target ports are numbers, because some readers resolve a name through the selected pods. Its selector also has
-    the pods' labels, because the NetworkPolicies of Amazon EKS compare them with the selector of an egress rule.
+    Its target ports are numbers, because some readers resolve a name through the selected pods.
     """
-    labels = (workload.spec.get("selector") or {}).get("matchLabels") or {}
-    selector = {**labels, SIDECAR_LABEL: workload.name, "raftq.io/direct": "written-by-the-leader"}
+    selector = _pod_selector(workload) | {"raftq.io/direct": "written-by-the-leader"}
     ports = [each.fields | {"targetPort": each.entry} for each in routes]
     name = object_names.direct_leader_service(workload.name)
     return workload.new("v1", "Service", name, spec={"selector": selector, "ports": ports})
