@@ -27,7 +27,7 @@ from raftq_k8s.transport.dialer import HostPort
 
 FIXED_SETTINGS: Final = frozenset(
     {*parts.FROM_THE_POD, *parts.CREDENTIALS, "service", "peers", "kubernetes", "pod_selector", "first_ordinal"}
-    | {"data", "raft_port", "http_port", "direct_route", "direct_route_ports"}
+    | {"data", "raft_port", "http_port", "direct_route", "direct_route_ports", "bridge_ports"}
 )
 """The agent's settings on which the other manifests depend, so that users cannot change them."""
 _DRAIN_MS: Final = 3000
@@ -78,7 +78,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
 
     containers = [parts.agent(common, settings, claim, routes)]
     if proxied := [each for each in routes if each.has_proxy]:
-        containers.append(parts.proxy(common, proxied, drain_s))
+        containers.append(parts.proxy(common, routes, drain_s))
         ports = ", ".join(dict.fromkeys(f"{each.entry} to {each.target.number}" for each in proxied))
         workload.notes.append(
             f"The proxy forwards port {ports} of the leader, and closes connections when the leader changes. The "

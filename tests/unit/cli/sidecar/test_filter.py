@@ -198,7 +198,10 @@ def test_chosen_ports_may_be_those_of_a_service_or_of_the_pod():
 def test_leader_service_reaches_old_and_new_pods_while_the_proxy_is_added():
     without, proxied = filtered(store(), proxy=False), filtered(store())
     before, after = (each.one("Service", "store-leader")["spec"] for each in (without, proxied))
-    assert after == before | {"publishNotReadyAddresses": True}
+    [port] = after["ports"]
+    assert after == before | {"publishNotReadyAddresses": True, "ports": [port]}
+    assert before["ports"] == [port | {"targetPort": 7000}]
+    assert {"name": port["targetPort"], "containerPort": 7000, "protocol": "TCP"} in without.agent()["ports"]
     assert "publishNotReadyAddresses" not in before
     assert (paths(without), paths(proxied)) == ({(7000, "TCP"): (7000, 7000)}, {(7000, "TCP"): (17000, 7000)})
 
