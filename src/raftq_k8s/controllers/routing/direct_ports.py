@@ -39,6 +39,8 @@ class DirectPorts(Reconciler):
         """Whether the Service has been listed or watched since the last call of `expire`."""
         self._is_forbidden = False
         self._listeners: list[Callable[[], object]] = []
+        self.is_service_deleted = False
+        """Whether the watch has reported the deletion of the Service, and the Service has not been seen since."""
 
     def subscribe(self, listener: Callable[[], object]) -> None:
         """Call `listener` whenever the result of `for_slice` may have changed."""
@@ -51,6 +53,12 @@ class DirectPorts(Reconciler):
             return self._pod.configured if self._is_forbidden else keep_names(published, self._pod, None)
         matched = tuple(self._matched.values())
         return matched if self._watch.is_open or self._is_fresh else keep_names(published, self._pod, matched)
+
+    def missing_from(self, published: tuple[EndpointPort, ...]) -> tuple[int, ...]:
+        """Return the Service's ports that a slice with the ports `published` lacks, as far as that is certain."""
+        is_current = self._watch.is_open or self._is_fresh
+        names = {each.name for each in published}
+        return tuple(each.port for each in self._wanted or () if is_current and each.name not in names)
 
     def expire(self) -> None:
         """Treat the last list as out of date. Call this when the leader changes, because only a leader repeats it."""
@@ -87,6 +95,7 @@ class DirectPorts(Reconciler):
         events = self._events
         services = await self._client.list(SERVICES, fields=f"metadata.name={self._name}")
         if services and events == self._events:  # an event that arrived meanwhile may be newer than the list
+            self.is_service_deleted = False
             self._wanted = services[0].spec.ports or ()
             self._match()
 
@@ -95,6 +104,7 @@ class DirectPorts(Reconciler):
 
     def _on_event(self, service: Service, is_deleted: bool) -> None:
         self._events += 1
+        self.is_service_deleted = is_deleted
         if not is_deleted:  # the ports stay, so that a recreated Service works immediately
             self._wanted = service.spec.ports or ()
             self._match()

@@ -54,6 +54,7 @@ from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Ui
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, PromotedApplication, watch_serving_role
 from raftq_k8s.raft.types import MemberId
@@ -145,6 +146,7 @@ class DirectRouteController(Reconciler):
         self._slices = OwnSlices(client, node, own.pod, services.keys(), selector, self._loop)
         self._addresses: int | None = None
         hold.subscribe(self._leadership_changed)
+        self._observed: list[EndpointSlice] = []
         self.pending = False
         """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""
 
@@ -155,6 +157,21 @@ class DirectRouteController(Reconciler):
         A slice without a port routes nothing, so it counts as empty.
         """
         return None if isinstance(self._role(), Following) else self._addresses
+
+    @property
+    def report(self) -> DirectRouteReport | None:
+        """What the leader last saw of the route. `None` on other members, and until the leader has read the slices."""
+        if (addresses := self.addresses) is None:
+            return None
+        pods = {pod.name for each in self._observed for pod in each.pods}
+        missing_ports = {port for each in self._observed for port in self._ports.missing_from(each.ports or ())}
+        return DirectRouteReport(
+            service=self._own.service,
+            endpoints=addresses,
+            other_pods=tuple(sorted(pods - {self._own.pod.name})),
+            missing_ports=tuple(sorted(missing_ports)),
+            service_deleted=self._ports.is_service_deleted,
+        )
 
     async def run(self) -> None:
         """Keep the direct route up to date until cancelled."""
@@ -251,6 +268,7 @@ class DirectRouteController(Reconciler):
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
         self._addresses = min(len(each.endpoints or ()) if each and each.ports else 0 for each in observed)
         role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
+        self._observed = [each for each in observed if each is not None]
         ports = self._ports.for_slice(next((each.ports for each in observed if each and each.ports), ()))
         wanted = [replace(each, ports=ports) for each in self._own.endpoints]
         wanted += [replace(each, ports=_among(ports, each.ports)) for each in self._bridged]
