@@ -169,6 +169,12 @@ async def test_transfers_show_the_same_causes_as_the_command_line(cluster, page,
     await expect(page.locator(".summary .cause")).to_contain_text(newest_first[0])
 
 
+async def test_election_before_a_restart_of_all_agents_is_not_shown_as_the_last(cluster, page):
+    failovers = [change(400, "raftq-0", "raftq-1", 2), change(990, None, "raftq-2", 3, reason="first")]
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers, last_failover=failovers[0])
+    await expect(page.locator(".fact", has_text="Last election").locator("strong")).to_have_text("unknown")
+
+
 async def test_removed_leader_keeps_its_band_while_it_is_in_the_range(cluster, page):
     name = cluster.agents[0].name
     earlier = [change(100, None, "raftq-5", 1, reason="first"), change(200, "raftq-5", name, 2)]

@@ -6,7 +6,7 @@ can carry out are redirected to it.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import chain
 from typing import Annotated
 
@@ -141,6 +141,7 @@ class ClusterApi:
         raftq: Raftq,
         timeout_s: float,
         own_answer: Callable[[], Answer],
+        confirm_label: Callable[[], Awaitable[bool]],
         *,
         needs_token: bool,
         handover: HandoverController | None = None,
@@ -157,6 +158,7 @@ class ClusterApi:
         self._raftq = raftq
         self._timeout_s = timeout_s
         self._own_answer = own_answer
+        self._confirm_label = confirm_label
         self._needs_token = needs_token
         self._handover = handover
         self._hold = hold
@@ -193,7 +195,7 @@ class ClusterApi:
         return json_response(await asyncio.shield(self._view))
 
     async def _ask_members(self, credentials: Credentials | None) -> ClusterView:
-        async with Collector(self._own_answer, self._tls) as collector:
+        async with Collector(self._own_answer, self._confirm_label, self._tls) as collector:
             return await collector.collect(ROUND_S, credentials)
 
     # --------------------------------------------------------------------------------------------------------- members

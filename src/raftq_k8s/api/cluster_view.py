@@ -6,13 +6,15 @@ addresses that it knows from Raft. `GET /v1/cluster`, the web UI and the CLI all
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
+from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
@@ -98,6 +100,20 @@ class Answer(NamedTuple):
     It is filled in only in the reports of the leader and of this agent itself.
     """
     failovers: Sequence[Failover]
+
+    def without_claim(self) -> "Answer":
+        """Return this report without the claim that the member's pod gets the traffic although no leader is known.
+
+        A former leader that is cut off does not see that a successor has taken its label. It believes its copy of the
+        pods for some seconds, until it notices that it has lost the Kubernetes API too.
+        """
+        status = self.status
+        if status.leader is not None or status.label is None:
+            return self
+        health = status.health
+        if status.member in (health.leader_endpoints or ()):
+            health = replace(health, pod_ready=None, leader_endpoints=None)
+        return self._replace(status=replace(status, label=replace(status.label, held=False), health=health))
 
 
 # --------------------------------------------------------------------------------------------------------- the picture
@@ -220,7 +236,9 @@ class ClusterView(msgspec.Struct, frozen=True):
     members: tuple[MemberView, ...]
     """State of each member."""
     last_failover: Failover | None
-    """The most recent change from one leader to the next."""
+    """The most recent change from one leader to the next. `failovers` may have a later election, whose previous leader
+    no agent knows because all agents have restarted.
+    """
     failovers: tuple[Failover, ...]
     """The most recent leader changes, oldest first."""
     routing_problems: tuple[RoutingProblem, ...] = ()
@@ -231,6 +249,14 @@ class ClusterView(msgspec.Struct, frozen=True):
     """Names of the Ready pods with the leader label. `None` outside of Kubernetes, or if no agent can read the pods."""
     outage: Outage | None = None
     """For how long `leader_endpoints` has been empty, according to the agent that has observed that for longest."""
+    direct_route: DirectRouteReport | None = None
+    """What the leader last saw of the direct route. `None` without a leader or a direct route, or if it is unknown."""
+
+    @property
+    def last_election(self) -> Failover | None:
+        """`last_failover`, unless there has been a later election."""
+        last = self.last_failover
+        return None if last is None or any(each.term > last.term for each in self.failovers) else last
 
     def has_problem(self, code: str) -> bool:
         """Return whether `routing_problems` has a problem of this kind."""
@@ -292,6 +318,7 @@ def summarize(
         label_holder=None if leader else next(holders, None),
         leader_endpoints=endpoints,
         outage=_longest_outage(current.values(), now) if endpoints == () else None,
+        direct_route=leader_health.direct_route,
     )
 
 
@@ -358,9 +385,12 @@ class Collector:
     Use it as an async context manager. It remembers each member's last report between calls of `collect`.
     """
 
-    def __init__(self, own_answer: Callable[[], Answer], tls: MemberTls | None) -> None:
-        """Create a collector. `own_answer` returns this agent's own status."""
+    def __init__(
+        self, own_answer: Callable[[], Answer], confirm_label: Callable[[], Awaitable[bool]], tls: MemberTls | None
+    ) -> None:
+        """Create a collector. `own_answer` returns this agent's own status. See `AgentParts.confirm_label`."""
         self._own_answer = own_answer
+        self._confirm_label = confirm_label
         self._members = MemberClient(tls)
         self._answers: dict[MemberId, Answer] = {}
         self._problems: dict[MemberId, str] = {}
@@ -389,10 +419,12 @@ class Collector:
                 self._requests[name] = asyncio.create_task(
                     self._ask(member, own.status.cluster, credentials), name=f"status of {name}"
                 )
+        wait_until = loop_time() + wait_s
+        is_label_confirmed = await self._confirm_label()
         if self._requests:
-            await asyncio.wait(self._requests.values(), timeout=wait_s)
+            await asyncio.wait(self._requests.values(), timeout=max(0.0, wait_until - loop_time()))
         own = self._own_answer()
-        self._answers[own.status.member] = own
+        self._answers[own.status.member] = own if is_label_confirmed else own.without_claim()
         silent = {name: "the member has not responded yet" for name in self._requests if name not in self._answers}
         return summarize(own.status.member, self._answers, silent | self._problems, loop_time(), time.time())
 

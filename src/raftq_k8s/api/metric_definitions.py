@@ -31,6 +31,20 @@ A metric with labels has a mapping from label values to such values. An info met
 """
 
 CORE_METRICS = (
+    # Verdicts
+    MetricInfo(
+        "raftq_traffic_state",
+        "gauge",
+        "Whether traffic reaches a working leader, as this agent sees it: 0 down, 1 impaired, 2 unknown or 3 ok",
+        ("text",),
+    ),
+    MetricInfo("raftq_condition", "gauge", "The most serious problem that this agent sees; 100 if there is none"),
+    MetricInfo(
+        "raftq_handover_blocked",
+        "gauge",
+        "1 for the reason why this agent stays the leader although it should hand over, and 0 for the other reasons",
+        ("reason",),
+    ),
     # Leadership
     MetricInfo("raftq_is_leader", "gauge", "1 if this agent is the Raft leader, otherwise 0"),
     MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, and 0 for the other roles", ("role",)),
@@ -222,6 +236,11 @@ CORE_METRICS = (
         "raftq_leader_endpoints",
         "gauge",
         "Ready pods with the leader label; if there are none, Services that select the label have no endpoint",
+    ),
+    MetricInfo(
+        "raftq_no_leader_endpoint_seconds",
+        "gauge",
+        "Time for which this agent has seen no Ready pod with the leader label; 0 if there is such a pod",
     ),
     MetricInfo(
         "raftq_label_lag_seconds",

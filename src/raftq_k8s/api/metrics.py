@@ -5,6 +5,7 @@ They are served as OpenMetrics to clients that request it, and otherwise in the 
 """
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from aiohttp import hdrs, web
+from msgspec.structs import replace
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import (
@@ -27,12 +29,15 @@ from prometheus_client.registry import Collector
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import ClusterApi
+from raftq_k8s.api.cluster_view import Answer, ClusterView, summarize
 from raftq_k8s.api.http import Route, route
 from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
 from raftq_k8s.api.metric_definitions import CORE_METRICS, MetricInfo, Readings
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
+from raftq_k8s.api.verdict_metrics import read_verdicts
 from raftq_k8s.controllers.routing.label import LabelController
+from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
@@ -113,14 +118,15 @@ class Metrics(Collector):
     def __init__(
         self,
         raftq: Raftq,
-        version: str,
+        own_answer: Callable[[], Answer],
         requests: RequestStatistics,
         http_problems: Callable[[], Mapping[str, int]],
         cluster: ClusterApi,
         parts: AgentParts,
     ) -> None:
         self._raftq = raftq
-        self._version = version
+        self._own_answer = own_answer
+        self._is_label_confirmed = False
         self._requests = requests
         self._http_problems = http_problems
         self._cluster = cluster
@@ -148,6 +154,7 @@ class Metrics(Collector):
         """Get the Prometheus metrics. A token is needed only if `metrics_token_file` is set."""
         if self._volume is not None:
             self._volume_bytes = await self._volume.measure()
+        self._is_label_confirmed = await self._parts.confirm_label()
         encode, content_type = choose_encoder(request.headers.get(hdrs.ACCEPT, ""))
         return web.Response(body=encode(self._registry), headers={hdrs.CONTENT_TYPE: content_type})
 
@@ -156,11 +163,11 @@ class Metrics(Collector):
         return (_family(declared[name], values) for declared, read in self._sources for name, values in read(status))
 
     def _read(self, status: NodeStatus) -> Readings:
-        members = self._raftq.members.statuses()
-        health = self._parts.health(status)
-        yield "raftq_build_info", [(self._version,)]
+        answer = self._own_answer() if self._is_label_confirmed else self._own_answer().without_claim()
+        health = answer.status.health
+        yield "raftq_build_info", [(answer.status.version,)]
         yield from _node_metrics(status)
-        yield from _member_metrics(status, members)
+        yield from _member_metrics(status, answer.members)
         yield from _volume_metrics(status, self._volume_bytes)
         yield from _duration_metrics(self._raftq.histograms)
         yield from self._failover_metrics()
@@ -178,7 +185,19 @@ class Metrics(Collector):
             yield from _reconcile_metrics(self._parts.operator.manager.metrics)
             yield from _label_metrics(self._parts.operator.label, sees_pods=health.leader_endpoints is not None)
         yield from _health_metrics(health)
+        has_lost_api = self._parts.operator is not None and self._parts.operator.readiness.has_lost_api
+        yield from read_verdicts(self._own_view(answer), has_lost_api=has_lost_api)
         yield from _part_metrics(self._parts)
+
+    def _own_view(self, answer: Answer) -> ClusterView:
+        """Return the cluster view that this agent has without asking the others. Its watch shows their readiness."""
+        name = answer.status.member
+        view = summarize(name, {name: answer}, {}, answer.at, time.time())
+        if self._parts.operator is None or view.leader_endpoints is None:
+            return view
+        pods = ((each, self._parts.operator.readiness.health(each.name)) for each in view.members)
+        members = (replace(each, pod_ready=None if pod is None else pod.ready) for each, pod in pods)
+        return replace(view, members=tuple(members))
 
     def _failover_metrics(self) -> Readings:
         """Yield the latest leader changes, and the time and duration of the last failover that this process saw.
@@ -269,8 +288,10 @@ def _health_metrics(health: HealthReport) -> Readings:
         yield "raftq_pod_ready", int(health.pod_ready)
     if health.leader_endpoints is not None:
         yield "raftq_leader_endpoints", len(health.leader_endpoints)
+        yield "raftq_no_leader_endpoint_seconds", 0.0 if health.outage is None else health.outage.duration_s
     if health.application_healthy is not None:
         yield "raftq_application_healthy", int(health.application_healthy)
+    yield "raftq_handover_blocked", {each.value: int(each == health.handover_blocked) for each in StayReason}
 
 
 def _part_metrics(parts: AgentParts) -> Readings:

@@ -54,6 +54,13 @@ class AgentParts(NamedTuple):
     restarted.
     """
 
+    async def confirm_label(self) -> bool:
+        """Return whether this member holds the leader label without a leader, and the Kubernetes API confirms that.
+
+        Only such a member sends a request, which takes at most a second.
+        """
+        return self.operator is not None and await self.operator.hold.confirm() is not None
+
     def health(self, status: NodeStatus) -> HealthReport:
         """Build the `health` section of `/v1/status`. It shows, for example, whether this pod is Ready and its
         application is healthy.
@@ -67,11 +74,14 @@ class AgentParts(NamedTuple):
             blocked = blocked or StayReason.DISABLED
         is_healthy = None if self.health_watch is None else self.health_watch.is_healthy
         closed_port = None if self.handover is None else self.handover.closed_port
+        endpoints = None if readiness is None else readiness.ready_leaders()
+        route = None if self.operator is None or endpoints is None else self.operator.direct_route
         return HealthReport(
             pod_ready=is_ready,
             application_healthy=is_healthy if closed_port is None else False,
-            leader_endpoints=None if readiness is None else readiness.ready_leaders(),
+            leader_endpoints=endpoints,
             handover_blocked=blocked,
             outage=None if readiness is None else readiness.outage(),
             closed_port=closed_port,
+            direct_route=None if route is None else route.report,
         )

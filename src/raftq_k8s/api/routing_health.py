@@ -4,17 +4,19 @@
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftq_k8s.handover.decision import StayReason
+from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.raft.types import MemberId
 
 POD_NOT_READY: Final = "leader-pod-not-ready"
 APPLICATION_UNHEALTHY: Final = "leader-application-unhealthy"
 NO_ENDPOINT: Final = "no-leader-endpoint"
+DIRECT_ROUTE: Final = "direct-route-broken"
 
 
 class HealthReport(msgspec.Struct, frozen=True):
@@ -43,19 +45,49 @@ class HealthReport(msgspec.Struct, frozen=True):
     """For how long `leader_endpoints` has been empty. `None` if it is not empty, or is unknown."""
     closed_port: int | None = None
     """The routed port whose lost listener makes `application_healthy` false. `None` if there is no such port."""
+    direct_route: DirectRouteReport | None = None
+    """What the leader last saw of the direct route. `None` on other members, without a direct route, until the leader
+    has read the route, and while it cannot reach the Kubernetes API.
+    """
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):
     """A reason why traffic does not reach a healthy application on the leader."""
 
     code: str
-    """Kind of problem: `leader-pod-not-ready`, `leader-application-unhealthy` or `no-leader-endpoint`."""
+    """Kind of problem: `leader-pod-not-ready`, `leader-application-unhealthy`, `no-leader-endpoint` or
+    `direct-route-broken`.
+    """
     message: str
     """Human-readable description of the problem."""
     handover_blocked: str | None = None
     """Why the unhealthy leader does not transfer its leadership. The values are those of `health.handover_blocked` in
     `/v1/status`.
     """
+
+
+class DirectRouteFault(NamedTuple):
+    service: str
+    cause: str
+    """What is wrong with the Service, as a clause such as `it has no endpoint`."""
+    is_partial: bool = False
+    """Whether the Service's other ports still work, as while a rollout adds a port."""
+
+
+def find_direct_route_fault(route: DirectRouteReport | None) -> DirectRouteFault | None:
+    """Return why the direct route does not reach the leader, or `None` if it does or if its state is unknown."""
+    if route is None:
+        return None
+    if route.service_deleted:
+        return DirectRouteFault(route.service, "it has been deleted")
+    if not route.endpoints:
+        return DirectRouteFault(route.service, "it has no endpoint")
+    if route.other_pods:
+        return DirectRouteFault(route.service, f"it routes to {', '.join(route.other_pods)}")
+    if route.missing_ports:
+        ports = " or ".join(map(str, route.missing_ports))
+        return DirectRouteFault(route.service, f"it has no endpoint for port {ports}", is_partial=True)
+    return None
 
 
 def find_routing_problems(
@@ -76,3 +108,5 @@ def find_routing_problems(
         yield RoutingProblem(APPLICATION_UNHEALTHY, message, health.handover_blocked)
     if leader_endpoints is not None and not leader_endpoints:
         yield RoutingProblem(NO_ENDPOINT, "Services that select the leader label have no endpoint.")
+    elif (fault := find_direct_route_fault(health.direct_route)) is not None:
+        yield RoutingProblem(DIRECT_ROUTE, f"The direct route {fault.service} is broken: {fault.cause}.")

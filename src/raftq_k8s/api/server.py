@@ -142,6 +142,7 @@ class HttpApi:
             raftq,
             timeout_s,
             status.answer,
+            parts.confirm_label,
             needs_token=reads_need_token,
             handover=parts.handover,
             hold=parts.operator.hold if parts.operator else None,
@@ -149,7 +150,7 @@ class HttpApi:
             pod_ip=pod_ip,
             pod_ports=pod_ports,
         )
-        self.metrics = Metrics(raftq, identity.version, self.requests, self._all_problems, cluster, parts)
+        self.metrics = Metrics(raftq, status.answer, self.requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
         self._page = PageApi(
             raftq, status.answer, parts, limits.connections // 8, needs_token=reads_need_token, tls=tls

@@ -1,16 +1,20 @@
 """Decides whether traffic reaches a working leader. `raftq status`, `raftq doctor` and the web UI begin with this.
 
-"Traffic" is that of a Service that selects the leader label: it goes to the Ready pods with that label. The verdict
-rests on what the agents see of the pods. It cannot show a mistake in a Service, such as a wrong selector or port.
+Traffic takes two routes. A Service that selects the leader label sends it to the Ready pods with that label, and the
+agents judge this route by what they see of the pods. They cannot see a mistake in such a Service, such as a wrong
+selector or port. The leader writes the direct route itself, and reports its state. The worse route decides.
+
+The Overview dashboard shows the same verdict (see `verdict_metrics.py`).
 """
 
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 
 import msgspec
+from msgspec.structs import replace
 
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, NO_ENDPOINT, POD_NOT_READY
+from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, NO_ENDPOINT, POD_NOT_READY, find_direct_route_fault
 from raftq_k8s.models.outage import Outage
 
 
@@ -20,7 +24,7 @@ class TrafficState(StrEnum):
     IMPAIRED = "impaired"
     """Traffic reaches a pod that is not the leader, or a leader whose application fails its health check."""
     DOWN = "down"
-    """Traffic reaches no leader."""
+    """Traffic reaches no leader, on at least one route."""
     UNKNOWN = "unknown"
     """The agents cannot tell, for example because they cannot read the pods."""
     UNLABELLED = "unlabelled"
@@ -34,7 +38,7 @@ class TrafficVerdict(msgspec.Struct, frozen=True):
     cause: str | None = None
     """What is wrong or unknown, as a clause such as `no pod is ready`."""
     outage: Outage | None = None
-    """For how long the state has been `DOWN`. `None` in other states, and if the agents are too old to report it."""
+    """For how long the state has been `DOWN`. `None` in other states, and if the agents do not report it."""
 
     def sentence(self, format_seconds: Callable[[float], str]) -> str:
         """Return the whole verdict without a full stop, as in `Traffic reaches no leader for 45 s: no pod is ready`."""
@@ -43,6 +47,10 @@ class TrafficVerdict(msgspec.Struct, frozen=True):
             text += f" for {'at least ' if self.outage.at_least else ''}{format_seconds(self.outage.duration_s)}"
         return text if self.cause is None else f"{text}: {self.cause}"
 
+    def sentence_without_time(self) -> str:
+        """Return the verdict in words that stay the same while the situation lasts."""
+        return self.headline if self.cause is None else f"{self.headline}: {self.cause}"
+
 
 REACHES_NO_LEADER = "Traffic reaches no leader"
 IS_UNKNOWN = "Traffic is unknown"
@@ -50,6 +58,27 @@ IS_UNKNOWN = "Traffic is unknown"
 
 def judge_traffic(view: ClusterView) -> TrafficVerdict:
     """Return whether traffic reaches a working leader, and if not, since when and why."""
+    return add_direct_route(judge_label(view), view)
+
+
+def add_direct_route(by_label: TrafficVerdict, view: ClusterView) -> TrafficVerdict:
+    """Combine the verdict on the Services that select the leader label with the leader's report on the direct route."""
+    if view.direct_route is None:
+        return by_label
+    fault = find_direct_route_fault(view.direct_route)
+    if by_label.state is not TrafficState.DOWN:
+        if fault is None:
+            return by_label
+        headline = f"{REACHES_NO_LEADER} through the Service {fault.service}"
+        return TrafficVerdict(TrafficState.DOWN, headline, fault.cause)
+    is_leader_broken = view.has_problem(POD_NOT_READY) or view.has_problem(APPLICATION_UNHEALTHY)
+    if fault is None and not is_leader_broken:
+        return replace(by_label, headline=f"{by_label.headline} except by the direct route")
+    return by_label
+
+
+def judge_label(view: ClusterView) -> TrafficVerdict:
+    """Return the verdict on the Services that select the leader label."""
     endpoints = _find_endpoints(view)
     if endpoints is None:
         return _judge_without_endpoints(view)
@@ -57,10 +86,11 @@ def judge_traffic(view: ClusterView) -> TrafficVerdict:
         return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, _explain_outage(view), view.outage)
     others = ", ".join(name for name in endpoints if name != view.leader)
     if view.leader is None:
+        may_miss_leader = may_be_cut_off(view) or view.cluster is None
+        if may_miss_leader and view.label_holder not in endpoints:
+            return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic may be routed to {others}", _explain_no_leader(view))
         away = {member.name for member in view.members if member.role == "away"}
         verb = "is routed to" if away.issuperset(endpoints) else "reaches"  # the pod of a lost node stays Ready
-        if may_be_cut_off(view) and view.label_holder not in endpoints:
-            return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic {verb} {others}", _explain_no_leader(view))
         headline = f"Traffic {verb} the former leader {others}"
         return TrafficVerdict(TrafficState.IMPAIRED, headline, _explain_no_leader(view))
     if view.leader not in endpoints:

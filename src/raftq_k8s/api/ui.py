@@ -168,7 +168,7 @@ class PageApi:
 
     async def _feed(self) -> None:
         leadership = self._raftq.leadership()
-        async with Collector(self._own_answer, self._tls) as collector:
+        async with Collector(self._own_answer, self._parts.confirm_label, self._tls) as collector:
             while True:
                 view = await collector.collect(ROUND_S, self._credentials)
                 operator = self._parts.operator

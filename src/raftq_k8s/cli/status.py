@@ -28,7 +28,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 
 _CALL_TIMEOUT_S = 3.0
-_VERDICT_FIELDS = ("leader_endpoints", "outage")
+_VERDICT_FIELDS = ("leader_endpoints", "outage", "direct_route")
 
 commands = typer.Typer()
 
@@ -46,9 +46,9 @@ async def status(
 ) -> int:
     """Show whether traffic reaches the leader, and the state of each member.
 
-    The first line tells whether a Ready pod has the leader label and is the
-    leader. If no pod gets the traffic, it tells for how long, and why. The command
-    does not read your Services: use raftq doctor to check those too.
+    The first line tells whether the leader's pod is Ready and has the leader label,
+    and whether the direct route has its address. If not, it tells why. The command
+    does not read your own Services: use raftq doctor to check those too.
 
     In the table, ● marks the leader, and ✗ marks an unreachable member, whose
     role is shown as "away". The column "lag" counts the log entries that a member
@@ -119,7 +119,7 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     if view.members:
         yield Text()
         yield _member_table(view)
-    failover = view.last_failover
+    failover = view.last_election
     if failover is not None:
         ago = format_seconds(max(0.0, view.at - failover.at))
         yield Text()

@@ -5,6 +5,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
+from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.node import NodeStatus
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.util.renamed import deprecated_aliases
@@ -118,6 +119,8 @@ class HealthStatus(msgspec.Struct, frozen=True):
     """For how long `leader_endpoints` has been empty."""
     closed_port: int | None = None
     """The routed port whose lost listener makes `application_healthy` false."""
+    direct_route: DirectRouteReport | None = None
+    """What the leader last saw of the direct route."""
 
 
 class AgentStatus(NodeStatus, frozen=True):

@@ -117,7 +117,9 @@ function Traffic({ view }) {
 }
 
 function Summary({ view }) {
-  const last = view.last_failover;
+  // After a restart of all agents, the last election has no previous leader, and the time without a leader is unknown.
+  const isOutdated = view.failovers.some((change) => change.term > view.last_failover?.term);
+  const last = isOutdated ? view.failovers.at(-1) : view.last_failover;
   return html`<section class="summary" aria-label="Summary">
     <div class="fact">
       <h2>Raft leader</h2>
@@ -131,7 +133,7 @@ function Summary({ view }) {
     <${Tolerance} tolerates=${view.tolerates} voters=${view.voters} />
     <div class="fact">
       <h2>${last ? "Last election took" : "Leader changes"}</h2>
-      <strong>${last ? duration(last.duration_ms / 1000) : "none"}</strong>
+      <strong>${isOutdated ? "unknown" : last ? duration(last.duration_ms / 1000) : "none"}</strong>
       <p>${last ? ago(view.at - last.at) : "in the recorded history"}</p>
       ${last && html`<p class="cause">${reason(last, view)}</p>`}
     </div>
@@ -165,7 +167,7 @@ function LabelTruth({ view }) {
 
 function judgeLabels(view) {
   const { label, leader } = view;
-  const [problem] = routingProblems(view);
+  const problem = routingProblems(view).find(({ code }) => code !== "direct-route-broken");
   if (view.label_holder) return ["warn", view.label_holder, "the former leader keeps the label and the traffic"];
   if (!label.leaders) return ["", "unknown", "the leader's raftq version does not report it"];
   if (label.labelled_leaders === null && label.leaders.length === 0) {

@@ -16,6 +16,7 @@ from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
+from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.models.outage import Outage
@@ -292,6 +293,7 @@ class FakeLabelController:
 
 class FakePodReadiness:
     def __init__(self) -> None:
+        self.has_lost_api = False
         self.pod: PodHealth | None = PodHealth(ready=True)
         self.endpoints: tuple[MemberId, ...] | None = (ME,)
 
@@ -333,6 +335,7 @@ class FakeHold:
 class FakeDirectRoute:
     pending = True
     addresses = 1
+    report = DirectRouteReport("raftq-leader-direct", 1)
 
 
 class FakeLeaderServices:

@@ -257,6 +257,13 @@ async def test_status_has_the_health_of_the_pod(http: ClientSession) -> None:
         "handover_blocked": None,
         "closed_port": None,
         "outage": None,
+        "direct_route": {
+            "service": "raftq-leader-direct",
+            "endpoints": 1,
+            "other_pods": [],
+            "missing_ports": [],
+            "service_deleted": False,
+        },
     }
 
 

@@ -237,7 +237,7 @@ async def test_promtool_finds_nothing_to_improve(http: ClientSession, api: HttpA
 
 
 @pytest.mark.parametrize("http_tls", [None])
-async def test_page_of_five_members_has_at_most_26_kilobytes_plus_6_for_sixteen_controllers(
+async def test_page_of_five_members_has_at_most_26_kilobytes_plus_6_for_controllers_and_1_5_for_verdicts(
     http: ClientSession, api: HttpApi, raftq: FakeRaftq, parts: AgentParts
 ) -> None:
     busy = ReconcileMetrics(count=100_000, errors=100, seconds=1000 / 3)
@@ -249,7 +249,10 @@ async def test_page_of_five_members_has_at_most_26_kilobytes_plus_6_for_sixteen_
     async with http.get("/metrics", headers=OPENMETRICS) as response:
         page = await response.read()
     controller_bytes = sum(len(line) for line in page.splitlines(keepends=True) if b"raftq_reconcile" in line)
-    assert len(page) - controller_bytes <= 26_000
+    verdicts = (b"raftq_traffic_state", b"raftq_condition", b"raftq_handover_blocked", b"raftq_no_leader_endpoint")
+    verdict_bytes = sum(len(line) for line in page.splitlines(keepends=True) if any(each in line for each in verdicts))
+    assert len(page) - controller_bytes - verdict_bytes <= 26_000
+    assert verdict_bytes <= 1_500
     assert controller_bytes <= 6_000
 
 

@@ -1,4 +1,7 @@
-"""The verdict on the traffic follows from what the agents report, and claims no more than they know."""
+"""The verdict on the traffic follows from what the agents report, and claims no more than they know.
+
+`tests/monitoring/test_verdicts.py` has the table of situations.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -6,6 +9,7 @@ from msgspec.structs import replace
 from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.traffic import TrafficState, judge_traffic
+from raftq_k8s.api.verdict_metrics import MOVING_S, TRAFFIC_VALUES, Condition, read_verdicts
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole
 
@@ -28,43 +32,31 @@ def view(endpoints=(A,), *, leader=A, unready=(), away=(), healthy=None, label=L
     return summarize(B, {name: answer(name) for name in NAMES if name not in away}, {}, 0.0, 0.0)
 
 
-SITUATIONS = {
-    "healthy": (view(), TrafficState.OK),
-    "unready follower": (view(unready=[B]), TrafficState.OK),
-    "unready leader": (view((), unready=[A], outages={B: Outage(3, False)}), TrafficState.DOWN),
-    "all unready": (view((), unready=NAMES, outages={B: Outage(45, True)}), TrafficState.DOWN),
-    "no label": (view(()), TrafficState.DOWN),
-    "election": (view((), leader=None, away=[A]), TrafficState.DOWN),
-    "unhealthy application": (view(healthy=False), TrafficState.IMPAIRED),
-    "two labels": (view((A, C)), TrafficState.IMPAIRED),
-    "label lags": (view((C,)), TrafficState.IMPAIRED),
-    "lost node": (view(leader=None, away=[A]), TrafficState.IMPAIRED),
-    "held label": (view((B,), leader=None, away=[A, C], label=HELD), TrafficState.IMPAIRED),
-    "holder is cut off": (view(None, leader=None, away=[A, C], label=HELD), TrafficState.UNKNOWN),
-    "holder is fenced": (view((C,), leader=None, away=[A, C], label=HELD), TrafficState.UNKNOWN),
-    "agent is cut off": (view(leader=None, away=[A, C]), TrafficState.UNKNOWN),
-    "no Kubernetes API": (view(None), TrafficState.UNKNOWN),
-    "outside": (view(None, label=None), TrafficState.UNLABELLED),
-    "outside, unhealthy": (view(None, label=None, healthy=False), TrafficState.IMPAIRED),
-    "outside, election": (view(None, label=None, leader=None), TrafficState.DOWN),
-    "outside, cut off": (view(None, label=None, leader=None, away=[A, C]), TrafficState.UNKNOWN),
-}
+@pytest.mark.parametrize(
+    "seen",
+    [
+        pytest.param(view(None, leader=None, away=[A, C], label=HELD), id="holder without the API"),
+        pytest.param(view((C,), leader=None, away=[A, C], label=HELD), id="holder is fenced"),
+        pytest.param(view(leader=None, away=[A, C]), id="follower"),
+        pytest.param(view(None, label=None, leader=None, away=[A, C]), id="outside Kubernetes"),
+        pytest.param(replace(view(leader=None), cluster=None), id="agent with an empty volume"),
+    ],
+)
+def test_agent_that_may_be_cut_off_claims_nothing(seen, snapshot):
+    assert judge_traffic(seen).state is TrafficState.UNKNOWN
+    snapshot(judge_traffic(seen).sentence_without_time())
 
 
-@pytest.mark.parametrize("name", SITUATIONS)
-def test_state_follows_from_the_reports(name):
-    seen, state = SITUATIONS[name]
-    assert judge_traffic(seen).state is state
-
-
-def test_sentences(snapshot):
-    verdicts = {name: judge_traffic(seen) for name, (seen, _) in SITUATIONS.items()}
-    snapshot("\n".join(f"{name:22} {each.sentence('{:g} s'.format)}" for name, each in verdicts.items()))
-
-
-@pytest.mark.parametrize("name", ["healthy", "all unready", "unhealthy application", "held label"])
-def test_older_agents_give_the_same_verdict_without_a_time(name):
-    seen, _ = SITUATIONS[name]
+@pytest.mark.parametrize(
+    "seen",
+    [
+        pytest.param(view(), id="healthy"),
+        pytest.param(view((), unready=NAMES, outages={B: Outage(45, True)}), id="all unready"),
+        pytest.param(view(healthy=False), id="unhealthy application"),
+        pytest.param(view((B,), leader=None, away=[A, C], label=HELD), id="held label"),
+    ],
+)
+def test_older_agents_give_the_same_verdict_without_a_time(seen):
     older = replace(seen, leader_endpoints=None, outage=None)
     assert judge_traffic(older) == replace(judge_traffic(seen), outage=None)
 
@@ -77,3 +69,16 @@ def test_restarted_agent_does_not_shorten_the_outage():
 def test_old_report_does_not_lengthen_the_outage():
     outages = {B: Outage(1, False), C: Outage(90, False)}
     assert judge_traffic(view((), outages=outages, stale=[C])).outage == Outage(1, False)
+
+
+@pytest.mark.parametrize(
+    ("leader_for_s", "state", "condition"),
+    [
+        (MOVING_S - 1, TrafficState.UNKNOWN, Condition.HEALTHY),
+        (MOVING_S, TrafficState.DOWN, Condition.NO_LEADER_ENDPOINT),
+    ],
+)
+def test_metrics_show_no_outage_while_the_routes_move(leader_for_s, state, condition):
+    readings = dict(read_verdicts(replace(view(()), leader_for_s=leader_for_s), has_lost_api=False))
+    assert [*readings["raftq_traffic_state"].values()] == [TRAFFIC_VALUES[state]]
+    assert readings["raftq_condition"] == condition

@@ -189,6 +189,13 @@ def test_last_failover_has_its_cause():
     assert CHANGE_REASONS[TransferCause.POD_NOT_READY].text in picture(history=history, width=200)
 
 
+def test_election_before_a_restart_of_all_agents_is_not_shown_as_the_last():
+    earlier = Failover(NOW_S - 600, "raftq-0", "raftq-2", 2, "transfer", 9.9, "pod-not-ready")
+    after_restart = Failover(NOW_S - 60, None, "raftq-1", 3, "first", 900.0)
+    assert "→" in picture(history=(earlier,), width=200)
+    assert "→" not in picture(history=(earlier, after_restart), width=200)
+
+
 def test_client_receives_every_field_of_the_health_report():
     sent = status("raftq-0", health=HealthReport(False, True, ("raftq-1",), "paused", Outage(3.0, True)))
     received = msgspec.json.decode(msgspec.json.encode(sent), type=AgentStatus)

@@ -60,13 +60,17 @@ class MemberTiming(NamedTuple):
 async def fetch_view(client: Client, remote: "RemoteCluster | None" = None) -> ClusterView | Finding:
     """Fetch the state of the cluster from an agent.
 
-    Returns an error finding instead if the request fails or the response has no cluster ID.
+    Returns an error finding instead if the request fails.
     """
     try:
-        cluster = await fetch_cluster(client)
+        return await fetch_cluster(client)
     except ClientError as error:
         return Finding.error("cluster", error_message(error, remote), _advise_on_failure(error, remote))
-    if cluster.cluster is not None:
+
+
+def require_cluster(cluster: ClusterView | Finding) -> ClusterView | Finding:
+    """Replace a view without a cluster ID with an error finding, because the other checks need a cluster."""
+    if isinstance(cluster, Finding) or cluster.cluster is not None:
         return cluster
     if cluster.waiting_for is None:  # for example, the view was built from the pods alone
         return Finding.error(

@@ -30,7 +30,14 @@ from raftq_k8s.cli.common.findings import Finding, Severity, draw
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
-from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_api_certificate, check_cluster, fetch_timing, fetch_view
+from raftq_k8s.cli.doctor.cluster import (
+    HTTP_TIMEOUT_S,
+    check_api_certificate,
+    check_cluster,
+    fetch_timing,
+    fetch_view,
+    require_cluster,
+)
 from raftq_k8s.cli.doctor.discovery import refer_to_discovery
 from raftq_k8s.cli.doctor.environment import (
     check_certificates,
@@ -47,7 +54,7 @@ from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.release.rollout import excuse_voters
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
-from raftq_k8s.cli.doctor.verdict import judge_services, judge_without_cluster
+from raftq_k8s.cli.doctor.verdict import judge, judge_without_cluster
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.status import draw_verdict
 from raftq_k8s.client import Client
@@ -168,11 +175,12 @@ async def _examine_once(
     of_release = () if release is None else release.findings
     place = selected()
     async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local, remote=remote) as client:
-        view = await fetch_view(client, remote)
+        fetched = await fetch_view(client, remote)
+        view = require_cluster(fetched)
+        routes = asyncio.create_task(_read_routes(planned, remote))
         if planned is not None:
             checks += _environment_checks(planned, view, client)
         if isinstance(view, ClusterView):
-            routes = asyncio.create_task(_read_routes(planned, remote))
             checks += _cluster_checks(view, client, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
@@ -186,10 +194,10 @@ async def _examine_once(
         findings = [excuse_voters(each, view, release.replaced_pods) for each in findings]
     if any(each.check == lost_agent.CHECK for each in of_release):  # its remedy also restores the Services
         findings = [each for each in findings if each != endpoints.NO_SERVICE]
-    if isinstance(view, ClusterView):
-        verdict = judge_services(view, services if isinstance(services := routes.result(), list) else ())
-    else:
-        verdict = judge_without_cluster(release)
+    services = await routes
+    verdict = judge(
+        fetched if isinstance(fetched, ClusterView) else None, services if isinstance(services, list) else None, release
+    )
     return Examination(verdict, tuple(_fill_in(each, place) for each in refer_to_discovery(findings)))
 
 

@@ -6,6 +6,8 @@ combines these sources so that the outage is reported only once.
 
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from raftq_k8s.api import routing_health
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
@@ -40,6 +42,9 @@ def check_routing(
     `services` is `None` if the EndpointSlices were not read. `known` contains earlier findings about pods that are not
     ready. The caller prints those findings itself, unless `is_superseded` is true for them.
     """
+    if any(each.is_direct for each in services or ()):  # `check_endpoints` reports the direct route in more detail
+        others = (each for each in cluster.routing_problems if each.code != routing_health.DIRECT_ROUTE)
+        cluster = replace(cluster, routing_problems=tuple(others))
     diagnosed = {pod for each in known if not is_superseded(each, cluster) for pod in each.pods}
     serving = cluster.leader or cluster.label_holder
     # The checks `leader` and `label` report these causes, which include an application that is still starting.
@@ -112,6 +117,12 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
         case routing_health.NO_ENDPOINT:
             advice = f"if this persists, check that {leader} is ready and has the leader label (see {_GUIDE})"
             return with_commands(advice, [place.kubectl("get pods --show-labels")])
+        case routing_health.DIRECT_ROUTE:
+            advice = (
+                "if the Service was deleted, restore it with a Helm upgrade. Otherwise, the leader's log shows why it "
+                "cannot repair the route (see docs/runbooks/RaftqDirectRouteEmpty.md):"
+            )
+            return with_commands(advice, [place.kubectl(f"logs {leader} --container agent")])
         case _:  # a problem code from a newer version of raftq
             return f"see {_GUIDE}"
 

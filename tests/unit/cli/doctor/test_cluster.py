@@ -161,12 +161,8 @@ def test_view_from_the_pods_reports_the_missing_label_and_no_duration():
     assert (leader.state, "label" in leader.found, "0 s" in leader.found) == (Severity.ERROR, True, False)
 
 
-async def test_missing_cluster_id_without_a_reason_does_not_print_none(monkeypatch):
-    async def fetch(client):
-        return cluster(cluster=None)
-
-    monkeypatch.setattr(checks, "fetch_cluster", fetch)
-    assert "None" not in (await checks.fetch_view(None)).found
+def test_missing_cluster_id_without_a_reason_does_not_print_none():
+    assert "None" not in checks.require_cluster(cluster(cluster=None)).found
 
 
 @pytest.mark.parametrize(

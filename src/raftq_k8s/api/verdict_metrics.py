@@ -1,0 +1,80 @@
+"""Exports this agent's own verdicts as metrics, so that the dashboards need not repeat the rules in PromQL.
+
+An agent judges by what it knows without asking the others. The dashboards show the verdict of the best-informed agent,
+which is normally the leader, and add only what no agent can report, such as its own absence.
+"""
+
+from enum import IntEnum
+from typing import Final
+
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.api.metric_definitions import Readings
+from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, find_direct_route_fault
+from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic
+
+MOVING_S: Final = 5.0
+"""Seconds after a leader change in which a missing route does not count.
+
+A scrape can fall into the moment in which the routes move, and would then show an outage for a whole scrape interval.
+"""
+
+TRAFFIC_VALUES: Final = {
+    TrafficState.DOWN: 0,
+    TrafficState.IMPAIRED: 1,
+    TrafficState.UNKNOWN: 2,
+    TrafficState.OK: 3,
+    TrafficState.UNLABELLED: 3,
+}
+"""The values of `raftq_traffic_state`."""
+
+
+class Condition(IntEnum):
+    """The values of `raftq_condition`, worst first. They are public, and the gaps leave room for further conditions."""
+
+    QUORUM_LOST = 10
+    NO_LEADER = 20
+    NO_LEADER_ENDPOINT = 30
+    DIRECT_ROUTE_BROKEN = 40
+    DIRECT_PORT_MISSING = 50
+    LABEL_MISPLACED = 55
+    NO_KUBERNETES_API = 60
+    NO_FAILURE_TOLERANCE = 70
+    MEMBER_DOWN = 80
+    LEADER_UNHEALTHY = 90
+    HEALTHY = 100
+
+
+def read_verdicts(view: ClusterView, *, has_lost_api: bool) -> Readings:
+    """Yield the verdicts of the agent that has built `view` from its own report."""
+    traffic = judge_traffic(view)
+    if traffic.state in (TrafficState.DOWN, TrafficState.IMPAIRED) and _is_moving(view):
+        traffic = TrafficVerdict(TrafficState.UNKNOWN, f"Traffic is moving to the leader {view.leader}")
+    yield "raftq_traffic_state", {traffic.sentence_without_time(): TRAFFIC_VALUES[traffic.state]}
+    yield "raftq_condition", int(find_condition(view, has_lost_api=has_lost_api))
+
+
+def find_condition(view: ClusterView, *, has_lost_api: bool) -> Condition:
+    """Return the most serious problem that the agent sees. Only the leader judges the members."""
+    if view.leader is None:
+        has_lost_quorum = view.cluster is not None and view.tolerates < 0
+        return Condition.QUORUM_LOST if has_lost_quorum else Condition.NO_LEADER
+    if not _is_moving(view):
+        if view.leader_endpoints == ():
+            return Condition.NO_LEADER_ENDPOINT
+        if (fault := find_direct_route_fault(view.direct_route)) is not None:
+            return Condition.DIRECT_PORT_MISSING if fault.is_partial else Condition.DIRECT_ROUTE_BROKEN
+        if view.leader_endpoints not in (None, (view.leader,)):
+            return Condition.LABEL_MISPLACED
+    if has_lost_api:
+        return Condition.NO_KUBERNETES_API
+    if view.asked != view.leader:
+        return Condition.HEALTHY
+    if view.tolerates <= 0:
+        return Condition.NO_FAILURE_TOLERANCE
+    if any(each.kind == "voter" and each.role == "away" for each in view.members):
+        return Condition.MEMBER_DOWN
+    return Condition.LEADER_UNHEALTHY if view.has_problem(APPLICATION_UNHEALTHY) else Condition.HEALTHY
+
+
+def _is_moving(view: ClusterView) -> bool:
+    return view.label is not None and view.leader_for_s is not None and view.leader_for_s < MOVING_S
