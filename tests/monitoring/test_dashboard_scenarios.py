@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from raftq_k8s.api.verdict_metrics import Condition
 from tests.support.deploy.dashboard_files import (
     DASHBOARDS,
     PLACEHOLDER,
@@ -17,13 +18,13 @@ from tests.support.deploy.dashboard_files import (
 from tests.support.deploy.promtool import RELEASE_LABELS, check_situations, with_labels
 from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, of_neighbour, relabelled
 from tests.support.prerequisites import PROMETHEUS
-from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING
+from tools.grafana.panels import GOOD, NEUTRAL
 
 pytestmark = PROMETHEUS.mark
 
 SCRAPES = 40
 """Each situation lasts ten minutes, after which the queries are evaluated."""
-IN_OVERVIEW, IN_FLEET = 'namespace="raftq"', 'namespace="raftq",raftq_release="raftq"'
+OF_RELEASE = 'namespace="raftq",raftq_release="raftq"'
 """The labels of a result that describes the whole Helm release."""
 COLLAPSED_ROWS = [each for each in DASHBOARDS["overview"]["panels"] if each.get("collapsed")]
 
@@ -36,8 +37,11 @@ def values(value: float, first: int = 0, last: int = SCRAPES) -> str:
 def agent(ordinal: int, role: str, *, first=0, last=SCRAPES, term=7, members=3, ready=1, **others) -> dict[str, str]:
     """Return the series of one process. `others` has the values of further metrics without labels."""
     labels = f'pod="raftq-{ordinal}",instance="{ordinal}-{first}"'
-    plain = {"raftq_is_leader": int(role == "leader"), "raftq_term": term, "raftq_pod_ready": ready, **others}
+    plain = {"raftq_is_leader": int(role == "leader"), "raftq_term": term, "raftq_pod_ready": ready}
+    plain |= {"raftq_leaderless_seconds": int(role == "candidate"), **others}
     series = {f"{name}{{{labels}}}": value for name, value in plain.items()}
+    if role == "leader":
+        series[f'raftq_leader_info{{{labels},leader="raftq-{ordinal}"}}'] = 1
     for each in ("leader", "candidate", "follower"):
         series[f'raftq_role{{{labels},role="{each}"}}'] = int(each == role)
     for each in range(members):
@@ -65,7 +69,7 @@ def shows(tmp_path: Path):
 
 
 def as_values(states: dict[str, str], shown_in, column=None) -> dict[str, int]:
-    """Replace the texts that a panel shows by the values that it maps to them."""
+    """Replace the texts that a panel shows by the values that it maps to them. If there are several, take the last."""
     by_text = {text: value for value, text in state_names(shown_in, column).items()}
     return {labels: by_text[text] for labels, text in states.items()}
 
@@ -132,26 +136,25 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
 @pytest.mark.parametrize(
     ("series", "state"),
     [
-        (cluster("leader", raftq_leader_endpoints=1, raftq_tolerable_failures=1), "healthy"),
-        (cluster("leader", raftq_tolerable_failures=0), "no failure tolerance"),
+        (cluster("leader", raftq_leader_endpoints=1), "healthy"),
+        (cluster("leader", raftq_condition=Condition.NO_FAILURE_TOLERANCE), "no failure tolerance"),
         (UNREADY_LEADER, "no leader endpoint"),
         (agent(0, "leader") | agent(1, "follower", raftq_leader_endpoints=0), "no leader endpoint"),
+        (cluster("leader", raftq_direct_route_endpoints=0), "direct route broken"),
         (cluster("candidate", raftq_leader_endpoints=0), "no leader"),
-        (cluster("candidate") | voters(3, connected=1), "no leader"),
-        (cluster("candidate") | voters(4, connected=1), "quorum lost"),
         (cluster(*THREE, last=20) | RULES, "all agents down"),
         (RULES | alert("firing"), "no metrics"),
         (cluster(*THREE) | alert("firing"), "critical alert"),
         (ONLY_A_FOLLOWER, "leader not scraped"),
-        (cluster(*THREE, raftq_api_last_success_timestamp_seconds=500), "no Kubernetes API"),
+        (cluster(*THREE) | agent(2, "follower", raftq_condition=Condition.NO_KUBERNETES_API), "no Kubernetes API"),
         (cluster(*THREE, "follower") | voters(5, connected=3), "member down"),
-        (cluster(*THREE, raftq_application_healthy=0), "leader unhealthy"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",
 )
 def test_fleet_shows_the_state_of_a_release(shows, series, state):
+    """Agents without `raftq_condition` are those of earlier releases."""
     timeline = panel("Releases over time", "fleet")
-    shows(series, target(timeline), as_values({IN_FLEET: state}, timeline))
+    shows(series, target(timeline), as_values({OF_RELEASE: state}, timeline))
 
 
 def test_leader_is_the_one_with_the_highest_term(shows):
@@ -184,7 +187,7 @@ VANISHED = unmarked(agent(0, "leader", last=33, raftq_leaderless_seconds=0, raft
     ("title", "column", "shown"),
     [
         ("Leader", None, {'pod="raftq-1"': 8}),
-        ("Pods", "Role", by_pod(1, 3, 1)),
+        ("Pods", "Role", by_pod(1, 11, 1)),
         ("Pods", "Readiness", by_pod(1, 1, 1)),
         ("Pods", "Uptime", {'pod="raftq-0",version="2"': 0}),
         ("Agents up", None, {"": 3}),
@@ -211,7 +214,7 @@ def test_pod_that_vanished_while_prometheus_was_down_is_ignored(shows, title, co
 @pytest.mark.parametrize(("title", "column"), [("Releases", "State"), ("Releases over time", None)])
 def test_vanished_leader_does_not_hide_an_outage_in_fleet(shows, title, column):
     shown_in = panel(title, "fleet")
-    expected = as_values({IN_FLEET: "no leader"}, shown_in, column)
+    expected = as_values({OF_RELEASE: "no leader"}, shown_in, column)
     shows(VANISHED | agent(1, "candidate"), target(shown_in, column), expected)
 
 
@@ -231,10 +234,10 @@ def test_connections_of_a_replaced_proxy_are_not_counted(shows):
     ("query", "shown"),
     [
         (target(panel("Agents up")), {"": 3}),
-        (target(panel("Leader changes")), {IN_OVERVIEW: 0}),
+        (target(panel("Leader changes")), {OF_RELEASE: 0}),
         (target(panel("Singleton starts"), "{{election}}"), {}),
-        (target(panel("Releases", "fleet"), "Agents up"), {IN_FLEET: 3}),
-        (target(panel("Releases", "fleet"), "Term"), {f'{IN_FLEET},pod="raftq-0"': 7}),
+        (target(panel("Releases", "fleet"), "Agents up"), {OF_RELEASE: 3}),
+        (target(panel("Releases", "fleet"), "Term"), {f'{OF_RELEASE},pod="raftq-0"': 7}),
     ],
     ids=["agents", "leader changes", "events", "agents in Fleet", "leader in Fleet"],
 )
@@ -244,19 +247,17 @@ def test_series_that_gain_the_label_raftq_cluster_count_once(shows, query, shown
 
 
 @pytest.mark.parametrize("labels", [RELEASE_LABELS, OVERWRITTEN], ids=["own scrape configuration", "VictoriaMetrics"])
-@pytest.mark.parametrize(
-    ("title", "dashboard", "row"), [("State", "overview", IN_OVERVIEW), ("Releases over time", "fleet", IN_FLEET)]
-)
-def test_rules_and_agents_with_different_labels_are_one_release(shows, labels, title, dashboard, row):
+@pytest.mark.parametrize(("title", "dashboard"), [("State", "overview"), ("Releases over time", "fleet")])
+def test_rules_and_agents_with_different_labels_are_one_release(shows, labels, title, dashboard):
     series = with_labels(cluster(*THREE), labels) | with_labels(RULES, CHART_LABELS)
     shown_in = panel(title, dashboard)
-    shows(series, target(shown_in), as_values({row: "healthy"}, shown_in))
+    shows(series, target(shown_in), as_values({OF_RELEASE: "healthy"}, shown_in))
 
 
 def test_fleet_tells_releases_apart_whose_label_cluster_is_overwritten(shows):
     series = with_labels(cluster(*THREE), OVERWRITTEN) | of_neighbour(cluster("candidate"), OVERWRITTEN)
     rows, timeline = (
-        {IN_FLEET: "healthy", 'namespace="raftq",raftq_release="other"': "no leader"},
+        {OF_RELEASE: "healthy", 'namespace="raftq",raftq_release="other"': "no leader"},
         panel("Releases over time", "fleet"),
     )
     shows(series, target(timeline), as_values(rows, timeline))
@@ -268,10 +269,16 @@ def test_variable_offers_the_release(shows, series):
     shows(series, {"expr": variable["query"].removeprefix("query_result")}, {'raftq_release="raftq"': 1})
 
 
+def says(ordinal: int, sentence: str, *, first=0, last=SCRAPES) -> dict[str, str]:
+    labels = f'pod="raftq-{ordinal}",instance="{ordinal}-0",text="{sentence}"'
+    return {f"raftq_traffic_state{{{labels}}}": values(3, first, last)}
+
+
 def reports(ordinal: int, role: str, *, leader: int, term: int, labelled: int | None = None, **others):
     """Return the series of an agent on Kubernetes that knows `leader`. By default, that pod has the label."""
-    others = {"raftq_leader_endpoints": 1, "raftq_label_pending": 0} | others
+    others = {"raftq_leader_endpoints": 1, "raftq_condition": Condition.HEALTHY} | others
     series = agent(ordinal, role, term=term, **others) | follows(leader, ordinal)
+    series |= says(ordinal, f"Traffic reaches the leader raftq-{leader}")
     for each in range(3):
         name = f'raftq_member_labelled{{pod="raftq-{ordinal}",instance="{ordinal}-0",member="raftq-{each}"}}'
         series[name] = values(int(each == (leader if labelled is None else labelled)))
@@ -286,10 +293,11 @@ def routed(**options) -> dict[str, str]:
 
 NO_POD = -1
 NOT_YET_SCRAPED = reports(2, "follower", leader=0, term=7)
+UNMARKED_REPORTS = unmarked(follows(0, 2, last=38) | says(2, "Traffic reaches the leader raftq-0", last=38))
 FIRST_SCRAPE_AFTER_A_FAILOVER = {
     "former leader": reports(0, "follower", leader=2, term=8) | reports(1, "follower", leader=0, term=7),
     "other follower": reports(0, "leader", leader=0, term=7) | reports(1, "follower", leader=2, term=8),
-    "new leader": routed() | reports(2, "leader", leader=2, term=8) | unmarked(follows(0, 2, last=38)),
+    "new leader": routed() | reports(2, "leader", leader=2, term=8) | UNMARKED_REPORTS,
 }
 """`raftq-2` has succeeded `raftq-0`, and Prometheus has scraped only one pod since."""
 
@@ -298,7 +306,7 @@ FIRST_SCRAPE_AFTER_A_FAILOVER = {
 def test_clean_failover_shows_neither_a_gap_nor_two_leaders(shows, scraped):
     series, timeline = NOT_YET_SCRAPED | FIRST_SCRAPE_AFTER_A_FAILOVER[scraped], panel("Roles over time")
     shows(series, target(timeline), as_values(by_pod("follower", "follower", "leader"), timeline))
-    shows(series, target(panel("State")), as_values({IN_OVERVIEW: "healthy"}, panel("State")))
+    shows(series, target(panel("State")), as_values({OF_RELEASE: "healthy"}, panel("State")))
     shows(series, target(panel("Traffic")), verdict("Traffic reaches the leader raftq-2", GOOD))
 
 
@@ -318,11 +326,9 @@ def test_scrape_in_the_moment_in_which_the_label_moves_shows_no_outage(shows, el
     series = reports(0, "leader", leader=0, term=7) | NOT_YET_SCRAPED
     series |= reports(1, "leader", leader=1, term=8, labelled=NO_POD, **new_leader)
     shows(series, target(panel("Leader endpoints")), {"": endpoints})
-    label, traffic = {'pod="no pod"': 0}, verdict(f"{NONE} no ready pod has the leader label", BAD)
-    if endpoints:
-        label, traffic = {'pod="unknown"': -1}, verdict("Traffic reaches the leader raftq-1", GOOD)
-    shows(series, target(panel("Pod with role=leader")), label)
-    shows(series, target(panel("Traffic")), traffic)
+    shows(series, target(panel("Pod with role=leader")), {'pod="unknown"': -1} if endpoints else {'pod="no pod"': 0})
+    earlier = {name: each for name, each in series.items() if not name.startswith("raftq_traffic_state")}
+    shows(earlier, {"expr": f"count(({target(panel('Traffic'))['expr']}) == 0)"}, {} if endpoints else {"": 1})
 
 
 def verdict(sentence: str, colour: str) -> dict[str, int]:
@@ -331,61 +337,22 @@ def verdict(sentence: str, colour: str) -> dict[str, int]:
     return {f'text="{sentence}"': {step["color"]: step["value"] for step in steps}[colour]}
 
 
-NONE, REACHES = "Traffic reaches no leader:", "Traffic reaches the leader raftq-0"
-UNKNOWN_READINESS = "Traffic is unknown: no agent reports the pods' readiness"
-TRAFFIC = {
-    "healthy": (routed(), REACHES, GOOD),
-    "leader is not scraped": (NOT_YET_SCRAPED, REACHES, GOOD),
-    "agents without the pods' labels": (cluster(*THREE, raftq_leader_endpoints=1), REACHES, GOOD),
-    "all pods unready": (routed(ready=0, raftq_leader_endpoints=0), f"{NONE} no pod is ready", BAD),
-    "only the unready leader is scraped": (
-        cluster("leader", ready=0, raftq_leader_endpoints=0) | voters(3, connected=2),
-        *(f"{NONE} the leader's pod raftq-0 is not ready", BAD),
-    ),
-    "no label": (routed(labelled=NO_POD, raftq_leader_endpoints=0), f"{NONE} no ready pod has the leader label", BAD),
-    "election": (cluster("candidate", raftq_leader_endpoints=0), f"{NONE} no leader is elected", BAD),
-    "lost quorum": (
-        cluster("candidate", raftq_leader_endpoints=0) | voters(3, connected=0),
-        *(f"{NONE} there is no quorum", BAD),
-    ),
-    "held label": (
-        cluster("candidate", raftq_leader_endpoints=1) | voters(3, connected=0),
-        *("Traffic is routed to a former leader: there is no quorum", WARNING),
-    ),
-    "label on a follower": (routed(labelled=1), "Traffic is not routed to the leader raftq-0", WARNING),
-    "two endpoints": (routed(raftq_leader_endpoints=2), f"{REACHES}, but also another pod", WARNING),
-    "unhealthy": (routed(raftq_application_healthy=0), f"{REACHES}, but its application is unhealthy", WARNING),
-    "empty direct route": (routed(raftq_direct_route_endpoints=0), f"{REACHES}, but not by the direct route", WARNING),
-    "agents without the endpoints": (cluster(*THREE, raftq_label_pending=0), UNKNOWN_READINESS, NEUTRAL),
-    "outdated endpoints": (routed(raftq_api_last_success_timestamp_seconds=500), UNKNOWN_READINESS, NEUTRAL),
-    "outside Kubernetes": (cluster(*THREE), "The leader is raftq-0", GOOD),
-    "unhealthy outside Kubernetes": (
-        cluster(*THREE, raftq_application_healthy=0),
-        *("The leader is raftq-0, but its application is unhealthy", WARNING),
-    ),
-    "election outside Kubernetes": (cluster("candidate"), f"{NONE} no leader is elected", BAD),
-    "no agent": (cluster(*THREE, last=20) | RULES, "Traffic is unknown: Prometheus scrapes no agent", NEUTRAL),
-}
+def test_traffic_is_unknown_if_no_agent_was_ever_scraped(shows):
+    shows(RULES, target(panel("Traffic")), verdict("Traffic is unknown: Prometheus scrapes no agent", NEUTRAL))
 
 
-@pytest.mark.parametrize("situation", TRAFFIC)
-def test_first_panel_says_whether_traffic_reaches_a_working_leader(shows, situation):
-    series, sentence, colour = TRAFFIC[situation]
-    shows(series, target(DASHBOARDS["overview"]["panels"][0]), verdict(sentence, colour))
-
-
-WORKED_FOR_5M = agent(0, "leader", last=20, raftq_leader_endpoints=1)
+def without_endpoint(ordinal: int, role: str, seconds: int) -> dict[str, str]:
+    return agent(ordinal, role, raftq_leader_endpoints=0, raftq_no_leader_endpoint_seconds=seconds)
 
 
 @pytest.mark.parametrize(
     ("series", "shown"),
     [
-        (routed(), {"": 0}),
-        (WORKED_FOR_5M | agent(1, "leader", first=21, term=8, raftq_leader_endpoints=0), {"": 300}),
-        (cluster(*THREE, first=32, raftq_leader_endpoints=0), {"": 120}),
-        (WORKED_FOR_5M, {}),
+        (routed() | without_endpoint(1, "follower", 9), {"": 0}),
+        (without_endpoint(0, "leader", 15) | without_endpoint(1, "follower", 300), {"": 300}),
+        (agent(0, "leader", last=20, raftq_leader_endpoints=1), {}),
     ],
-    ids=["healthy", "a leader without an endpoint", "never had an endpoint", "no agent is scraped"],
+    ids=["a follower's watch lags", "the leader has restarted", "no agent is scraped"],
 )
 def test_time_without_an_endpoint_is_shown(shows, series, shown):
     shows(series, target(panel("No leader endpoint for")), shown)
@@ -406,13 +373,15 @@ def test_leader_that_is_not_scraped_is_known_from_its_follower(shows):
 
 
 def test_label_on_another_pod_than_the_leader_is_marked(shows):
-    labels = {f'raftq_member_labelled{{pod="raftq-0",member="raftq-{n}"}}': values(int(n < 2)) for n in range(3)}
+    name = 'raftq_member_labelled{{pod="raftq-0",instance="0-0",member="raftq-{}"}}'.format
+    labels = {name(n): values(int(n < 2)) for n in range(3)}
     shows(cluster(*THREE) | labels, target(panel("Pod with role=leader")), by_pod(1, 0))
 
 
 def test_scrapes_from_before_a_failover_do_not_add_a_second_label(shows):
     series = agent(0, "leader", term=7) | agent(1, "leader", term=8)
-    series |= {f'raftq_member_labelled{{pod="raftq-{n}",member="raftq-{n}"}}': values(1) for n in range(2)}
+    name = 'raftq_member_labelled{{pod="raftq-{0}",instance="{0}-0",member="raftq-{0}"}}'.format
+    series |= {name(n): values(1) for n in range(2)}
     shows(series, target(panel("Pod with role=leader")), {'pod="raftq-1"': 1})
 
 
@@ -437,7 +406,7 @@ def test_leader_change_has_the_best_reason_that_any_agent_reported(shows, reason
 
 def test_fleet_has_one_row_for_a_release_with_two_versions(shows):
     versions = {f'raftq_build_info{{pod="raftq-{n}",instance="{n}-0",version="{n}"}}': values(1) for n in range(2)}
-    row = f'{IN_FLEET},pod="raftq-0",version="0"'
+    row = f'{OF_RELEASE},pod="raftq-0",version="0"'
     shows(cluster(*THREE) | versions, target(panel("Releases", "fleet"), "Term"), {row: 7})
 
 
@@ -485,7 +454,7 @@ def test_band_of_a_singleton_continues_only_during_an_outage(shows, role, shown)
 def test_leader_changes_are_counted_across_replaced_pods_and_failed_elections(shows):
     series = agent(0, "leader", last=9) | agent(1, "leader", first=10, last=19, term=8)
     series |= agent(2, "candidate", first=20, last=24, term=9) | agent(0, "leader", first=25, term=11)
-    shows(series, target(panel("Leader changes")), {IN_OVERVIEW: 2})
+    shows(series, target(panel("Leader changes")), {OF_RELEASE: 2})
 
 
 @pytest.mark.parametrize(("next_leader_at", "changes"), [(10, 1), (11, 2)])
@@ -493,7 +462,7 @@ def test_leader_is_counted_only_if_it_has_the_highest_term_at_one_step(shows, ne
     """The pods are scraped at different times, so the next leader can appear while the last sample is still current."""
     series = agent(0, "leader", last=9) | agent(1, "leader", first=10, last=10, term=8)
     series |= agent(2, "leader", first=next_leader_at, term=9)
-    shows(series, target(panel("Leader changes")), {IN_OVERVIEW: changes})
+    shows(series, target(panel("Leader changes")), {OF_RELEASE: changes})
 
 
 @pytest.mark.parametrize(

@@ -86,7 +86,7 @@ async def test_overview_names_each_state_of_a_cluster(tmp_path):
             [third] = [agent for agent in cluster.agents if agent not in (first, second)]
             await third.kill()
             lost = failover | {"State": "quorum lost", "Leader": "no leader", "Alerts": "RaftqQuorumLost is firing"}
-            held = {"Traffic": "Traffic is routed to a former leader: there is no quorum"}
+            held = {"Traffic": f"Traffic reaches the former leader {second.name}: {second.name} reaches no quorum"}
             await overview.until_shown(lost | held | {LABEL: second.name, "Leader endpoints": "1"})
             assert await server.now("raftq_label_held == 1 and raftq_leaderless_seconds > 0")
 

@@ -17,7 +17,7 @@ from tools.grafana.panels import (
     table,
     timeline,
 )
-from tools.grafana.queries import HAS_LEADER
+from tools.grafana.selection import joined
 
 
 def feature_rows() -> list[Section]:
@@ -67,8 +67,9 @@ def _proxy() -> Panels:
 def _over_time(title: str, description: str, state: str, label: str, states: States) -> StateTimeline:
     """Build a timeline of a state that only the Raft leader reports. The bands continue while there is no leader."""
     known = f"group by ({label}) (last_over_time(({state})[$__range:$__interval]))"
-    query = f"{state} or ({known} * 3 unless on () {HAS_LEADER})"
-    return timeline(title, description, {f"{{{{{label}}}}}": query}, {**states, 3: ("no Raft leader", BAD)})
+    query = f"{state} or ({known} * 3 unless on () raftq_leaderless_seconds == 0)"
+    states = {**states, 3: ("no Raft leader", BAD)}
+    return timeline(title, description, {f"{{{{{label}}}}}": query}, states, present=state)
 
 
 def _with_active_pod(state: str, info: str, label: str) -> str:
@@ -81,7 +82,7 @@ def _with_active_pod(state: str, info: str, label: str) -> str:
 
 
 def _singletons() -> Panels:
-    state = "max by (election) (raftq_election_held * (1 + (raftq_election_waiting > bool 0)))"
+    state = f"max by (election) (raftq_election_held * (1 + ({joined('raftq_election_waiting')} > bool 0)))"
     states = {2: ("running with standby", GOOD), 1: ("no standby", WARNING), 0: ("not running", BAD)}
     unused = "No singletons are in use, or the agents have no leader"
     refusals = "sum by (limit, limited_namespace) (rate(raftq_limit_refusals_total[$__rate_interval]))"
@@ -130,7 +131,8 @@ def _singletons() -> Panels:
 
 
 def _leader_services() -> Panels:
-    state = "max by (leader_service) (raftq_leader_service_led * (1 + (raftq_leader_service_spares > bool 0)))"
+    has_standby = joined("raftq_leader_service_spares > bool 0")
+    state = f"max by (leader_service) (raftq_leader_service_led * (1 + ({has_standby})))"
     states = {2: ("healthy with standby", GOOD), 1: ("no standby", WARNING), 0: ("no healthy pod", BAD)}
     unused = "No leader Services are in use, or the agents have no leader"
     current = _with_active_pod(state, "raftq_leader_service_active_info", "leader_service")

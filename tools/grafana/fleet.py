@@ -4,18 +4,19 @@ from grafana_foundation_sdk.models import dashboard
 
 from tools.grafana.panels import BAD, NEUTRAL, WARNING, Column, Section, table, timeline
 from tools.grafana.queries import (
+    AGENT_RANK,
     BUILDS,
     BY_RELEASE,
-    LEADER_ENDPOINTS,
-    LEADER_TERM,
+    LEADER_TERMS,
     RELEASES,
-    STATE,
-    STATES,
+    UNLESS_MOVING,
     first_of,
     leader_changes,
+    per_release,
     with_label,
 )
-from tools.grafana.selection import RELEASE, RULES_INSTALLED
+from tools.grafana.selection import RELEASE, RULES_INSTALLED, joined, with_release
+from tools.grafana.verdicts import STATE, STATES
 
 _TO_OVERVIEW = {
     "title": "Overview of this Helm release",
@@ -27,25 +28,28 @@ _TO_OVERVIEW = {
 def fleet() -> list[Section]:
     # Grafana omits the column of a label that no result has, so a release without a leader gets placeholders.
     unknown, dash = f"-{RELEASES}", {-1: ("-", NEUTRAL)}
+    leader_term = f"topk {BY_RELEASE} (1, max by (namespace, {RELEASE}, pod) ({with_release(LEADER_TERMS)}))"
     term = first_of(
-        f"{LEADER_TERM} * on (namespace, pod) group_left (version) topk by (namespace, pod) (1, {BUILDS})",
-        LEADER_TERM,
+        f"{leader_term} * on (namespace, pod) group_left (version) topk by (namespace, pod) (1, {BUILDS})",
+        leader_term,
         with_label(with_label(unknown, "pod", "-"), "version", "-"),
         on=f"namespace, {RELEASE}",
     )
-    tolerance = f"min {BY_RELEASE} (raftq_tolerable_failures) or {unknown}"
-    alerts = (
-        f'count {BY_RELEASE} (ALERTS{{alertname=~"Raftq.+",alertstate="firing"}})'
-        f" or group {BY_RELEASE} ({RULES_INSTALLED}) * 0 or {unknown}"
-    )
+    tolerance = f"{per_release('min', 'raftq_tolerable_failures')} or {unknown}"
+    firing = per_release("count", 'ALERTS{alertname=~"Raftq.+",alertstate="firing"}')
+    alerts = f"{firing} or {per_release('group', RULES_INSTALLED)} * 0 or {unknown}"
+    best_agents = f"topk {BY_RELEASE} (1, {with_release(f'{AGENT_RANK} {UNLESS_MOVING}')})"
+    of_best = per_release("min", f"{joined('raftq_leader_endpoints')} and ignoring ({RELEASE}) {best_agents}")
+    endpoints = f"{of_best} or {per_release('min', 'raftq_leader_endpoints')} or {unknown}"
+    agents = f"{per_release('count', 'raftq_term')} or {RELEASES} * 0"
     columns = [
         Column("State", 150, query=STATE, states=STATES),
         Column("Namespace", label="namespace"),
         Column("Release", label=RELEASE),
         Column("Leader", 215, label="pod"),
         Column("Alerts", 75, query=alerts, states={-1: ("no rules", NEUTRAL)}, colours={1: WARNING}),
-        Column("Endpoints", 90, query=f"{LEADER_ENDPOINTS} or {unknown}", states=dash | {0: ("0", BAD)}),
-        Column("Agents up", 90, query=f"count {BY_RELEASE} (raftq_term) or {RELEASES} * 0", states={0: ("0", BAD)}),
+        Column("Endpoints", 90, query=endpoints, states=dash | {0: ("0", BAD)}),
+        Column("Agents up", 90, query=agents, states={0: ("0", BAD)}),
         Column("Tolerance", 90, query=tolerance, states=dash | {0: ("0", WARNING)}),
         Column("Changes", 80, query=f"{leader_changes('1d')} and {RELEASES}"),
         Column("Term", 60, query=term, states=dash),
@@ -62,5 +66,6 @@ def fleet() -> list[Section]:
         "The most serious problem of each Helm release. An agent is down if Prometheus cannot scrape it.",
         {"{{namespace}}/{{" + RELEASE + "}}": STATE},
         STATES,
+        present=f"raftq_term or {RULES_INSTALLED}",
     )
     return [Section("", [releases.no_value("No metrics: Prometheus scrapes no agent"), history.height(8)])]

@@ -6,6 +6,7 @@ from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 from grafana_foundation_sdk.builders.table import Panel as Table
 from grafana_foundation_sdk.models import common, dashboard
 
+from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from tools.grafana.features import feature_rows
@@ -26,22 +27,22 @@ from tools.grafana.panels import (
 )
 from tools.grafana.queries import (
     BUILDS,
+    ENDPOINTS,
+    KNOWN_LEADERS,
     LABELS,
     LEADER_TERM,
     MEMBERS_UP,
     ON_LEADER,
     POD_ROLES,
     ROLES,
-    STATE,
-    STATES,
-    VOTERS,
+    SETTLED_BEST_AGENT,
     as_pod,
     first_of,
     leader_changes,
     with_label,
 )
-from tools.grafana.selection import RULES_INSTALLED
-from tools.grafana.traffic import ENDPOINTS, TIME_WITHOUT_ENDPOINT, VERDICT, VERDICT_COLOURS
+from tools.grafana.selection import RULES_INSTALLED, joined
+from tools.grafana.verdicts import RELEASE_STATE, STATES, TRAFFIC, TRAFFIC_COLOURS
 
 _RUNBOOK = "/alerting/list?search=${__field.labels.alertname}"
 """Grafana's page of an alert rule, which names the runbook. The chart replaces this with `runbookUrl`, if set."""
@@ -58,27 +59,27 @@ def overview() -> list[Section]:
 def _verdict() -> Panels:
     traffic = names(
         "Traffic",
-        "Whether Services that select the leader label route to a working leader. This is what the agents see of the "
-        "pods' labels and readiness, so it cannot show a mistake in a Service, such as a wrong selector or port.",
-        {"{{text}}": VERDICT},
+        "Whether the leader label and the direct route bring traffic to a working leader, in the words of "
+        "`raftq status`. The agents cannot see a mistake in your own Service, such as a wrong selector or port.",
+        {"{{text}}": TRAFFIC},
     )
     outage = number(
         "No leader endpoint for",
-        "The time since a Ready pod last had the leader label, accurate to about one scrape interval. If the outage "
-        "began before the dashboard's time range, it has lasted longer than this.",
-        {"time": TIME_WITHOUT_ENDPOINT},
+        "The time since a Ready pod last had the leader label, at the latest scrape. If all agents have restarted "
+        "since then, the outage has lasted longer than this. Agents before 0.6.0 do not report the time.",
+        {"time": first_of(f"({ENDPOINTS} > 0) * 0", "max(raftq_no_leader_endpoint_seconds)")},
         "s",
     )
     state = number(
         "State",
         "The most serious problem of the Helm release. An agent is down if Prometheus cannot scrape it. To find "
         "the cause, open the runbook of an alert, or run `raftq --namespace NAMESPACE doctor`.",
-        {"state": STATE},
+        {"state": RELEASE_STATE},
         otherwise="no metrics",
     )
     solid = common.BigValueColorMode.BACKGROUND_SOLID
     return [
-        coloured(traffic, VERDICT_COLOURS).color_mode(solid).span(14),
+        coloured(traffic, TRAFFIC_COLOURS).color_mode(solid).span(14),
         coloured(outage, {0: BAD}).mappings([value_map({0: ("0 s", GOOD)})]).decimals(0).span(5),
         state.mappings([value_map(STATES)]).color_mode(solid).span(5),
     ]
@@ -86,15 +87,9 @@ def _verdict() -> Panels:
 
 def _leadership() -> Panels:
     leader = first_of(
-        f"max by (pod) ({LEADER_TERM})",
+        LEADER_TERM,
         with_label("count(raftq_term) * 0", "pod", "no leader"),
         with_label("vector(-1)", "pod", "no metrics"),
-    )
-    labelled = f"max by (pod) ({as_pod(LABELS, 'member')}) == 1"
-    label = first_of(
-        f"{labelled} and on (pod) {LEADER_TERM} or ({labelled}) * 0",
-        with_label(f"count({LABELS}) * 0", "pod", "no pod"),
-        with_label("vector(-1)", "pod", "unknown"),
     )
     return [
         coloured(names("Leader", "The pod that is the Raft leader.", {"{{pod}}": leader}), _RED_AT_ZERO).span(5),
@@ -109,7 +104,7 @@ def _leadership() -> Panels:
                 "Pod with role=leader",
                 "The pods with the leader label. A pod is red if it is not the Raft leader. The label is unknown if no "
                 "agent reaches the Kubernetes API, or if the latest scrape fell into a leader change.",
-                {"{{pod}}": label},
+                {"{{pod}}": _labelled_pods()},
             ),
             _RED_AT_ZERO,
         ).span(5),
@@ -139,13 +134,25 @@ def _leadership() -> Panels:
     ]
 
 
+def _labelled_pods() -> str:
+    """Return a query that is 1 for the leader's pod if it has the label, and 0 for other pods with the label."""
+    leaders = f'label_replace({KNOWN_LEADERS}, "member", "$1", "leader", "(.+)")'
+    labelled = joined("raftq_member_labelled == 1")
+    no_pod = with_label(joined("max without (member) (raftq_member_labelled) == 0"), "member", "no pod")
+    reports = f"({labelled} and ignoring (leader) {leaders}) or ({labelled}) * 0 or {no_pod}"
+    best = f"({reports}) and ignoring (member) ({SETTLED_BEST_AGENT})"
+    return first_of(f"max by (pod) ({as_pod(best, 'member')})", with_label("vector(-1)", "pod", "unknown"))
+
+
 def _pods() -> Table:
     started = "max by (pod) (process_start_time_seconds)"
     uptime = f"max by (pod, version) ({BUILDS}) * on (pod) group_left () (time() - {started})"
     restarts = f"changes({started}[1h:15s]) and on (pod) ({MEMBERS_UP})"
+    # Readiness has a column of its own.
+    roles = {**ROLES, 13: ROLES[11], **dict.fromkeys((3, 1), ("follower", "text"))}
     columns = [
         Column("Pod", label="pod"),
-        Column("Role", 150, query=POD_ROLES, states={**ROLES, 1: ("follower", "text")}),
+        Column("Role", 150, query=POD_ROLES, states=roles),
         Column(
             "Readiness", 95, query="min by (pod) (raftq_pod_ready)", states={1: ("ready", GOOD), 0: ("not ready", BAD)}
         ),
@@ -216,9 +223,7 @@ def _roles() -> StateTimeline:
         "The Raft role of each pod. A leader whose pod is not Ready gets no traffic. A member is down if Prometheus "
         "cannot scrape it. The band of a member stops when the member is removed from the cluster."
     )
-    roles = f"group by (pod) (raftq_pod_ready == 0 and on (pod) {LEADER_TERM}) * 5 or {POD_ROLES}"
-    states = {**ROLES, 5: ("leader, not ready", BAD)}
-    return timeline("Roles over time", description, {"{{pod}}": roles}, states, present="raftq_term").span(13)
+    return timeline("Roles over time", description, {"{{pod}}": POD_ROLES}, ROLES, present="raftq_term").span(13)
 
 
 def _members() -> Panels:
@@ -245,12 +250,24 @@ def _members() -> Panels:
         "s",
     )
     return [
-        number("Voters", "The number of members that vote.", {"voters": VOTERS}),
-        coloured(up, {0: BAD, 1: "text"}).span(5),
-        coloured(down, {0: GOOD, 1: BAD}).span(5),
-        coloured(tolerance, {0: WARNING, 1: GOOD}).span(5),
-        coloured(leaderless, {0: BAD}).mappings([value_map({0: ("-", "text")})]).decimals(0).span(5),
+        number("Voters", "The number of members that vote.", {"voters": 'max(raftq_members{kind="voter"})'}),
+        coloured(up, {0: BAD, 1: "text"}),
+        coloured(down, {0: GOOD, 1: BAD}),
+        coloured(tolerance, {0: WARNING, 1: GOOD}),
+        coloured(leaderless, {0: BAD}).mappings([value_map({0: ("-", "text")})]).decimals(0),
+        _blocked_handover(),
     ]
+
+
+def _blocked_handover() -> Stat:
+    reasons = "; ".join(f"`{each}` if {each.description}" for each in StayReason)
+    query = first_of(
+        "max by (reason) (raftq_handover_blocked == 1)",
+        with_label("max(raftq_handover_blocked)", "reason", "no"),
+        with_label("vector(-1)", "reason", "unknown"),
+    )
+    description = f"Why a leader that should hand over its leadership keeps it: {reasons}."
+    return coloured(names("Handover blocked", description, {"{{reason}}": query}), {0: "text", 1: WARNING})
 
 
 def _routing() -> StateTimeline:

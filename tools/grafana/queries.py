@@ -4,16 +4,26 @@ Each agent reports only what it has observed, and any agent may be down. Most qu
 the best to the worst. None of them derives a healthy value from a missing series.
 """
 
+from raftq_k8s.api.verdict_metrics import MOVING_S
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
-from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_age
+from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_age, joined, with_release
 
 BY_RELEASE = f"by (namespace, {RELEASE})"
-ON_LEADER = "and on (namespace, pod, instance) raftq_is_leader == 1"
+ON_LEADER = f"and on (namespace, pod, instance) {joined('raftq_is_leader == 1')}"
 
 
 def first_of(*queries: str, on: str = "") -> str:
-    """Return a query for the first of `queries` that has a result, separately for each value of the labels `on`."""
-    return f" or on ({on}) ".join(f"({query})" for query in queries)
+    """Return a query for the first of `queries` that has a result, separately for each value of the labels `on`.
+
+    VictoriaMetrics fills the gaps of a query's series with the values of the later queries, whatever their labels are.
+    A query whose labels differ from those of later ones must therefore end with an aggregation, not with a comparison.
+    """
+    return f"\nor on ({on}) ".join(f"({query})" for query in queries)
+
+
+def per_release(aggregation: str, query: str) -> str:
+    """Aggregate the result of `query` for each Helm release, for example with `max`."""
+    return f"{aggregation} {BY_RELEASE} ({with_release(query)})"
 
 
 def with_label(query: str, label: str, text: str) -> str:
@@ -31,87 +41,69 @@ def leader_changes(period: str) -> str:
     `raftq_leader_changes_total` would lose changes in each rollout, because a replaced pod starts a new series. The
     samples of a former leader do no harm here, because they have a lower term.
     """
-    terms = f"{any_age('raftq_term')} and {any_age('raftq_is_leader')} == 1"
-    return f"changes(max {BY_RELEASE} ({terms})[{period}:15s])"
+    terms = f"{any_age('raftq_term')} and {joined('raftq_is_leader == 1')}"
+    return f"changes({per_release('max', terms)}[{period}:15s])"
 
 
-_KNOWN_LEADERS = (
-    "(raftq_leader_info unless timestamp(raftq_leader_info)"
-    " < on (namespace, pod) group_left () max by (namespace, pod) (timestamp(raftq_term)))"
+KNOWN_LEADERS = joined(
+    "(raftq_leader_info unless timestamp(raftq_leader_info) < ignoring (leader) group_left () timestamp(raftq_term))"
 )
-"""The leaders that the pods named in their latest scrape. A former leader's series may lack a staleness marker."""
-_LEADER_OF_FOLLOWERS = as_pod(f"{_KNOWN_LEADERS} * ignoring (leader) group_left () raftq_term", "leader")
-LEADER_TERM = (
-    f"topk {BY_RELEASE} (1, max by (namespace, {RELEASE}, pod) (raftq_term {ON_LEADER} or {_LEADER_OF_FOLLOWERS}))"
-)
+"""The leaders that the agents named in their latest scrape. A former leader's series may lack a staleness marker."""
+LEADER_TERMS = as_pod(f"{KNOWN_LEADERS} * ignoring (leader) group_left () raftq_term", "leader")
+"""The term of each agent that knows a leader, with that leader in the label `pod`."""
+LEADER_TERM = f"topk(1, max by (pod) ({LEADER_TERMS}))"
 """The leader's term, with the leader in the label `pod`. Followers know it even if the leader is not scraped."""
 
-_CHANGED_AT = "raftq_last_failover_timestamp_seconds"
-_UNLESS_MOVING = f"unless on (namespace, pod, instance) abs(timestamp({_CHANGED_AT}) - {any_age(_CHANGED_AT)}) < 5"
-"""Omits a scrape from the first seconds after a leader change. It can fall into the moment in which the label moves,
-and would then show an outage for a whole scrape interval.
+AGENT_RANK = "8 * raftq_term + " + joined(
+    "4 * (raftq_leaderless_seconds == bool 0) + (raftq_leader_endpoints * 0 + 2 or raftq_term * 0) + raftq_is_leader"
+)
+"""How well each agent is informed. The term counts most, then whether the agent knows a leader, whether it sees the
+pods, and whether it leads. Mixing the reports of several agents would mix scrapes from before and after a failover.
 """
-LEADER_ENDPOINTS = " or ".join(
-    f"min {BY_RELEASE} (raftq_leader_endpoints {reporters})"
-    for reporters in (f"{ON_LEADER} {_UNLESS_MOVING}", _UNLESS_MOVING, "")
+BEST_AGENT = f"topk(1, {AGENT_RANK})"
+
+_CHANGED_AT = "raftq_last_failover_timestamp_seconds"
+UNLESS_MOVING = joined(f"unless abs(timestamp({_CHANGED_AT}) - {_CHANGED_AT}) < {MOVING_S:g}")
+"""Omits the scrapes from the first seconds after a leader change (see `MOVING_S`)."""
+SETTLED_BEST_AGENT = f"{BEST_AGENT} {UNLESS_MOVING}"
+ENDPOINTS = "({})".format(
+    first_of(
+        f"min({joined('raftq_leader_endpoints')} and topk(1, {AGENT_RANK} {UNLESS_MOVING}))",
+        "min(raftq_leader_endpoints)",
+    )
 )
-LABELS = (
-    "raftq_member_labelled and on (pod) topk(1, 2 * raftq_term + raftq_is_leader and on (pod) raftq_member_labelled)"
-    f" {_UNLESS_MOVING}"
-)
-"""The labels as the best-informed agent sees them. Mixing scrapes from before and after a failover would show two."""
-BUILDS = "raftq_build_info and ignoring (version) raftq_term"
-"""The version of each pod. The join drops a replaced pod that ran another version."""
-VOTERS = f'max {BY_RELEASE} (raftq_members{{kind="voter"}})'
+LABELS = f"{joined('raftq_member_labelled')} and ignoring (member) ({SETTLED_BEST_AGENT})"
+BUILDS = f"{joined('raftq_build_info')} and ignoring (version) raftq_term"
+"""The version of each pod."""
 
 _LAST_LISTED = "max_over_time(max by (member) (timestamp(raftq_member_info))[$__range:$__interval])"
-_MEMBERS = first_of(
-    f"max by (member) (raftq_member_info {ON_LEADER})",
-    "max by (member) (raftq_member_info)",
-    f"{_LAST_LISTED} == scalar(max({_LAST_LISTED}))",
-)
-MEMBERS_UP = f"group by (pod) (raftq_term) or group by (pod) ({as_pod(_MEMBERS, 'member')}) * 0"
+_MEMBERS = first_of(f"raftq_member_info {ON_LEADER}", f"{_LAST_LISTED} == scalar(max({_LAST_LISTED}))")
+"""The members according to the leader, or else according to the latest scrape of any agent."""
+_ZERO_FOR_MEMBERS = f"group by (pod) ({as_pod(_MEMBERS, 'member')}) * 0"
+MEMBERS_UP = f"group by (pod) (raftq_term) or {_ZERO_FOR_MEMBERS}"
 """1 for each agent that is scraped, and 0 for each other member."""
-POD_ROLES = (
-    f"group by (pod) ({LEADER_TERM}) * 4 - on (pod) ({MEMBERS_UP})"
-    f' or group by (pod) (raftq_role{{role="candidate"}} == 1) * 2 or {MEMBERS_UP}'
+
+_AGENT_ROLES = joined(
+    'max without (role) (raftq_role{role="candidate"} == 1) * 2 or (raftq_pod_ready == 0) + 3 or raftq_term * 0 + 1'
 )
-"""The role of each member, as a key of `ROLES`.
+POD_ROLES = f"sum by (pod) (({_AGENT_ROLES}) and raftq_term or {LEADER_TERM} * 0 + 10 or {_ZERO_FOR_MEMBERS})"
+"""The role of each member, as a key of `ROLES`: what its own agent reports, plus 10 for the leader.
 
 The pods are scraped at different times. After a leader change, their own reports would show two leaders or none for up
 to one scrape interval, so only the leader of the highest term counts.
 """
 ROLES: States = {
-    3: ("leader", GOOD),
-    4: ("leader, not scraped", WARNING),
+    13: ("leader, not ready", BAD),
+    12: ("leader", GOOD),  # scraped just before it won
+    11: ("leader", GOOD),
+    10: ("leader, not scraped", WARNING),
+    3: ("follower", NEUTRAL),  # not ready
     2: ("candidate", WARNING),
     1: ("follower", NEUTRAL),
     0: ("down", BAD),
 }
 
-_SEEN = "last_over_time(raftq_term[$__range])"
-RELEASES = f"group {BY_RELEASE} ({_SEEN} or {RULES_INSTALLED})"
+SEEN = "last_over_time(raftq_term[$__range])"
+"""The agents that were scraped in the time range."""
+RELEASES = per_release("group", f"{SEEN} or {RULES_INSTALLED}")
 """1 for each Helm release that has alert rules, or that was scraped in the time range."""
-
-_UNLESS = f"unless on (namespace, {RELEASE})"
-HAS_LEADER = f"(raftq_is_leader == 1 or {_KNOWN_LEADERS})"
-_CONNECTED = f'(max {BY_RELEASE} (raftq_members{{kind="connected"}}) + 1)'
-NO_QUORUM = f"2 * {_CONNECTED} <= {VOTERS}"
-API_LOST = "timestamp(raftq_term) - raftq_api_last_success_timestamp_seconds > 60"
-_CONDITIONS = (
-    ("all agents down", BAD, f"{_SEEN} {_UNLESS} raftq_term"),
-    ("quorum lost", BAD, f"{NO_QUORUM} {_UNLESS} {HAS_LEADER}"),
-    ("no leader", BAD, f"raftq_term {_UNLESS} {HAS_LEADER}"),
-    ("no leader endpoint", BAD, f"({LEADER_ENDPOINTS}) == 0"),
-    ("no metrics", WARNING, f"{RULES_INSTALLED} {_UNLESS} raftq_term"),
-    ("critical alert", BAD, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),
-    ("leader not scraped", WARNING, f"{LEADER_TERM} unless on (namespace, pod) raftq_term"),
-    ("no Kubernetes API", WARNING, API_LOST),
-    ("no failure tolerance", WARNING, "raftq_tolerable_failures == 0"),
-    ("member down", WARNING, f"count {BY_RELEASE} (raftq_term) < {VOTERS} or {_CONNECTED} < {VOTERS}"),
-    ("leader unhealthy", WARNING, f"raftq_application_healthy == 0 {ON_LEADER}"),
-    ("healthy", GOOD, HAS_LEADER),
-)
-STATE = " or ".join(f"group {BY_RELEASE} ({query}) * {rank}" for rank, (_, _, query) in enumerate(_CONDITIONS))
-"""The first condition that holds for each Helm release. Lower values are worse."""
-STATES: States = {rank: (name, colour) for rank, (name, colour, _) in enumerate(_CONDITIONS)}

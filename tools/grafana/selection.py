@@ -7,6 +7,9 @@ forgotten. The chart's templates/_alerts.tpl applies the same rules to the alert
    scrape configurations may set only `cluster`, and some monitoring systems overwrite it.
 2. A sample is ignored if it is older than 90 seconds, or if a replacement of its pod has superseded it. Prometheus
    would return such a sample for 5 minutes if it was down when the series ended.
+
+The rules make a selector five times as long, and servers limit the length of a query. A query therefore applies them
+once to each agent, and reads the agent's other metrics with `joined`.
 """
 
 import re
@@ -18,7 +21,7 @@ from raftq_k8s.proxy.metrics import render_metrics
 RULES_INSTALLED: Final = "raftq:alerts:installed"
 """The series that the chart's PrometheusRule records."""
 RELEASE: Final = "raftq_release"
-"""The label in which a query about several Helm releases finds the name of each. No stored series has this label."""
+"""The label to which `with_release` copies the name of the Helm release. No stored series has this label."""
 
 
 class Scope(NamedTuple):
@@ -34,11 +37,13 @@ _OF_RULES: Final = frozenset({"ALERTS", RULES_INSTALLED})
 _OF_PROXIES: Final = frozenset(re.findall(r"# TYPE (\w+)", render_metrics(())))
 _SERIES: Final = _OF_RULES.union(_OF_PROXIES, *(metric.series for metric in METRICS.values()))
 _MAX_AGE_S: Final = 90
-_ANY_AGE: Final = "any_age"
+_ANY_RELEASE: Final = "<any release>"
+_ANY_AGE: Final = "<any age>"
 _TERM: Final = re.compile(
     rf"""
-    (?: (?P<function> timestamp | rate | increase | \w+_over_time | {_ANY_AGE} ) \( )?
+    (?: (?P<function> timestamp | rate | increase | \w+_over_time ) \( )?
     \b (?! (?:raftq_cluster|{RELEASE})\b ) (?P<name> raftq[_:][\w:]+ | process_\w+ | ALERTS ) \b
+    (?P<exemptions> (?: <[\w\ ]+> )* )
     (?: \{{ (?P<matchers> [^}}]* ) \}} )?
     (?(function) (?P<period> (?: \[ [^]]+ \] (?: \ offset\ [^)]+ )? )? ) \) )
     """,
@@ -47,9 +52,30 @@ _TERM: Final = re.compile(
 """A selector, together with the function that reads its raw samples."""
 
 
-def any_age(metric: str) -> str:
-    """Exempt `metric` from rule 2, which is expensive in a long subquery."""
-    return f"{_ANY_AGE}({metric})"
+def any_release(query: str) -> str:
+    """Exempt the metrics of `query` from rule 1, so that it covers all Helm releases in the namespace."""
+    return _exempt(query, _ANY_RELEASE)
+
+
+def any_age(query: str) -> str:
+    """Exempt the metrics of `query` from rule 2, which is expensive in a long subquery."""
+    return _exempt(query, _ANY_AGE)
+
+
+def joined(query: str) -> str:
+    """Exempt the metrics of `query` from both rules. The caller must match its result with series that obey them."""
+    return any_release(any_age(query))
+
+
+def _exempt(query: str, exemption: str) -> str:
+    return _TERM.sub(lambda found: found[0].replace(found["name"], found["name"] + exemption, 1), query)
+
+
+def with_release(query: str) -> str:
+    """Add the label `RELEASE` to the result of `query`."""
+    for source in ("cluster", "raftq_cluster"):
+        query = f'label_replace({query}, "{RELEASE}", "$1", "{source}", "(.+)")'
+    return query
 
 
 def select(query: str, scope: Scope, *, is_range: bool = False) -> str:
@@ -66,17 +92,16 @@ def select(query: str, scope: Scope, *, is_range: bool = False) -> str:
         def selector(release: str = "") -> str:
             return f"{name}{{{','.join(filter(None, (scope.namespaces, release, found['matchers'])))}}}"
 
-        selectors = [selector(each) for each in _release_matchers(name, scope.release)]
-        if function == _ANY_AGE or (not function and name in _OF_RULES):
-            term = f"({' or '.join(selectors)})"
-        elif function:
-            term = f"({' or '.join(f'{function}({each}{period})' for each in selectors)})"
-        elif is_range and not scope.release:
-            term = f"({selector()} and last_over_time({selector()}[{_MAX_AGE_S}s]))"
-        else:
-            times = " or ".join(f"timestamp({each})" for each in selectors)
-            term = f"({selector()} and topk without (instance, raftq_cluster) (1, {times}) > time() - {_MAX_AGE_S})"
-        return term if scope.release else _with_release(term)
+        release = None if _ANY_RELEASE in found["exemptions"] else scope.release
+        selectors = [selector(each) for each in _release_matchers(name, release)]
+        if function:
+            return _union([f"{function}({each}{period})" for each in selectors])
+        if _ANY_AGE in found["exemptions"] or name in _OF_RULES:
+            return _union(selectors)
+        if is_range and not scope.release:
+            return f"({selector()} and last_over_time({selector()}[{_MAX_AGE_S}s]))"
+        times = " or ".join(f"timestamp({each})" for each in selectors)
+        return f"({selector()} and topk without (instance, raftq_cluster) (1, {times}) > time() - {_MAX_AGE_S})"
 
     return _TERM.sub(selected, query)
 
@@ -92,7 +117,5 @@ def _release_matchers(metric: str, release: str | None) -> list[str]:
     return [f'raftq_cluster="{release}"', f'cluster="{release}"{unlabelled}']
 
 
-def _with_release(term: str) -> str:
-    for source in ("cluster", "raftq_cluster"):
-        term = f'label_replace({term}, "{RELEASE}", "$1", "{source}", "(.+)")'
-    return term
+def _union(queries: list[str]) -> str:
+    return queries[0] if len(queries) == 1 else f"({' or '.join(queries)})"

@@ -19,6 +19,15 @@ def panels(dashboard: str) -> Iterator[dict[str, Any]]:
         yield from each["panels"] if each["type"] == "row" else [each]
 
 
+def queries(dashboard: str) -> Iterator[str]:
+    """Yield the queries of all panels, annotations and variables."""
+    content = DASHBOARDS[dashboard]
+    yield from (each["expr"] for shown_in in panels(dashboard) for each in shown_in["targets"])
+    yield from (each["expr"] for each in content["annotations"]["list"])
+    variables = (each for each in content["templating"]["list"] if each["type"] == "query")
+    yield from (each["query"].removeprefix("query_result") for each in variables)
+
+
 def panel(title: str, dashboard: str = "overview") -> dict[str, Any]:
     [found] = [each for each in panels(dashboard) if each["title"] == title]
     return found

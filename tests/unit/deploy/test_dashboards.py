@@ -8,6 +8,7 @@ from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
 from raftq_k8s.node.status import TransferCause
+from tests.support.deploy.dashboard_files import queries
 from tests.support.deploy.rendered_chart import CHART
 from tools.grafana.dashboards import DASHBOARDS
 
@@ -46,6 +47,23 @@ def test_each_variable_has_its_name_as_id(name: str) -> None:
 def test_no_query_matches_metric_names_by_a_regular_expression(name: str) -> None:
     """Google's managed Prometheus rejects such a query."""
     assert "__name__=~" not in json.dumps(read(name))
+
+
+@pytest.mark.parametrize("name", DASHBOARDS)
+def test_no_query_exceeds_4000_bytes_with_the_longest_names(name: str) -> None:
+    """A longer query is too hard to read. VictoriaMetrics rejects a query of more than 16,384 bytes."""
+    longest_namespace, longest_helm_release = "n" * 63, "r" * 53
+    filled = (
+        each.replace("$namespace", longest_namespace).replace("$cluster", longest_helm_release)
+        for each in queries(name)
+    )
+    assert max(len(each.encode()) for each in filled) <= 4_000
+
+
+@pytest.mark.parametrize("name", DASHBOARDS)
+def test_no_query_has_a_power(name: str) -> None:
+    """In VictoriaMetrics, `x ^ 0` is 1 even where `x` has no value."""
+    assert [each for each in queries(name) if "^" in each] == []
 
 
 def test_links_of_fleet_keep_the_data_source_and_time_but_not_all_namespaces() -> None:

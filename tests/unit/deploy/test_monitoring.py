@@ -152,10 +152,11 @@ def test_sidecar_of_grafana_finds_each_dashboard(deployment: Deployment, with_da
     assert json.loads(config_map["data"]["raftq-example.json"]) == {"title": "{{pod}}", "panels": []}
 
 
-def test_each_dashboard_fits_into_the_annotation_of_a_client_side_apply(deployment: Deployment) -> None:
+def test_each_dashboard_takes_less_than_half_of_the_annotation_of_a_client_side_apply(deployment: Deployment) -> None:
     """Kubernetes limits annotations to 256 KiB. kubectl escapes `<`, `>` and `&` in 6 bytes each."""
-    for each in deployment.template(monitoring=ALL_ON):
-        assert len(re.sub("[<>&]", "escape", json.dumps(each))) < 1 << 18
+    longest = {"release": "r" * 52, "namespace": "n" * 63, "directRoute": {"enabled": False}}
+    for each in deployment.template(**longest, monitoring=ALL_ON):
+        assert len(re.sub("[<>&]", "escape", json.dumps(each))) < 130_000
 
 
 def test_release_record_of_helm_fits_into_its_secret(deployment: Deployment) -> None:

@@ -1,6 +1,6 @@
 import pytest
 
-from tools.grafana.selection import Scope, select
+from tools.grafana.selection import Scope, joined, select
 
 ORDERS = Scope('namespace="a"', "orders")
 
@@ -19,4 +19,9 @@ def test_query_of_a_metric_that_no_agent_has_is_rejected() -> None:
 
 def test_proxies_are_selected_by_their_own_label() -> None:
     selected = select("last_over_time(raftq_proxy_connections[1h] offset 1m)", ORDERS)
-    assert selected == '(last_over_time(raftq_proxy_connections{namespace="a",proxy_cluster="orders"}[1h] offset 1m))'
+    assert selected == 'last_over_time(raftq_proxy_connections{namespace="a",proxy_cluster="orders"}[1h] offset 1m)'
+
+
+def test_joined_metrics_are_selected_only_by_their_namespace() -> None:
+    selected = select(joined('timestamp(raftq_term) - raftq_members{kind="voter"}'), ORDERS)
+    assert selected == 'timestamp(raftq_term{namespace="a"}) - raftq_members{namespace="a",kind="voter"}'

@@ -26,7 +26,8 @@ metadata:
 data:
   # The sidecar uses this key as a file name in a folder that all dashboards share, so the key has a prefix.
   raftq-{{ $name }}.json: |-
-    {{- $json | trim | nindent 4 }}
+    {{- /* The indentation would double the size. */}}
+    {{- $json | mustFromJson | toRawJson | nindent 4 }}
 {{- end }}
 {{- end }}
 {{- end }}

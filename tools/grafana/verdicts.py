@@ -1,0 +1,119 @@
+"""The PromQL queries of the panels Traffic and State.
+
+The agents export both verdicts (see `raftq_k8s/api/verdict_metrics.py`). These queries choose the best-informed agent,
+and add what no agent can report: missing agents and firing alerts. For agents before 0.6.0, they show only the outages
+that a single metric proves.
+"""
+
+from raftq_k8s.api.traffic import REACHES_NO_LEADER, TrafficState
+from raftq_k8s.api.verdict_metrics import TRAFFIC_VALUES, Condition
+from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
+from tools.grafana.queries import (
+    AGENT_RANK,
+    BEST_AGENT,
+    KNOWN_LEADERS,
+    SEEN,
+    UNLESS_MOVING,
+    first_of,
+    per_release,
+    with_label,
+)
+from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_release, joined, with_release
+
+_NO_ENDPOINT = f"{joined('raftq_leader_endpoints == 0')} {UNLESS_MOVING}"
+_EMPTY_DIRECT_ROUTE = joined("raftq_direct_route_endpoints == 0")
+
+# -------------------------------------------------------------------------------------------------------------- Traffic
+
+TRAFFIC_COLOURS = {
+    TRAFFIC_VALUES[TrafficState.DOWN]: BAD,
+    TRAFFIC_VALUES[TrafficState.IMPAIRED]: WARNING,
+    TRAFFIC_VALUES[TrafficState.UNKNOWN]: NEUTRAL,
+    TRAFFIC_VALUES[TrafficState.OK]: GOOD,
+}
+
+
+def _say(state: TrafficState, sentence: str, condition: str) -> str:
+    """Return a query that is like `raftq_traffic_state` while `condition` has a result. `$1` is its label `leader`."""
+    return f'label_replace(({condition}) * 0 + {TRAFFIC_VALUES[state]}, "text", "{sentence}", "leader", "(.*)")'
+
+
+_AGENT_TRAFFIC = first_of(
+    # The series of an earlier text may lack a staleness marker.
+    joined("raftq_traffic_state and topk without (text) (1, timestamp(raftq_traffic_state))"),
+    _say(TrafficState.DOWN, REACHES_NO_LEADER, _NO_ENDPOINT),
+    _say(TrafficState.DOWN, f"{REACHES_NO_LEADER} through the direct route", _EMPTY_DIRECT_ROUTE),
+    _say(TrafficState.UNKNOWN, "The leader is $1, and agents before 0.6.0 do not judge the traffic", KNOWN_LEADERS),
+    _say(TrafficState.IMPAIRED, "Traffic is routed to a former leader", joined("raftq_leader_endpoints > 0")),
+    _say(TrafficState.DOWN, "No leader is elected", joined("raftq_term")),
+    on="pod, instance, raftq_cluster",
+)
+TRAFFIC = first_of(
+    f"max by (text) (({_AGENT_TRAFFIC})\nand ignoring (text, leader) {BEST_AGENT})",
+    _say(TrafficState.DOWN, f"{REACHES_NO_LEADER}, or Prometheus can no longer scrape any agent", f"group({SEEN})"),
+    _say(TrafficState.UNKNOWN, "Traffic is unknown: Prometheus scrapes no agent", "vector(1)"),
+)
+"""Exactly one series, with a sentence in the label `text`, and a key of `TRAFFIC_COLOURS` as its value."""
+
+# ---------------------------------------------------------------------------------------------------------------- State
+
+_ALL_DOWN = 0
+_NO_METRICS = Condition.DIRECT_PORT_MISSING + 1
+_CRITICAL_ALERT = _NO_METRICS + 1
+_LEADER_NOT_SCRAPED = _CRITICAL_ALERT + 1
+
+STATES: States = {
+    _ALL_DOWN: ("all agents down", BAD),
+    Condition.QUORUM_LOST: ("quorum lost", BAD),
+    Condition.NO_LEADER: ("no leader", BAD),
+    Condition.NO_LEADER_ENDPOINT: ("no leader endpoint", BAD),
+    Condition.DIRECT_ROUTE_BROKEN: ("direct route broken", BAD),
+    Condition.DIRECT_PORT_MISSING: ("direct port missing", BAD),
+    _NO_METRICS: ("no metrics", WARNING),
+    _CRITICAL_ALERT: ("critical alert", BAD),
+    _LEADER_NOT_SCRAPED: ("leader not scraped", WARNING),
+    Condition.LABEL_MISPLACED: ("label misplaced", WARNING),
+    Condition.NO_KUBERNETES_API: ("no Kubernetes API", WARNING),
+    Condition.NO_FAILURE_TOLERANCE: ("no failure tolerance", WARNING),
+    Condition.MEMBER_DOWN: ("member down", WARNING),
+    Condition.LEADER_UNHEALTHY: ("leader unhealthy", WARNING),
+    Condition.HEALTHY: ("healthy", GOOD),
+}
+
+
+def _state(value: int, condition: str) -> str:
+    return f"({condition}) * 0 + {value}"
+
+
+_BY_CLUSTER = "by (namespace, cluster, raftq_cluster)"
+_UNSCRAPED_LEADERS = joined(
+    'raftq_leader_info unless on (namespace, leader) label_replace(raftq_term, "leader", "$1", "pod", "(.+)")'
+)
+_AGENT_STATES = " or ".join(
+    [
+        joined("raftq_condition"),
+        _state(Condition.NO_LEADER, joined("raftq_leaderless_seconds > 0")),
+        _state(Condition.NO_LEADER_ENDPOINT, _NO_ENDPOINT),
+        _state(Condition.DIRECT_ROUTE_BROKEN, _EMPTY_DIRECT_ROUTE),
+        _state(Condition.HEALTHY, joined("raftq_term")),
+        _state(_LEADER_NOT_SCRAPED, _UNSCRAPED_LEADERS),
+    ]
+)
+_VOTERS = joined('raftq_members{kind="voter"}')
+_PROBLEMS = "\nor ".join(
+    [
+        f"({_AGENT_STATES})\nand ignoring (leader) topk {_BY_CLUSTER} (1, {AGENT_RANK})",
+        # An agent that has lost the Kubernetes API is rarely the best-informed one.
+        with_label(f"raftq_condition == {Condition.NO_KUBERNETES_API}", "source", "any"),
+        _state(Condition.MEMBER_DOWN, f"count {_BY_CLUSTER} (raftq_term) < max {_BY_CLUSTER} ({_VOTERS})"),
+        _state(_CRITICAL_ALERT, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),
+    ]
+)
+STATE = first_of(
+    f"{per_release('min', _PROBLEMS)}\nand on (namespace, {RELEASE}) {with_release(joined('raftq_term'))}",
+    per_release("min", f"{_state(_ALL_DOWN, SEEN)} or {_state(_NO_METRICS, RULES_INSTALLED)}"),
+    on=f"namespace, {RELEASE}",
+)
+"""The most serious problem of each Helm release, as a key of `STATES`. Lower values are worse."""
+RELEASE_STATE = f"({any_release(STATE)})\nand on ({RELEASE}) {with_label('vector(1)', RELEASE, '$cluster')}"
+"""The same for the chosen Helm release. Filtering the result is much shorter than filtering each metric."""
