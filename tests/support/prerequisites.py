@@ -82,6 +82,9 @@ CHROMIUM = Prerequisite("chromium is not installed", "sudo apt-get install chrom
 PROMETHEUS = Prerequisite(
     "prometheus or promtool is not installed", "sudo apt-get install prometheus", _on_path("prometheus", "promtool")
 )
+VICTORIA_METRICS = Prerequisite(
+    "victoria-metrics is not installed", "sudo apt-get install victoria-metrics", _on_path("victoria-metrics")
+)
 SERVERS = Prerequisite(
     "nginx, mosquitto, prometheus or gunicorn is not installed",
     "sudo apt-get install nginx mosquitto prometheus gunicorn",

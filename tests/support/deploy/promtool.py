@@ -58,13 +58,33 @@ def check_situations(
 
     `every` is the interval at which the rules are evaluated.
     """
-    tests = []
-    for situation, (series, expected) in situations.items():
-        inputs = [{"series": name, "values": each} for name, each in with_labels(series).items()]
-        samples = [{"labels": f"{{{labels}}}", "value": value} for labels, value in expected.items()]
-        # promtool prints the query of a failed test, so the comment names the situation.
-        check = {"eval_time": at, "expr": f"{query} # {situation}", "exp_samples": samples}
-        tests.append({"interval": "15s", "input_series": inputs, "promql_expr_test": [check]})
+    # promtool prints the query of a failed test, so the comment names the situation.
+    tests = [_test(series, {f"{query} # {name}": expected}, at) for name, (series, expected) in situations.items()]
+    _run(folder, tests, rules, every)
+
+
+def check_queries(
+    folder: Path,
+    series: Mapping[str, str],
+    expected: Mapping[str, Mapping[str, float]],
+    at: str,
+    rules: Sequence[Mapping[str, Any]] = (),
+    every: str = "15s",
+) -> None:
+    """Run `check_query` for several queries of the same series, in one process. `expected` has each query's result."""
+    _run(folder, [_test(series, expected, at)], rules, every)
+
+
+def _test(series: Mapping[str, str], expected: Mapping[str, Mapping[str, float]], at: str) -> dict[str, Any]:
+    inputs = [{"series": name, "values": each} for name, each in with_labels(series).items()]
+    checks = []
+    for query, result in expected.items():
+        samples = [{"labels": f"{{{labels}}}", "value": value} for labels, value in result.items()]
+        checks.append({"eval_time": at, "expr": query, "exp_samples": samples})
+    return {"interval": "15s", "input_series": inputs, "promql_expr_test": checks}
+
+
+def _run(folder: Path, tests: Sequence[object], rules: Sequence[Mapping[str, Any]], every: str) -> None:
     rule_file, test_file = folder / "rules.json", folder / "test.json"
     rule_file.write_text(json.dumps({"groups": [{"name": "raftq", "rules": rules}]}))
     test_file.write_text(json.dumps({"rule_files": [str(rule_file)], "evaluation_interval": every, "tests": tests}))

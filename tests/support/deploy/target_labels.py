@@ -27,7 +27,7 @@ def relabelled(series: Mapping[str, str], scrape: int) -> dict[str, str]:
     """
     before, after = {}, {}
     for name, notation in series.items():
-        values = _expanded(notation)
+        values = expanded(notation)
         if "proxy_cluster=" in name or len(values) <= scrape:
             before[name] = notation
         else:
@@ -36,7 +36,7 @@ def relabelled(series: Mapping[str, str], scrape: int) -> dict[str, str]:
     return with_labels(before) | with_labels(after, CHART_LABELS)
 
 
-def _expanded(notation: str) -> list[str]:
+def expanded(notation: str) -> list[str]:
     """Return one word for each scrape. In promtool's notation, `_x2` is two gaps, but `1x2` is three values."""
     values = []
     for word in notation.split():
