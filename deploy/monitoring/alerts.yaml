@@ -52,16 +52,21 @@ groups:
   - alert: RaftqDirectRouteEmpty
     annotations:
       description: For 2 minutes, the leader has been unable to keep its address in the EndpointSlices of the Service
-        NAME-leader-direct. New connections to that Service fail. Run `raftq doctor` to find the cause.
+        NAME-leader-direct, or that Service has been deleted. New connections to it fail or reach another pod. Run
+        `raftq doctor` to find the cause.
       runbook_url: docs/runbooks/RaftqDirectRouteEmpty.md
-      summary: The direct route of raftq cluster {{ $labels.namespace }}/raftq has no endpoint
+      summary: The direct route of raftq cluster {{ $labels.namespace }}/raftq does not reach the leader
     expr: |
       (
         (
-          max by (namespace, cluster) ((raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
+          (
+            max by (namespace, cluster) ((raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
+            or
+            max by (namespace, cluster) (last_over_time(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
+          ) == 0
           or
-          max by (namespace, cluster) (last_over_time(raftq_direct_route_endpoints{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[2m]))
-        ) == 0
+          max by (namespace, cluster) ((raftq_condition{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_condition{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_condition{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) == 40)
+        )
         unless on (namespace, cluster) (ALERTS{
           namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",alertname=~"RaftqNoLeader|RaftqLabelledLeadersNotOne|RaftqNoLeaderEndpoint",alertstate="firing"
         } and (topk without (instance, raftq_cluster) (1, timestamp(ALERTS{
