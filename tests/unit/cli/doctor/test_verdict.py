@@ -7,7 +7,7 @@ from raftq_k8s.api.traffic import TrafficState, judge_traffic
 from raftq_k8s.cli.doctor.endpoints import Mismatch
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
-from raftq_k8s.cli.doctor.verdict import judge_services, judge_without_cluster
+from raftq_k8s.cli.doctor.verdict import judge, judge_services, judge_without_cluster
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.models.outage import Outage
@@ -64,6 +64,12 @@ def test_outage_names_the_empty_services_if_the_direct_route_still_works():
 def test_service_that_publishes_an_unready_leader_has_no_outage():
     verdict = judge_services(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [routed("web", "raftq-0")])
     assert (verdict.state, verdict.outage) == (TrafficState.IMPAIRED, None)
+
+
+def test_empty_service_is_an_outage_even_if_no_agent_responds():
+    assert [judge(None, [each], None).state for each in (routed("web"), WORKING)] == [
+        *(TrafficState.DOWN, TrafficState.UNKNOWN)
+    ]
 
 
 def test_services_answer_what_agents_without_the_kubernetes_api_cannot():
