@@ -1,7 +1,8 @@
 """Reads a stream of manifests, and writes it back without changing the meaning of any value.
 
 YAML parsers disagree about unquoted words such as `on`, `0755` and `1.10`, so values are read as kubectl reads them.
-Keys stay `Unquoted`, because kubectl turns them back into text. An unchanged document keeps its text and its comments.
+Keys and other words stay `Unquoted`, because a later step such as envsubst may still turn `${PORT}` into a number.
+An unchanged document keeps its text and its comments.
 """
 
 import base64
@@ -38,6 +39,15 @@ _MAX_INTEGER: Final = 1 << 63
 
 class Unreadable(Exception):
     """The input is not a stream of Kubernetes manifests."""
+
+
+class _Switch(Unquoted):
+    """A word such as `yes` or `off`. It keeps its spelling, because kubectl reads a boolean, but Kustomize a string."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> bool:
+        return bool(_KEYWORDS[self])
 
 
 class Document(NamedTuple):
@@ -81,19 +91,29 @@ def write(manifests: Iterable[Manifest], originals: Sequence[Document]) -> str:
 
 def write_json(manifests: Sequence[Manifest]) -> str:
     """Return the manifests as a `List` in JSON."""
-    items = _with_text_keys(list(manifests))
+    items = _for_json(list(manifests))
     return json.dumps({"apiVersion": "v1", "kind": "List", "items": items}, indent=2) + "\n"
 
 
-def _with_text_keys(value: Any) -> Any:
+def _for_json(value: Any) -> Any:
     if isinstance(value, dict):
-        return {_key_text(key): _with_text_keys(each) for key, each in value.items()}
-    return [_with_text_keys(each) for each in value] if isinstance(value, list) else value
+        return {_key_text(key): _for_json(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_for_json(each) for each in value]
+    return bool(value) if isinstance(value, _Switch) else value
 
 
 def _key_text(key: Any) -> str:
     meaning = _resolved(str(key)) if isinstance(key, Unquoted) else key
     return meaning if isinstance(meaning, str) else json.dumps(meaning)
+
+
+def _read_word(word: str) -> Any:
+    """Return the value of an unquoted word, in a form that is written back with the same meaning for every reader."""
+    value = _resolved(word)
+    if isinstance(value, bool) and word.lower() not in ("true", "false"):
+        return _Switch(word)
+    return Unquoted(word) if isinstance(value, str) else value
 
 
 def _resolved(word: str) -> Any:
@@ -179,7 +199,7 @@ class _YamlReader:
             value = base64.b64decode(event.value).decode(errors="replace")
         elif isinstance(event, yaml.ScalarEvent):
             is_text = event.tag.endswith(("!", ":str")) if event.tag else bool(event.style)
-            value = event.value if is_text else _resolved(event.value)
+            value = event.value if is_text else _read_word(event.value)
             if is_key and not is_text:
                 self._anchors[event.anchor] = value
                 return Unquoted(event.value)

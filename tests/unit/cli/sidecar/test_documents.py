@@ -85,7 +85,13 @@ def test_kubectl_reads_a_rewritten_document_like_the_original(text):
 )
 def test_unquoted_word_has_the_value_that_kubectl_gives_it(word, value):
     [manifest] = manifests(f"kind: A\nb: {word}".encode())
-    assert repr(manifest["b"]) == repr(value)
+    assert bool(manifest["b"]) is bool(value)
+    assert repr(json.loads(write_json([manifest]))["items"][0]["b"]) == repr(value)
+
+
+@pytest.mark.parametrize("word", ["${SECONDS}", "$PORT", "__REPLICAS__", "yes", "Off", "n"])
+def test_rewritten_document_keeps_a_word_that_envsubst_or_kustomize_may_still_read(word):
+    assert write(manifests(f"kind: A\nb: {word}".encode()), originals=()) == f"---\nkind: A\nb: {word}\n"
 
 
 def test_whole_number_in_json_is_an_integer():
