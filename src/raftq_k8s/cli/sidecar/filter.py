@@ -69,7 +69,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     settings = _settings(workload, routes, options, previous)
     _check_precautions(workload, options)
     claim = _choose_claim(workload, options, previous)
-    common = parts.Common(options.image, users.choose(workload, options.run_as), options.amounts)
+    common = parts.Common(options.image, users.choose(workload, options.run_as, previous), options.amounts)
     drain_s = max(1, math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000))
     application.choose_account(workload)
     application.prepare_rollout(workload)

@@ -6,9 +6,10 @@ Rules:
     ID instead of root, and instead of an ID that the pod does not name.
  2. They do not take the user of pods that share their processes, because the application could then read the
     agent's credentials through /proc.
- 3. They always belong to the image's group, and the agent's files are writable for their group. Files that an agent
+ 3. By default they belong to the image's group, and the agent's files are writable for their group. Files that an agent
     wrote with the image's IDs therefore stay usable, even on storage that ignores `fsGroup`.
- 4. OpenShift assigns the IDs and `fsGroup` itself, and rejects pods that name others.
+ 4. OpenShift assigns the IDs and `fsGroup` itself, and rejects pods that name others. A pod that may run as root is
+    exempt from both, so it is treated as on any other cluster.
 """
 
 from typing import Final, Literal, NamedTuple, TypeAlias
@@ -31,15 +32,22 @@ RunAs: TypeAlias = Ids | Literal["openshift"] | None
 """The value of `--run-as`. `None` stands for the pod's own IDs."""
 
 
-def choose(workload: Workload, run_as: RunAs) -> Manifest:
-    """Return the IDs for the `securityContext` of the added containers, and give the pod the groups that they need."""
+def choose(workload: Workload, run_as: RunAs, previous: Manifest | None) -> Manifest:
+    """Return the IDs for the `securityContext` of the added containers, and give the pod the groups that they need.
+
+    `previous` is the container of the agent that the input already had.
+    """
     context = workload.pod.get("securityContext") or {}
-    if run_as == OPENSHIFT:
-        return {field: IMAGE_ID for field in ("runAsGroup", "runAsUser") if context.get(field) == _ROOT}
+    if context.get("runAsUser") != _ROOT:
+        if run_as == OPENSHIFT:
+            return _leave_to_openshift(workload, previous)
+        is_for_openshift = any(".openshift.io/" in str(each.get("apiVersion")) for each in workload.manifests)
+        if run_as is None and is_for_openshift and None in (context.get("runAsUser"), context.get("fsGroup")):
+            workload.warn(
+                f"The input is for OpenShift, which rejects fixed user IDs by default. Add --run-as {OPENSHIFT}."
+            )
     ids = run_as if isinstance(run_as, Ids) else _ids_of_pod(workload)
     context = ensure(workload.pod, "securityContext", {})
-    if run_as is None and any(".openshift.io/" in str(each.get("apiVersion")) for each in workload.manifests):
-        workload.warn(f"The input is for OpenShift, which rejects fixed user IDs by default. Add --run-as {OPENSHIFT}.")
     if context.get("fsGroup") is None:
         context["fsGroup"] = IMAGE_ID
         workload.notes.append(
@@ -53,8 +61,23 @@ def choose(workload: Workload, run_as: RunAs) -> Manifest:
     return {"runAsGroup": ids.group, "runAsUser": ids.user}
 
 
+def _leave_to_openshift(workload: Workload, previous: Manifest | None) -> Manifest:
+    context = workload.pod.get("securityContext") or {}
+    had_fixed_ids = previous is not None and "runAsUser" in (previous.get("securityContext") or {})
+    if had_fixed_ids and context.get("fsGroup") == IMAGE_ID:
+        del context["fsGroup"]
+        workload.notes.append(f"The pods lose fsGroup {IMAGE_ID}, which came with the previous agent.")
+    if _shares_processes(workload):
+        workload.warn("The containers share their processes and their user, so all can read the agent's credentials.")
+    return {"runAsGroup": IMAGE_ID} if context.get("runAsGroup") == _ROOT else {}
+
+
 def _ids_of_pod(workload: Workload) -> Ids:
-    if workload.pod.get("shareProcessNamespace"):
+    if _shares_processes(workload):
         return Ids(IMAGE_ID)
     context = workload.pod.get("securityContext") or {}
     return Ids(context.get("runAsUser") or IMAGE_ID, context.get("runAsGroup") or IMAGE_ID)
+
+
+def _shares_processes(workload: Workload) -> bool:
+    return bool(workload.pod.get("shareProcessNamespace") or workload.pod.get("hostPID"))

@@ -483,7 +483,8 @@ def test_conflict_gets_a_warning_until_the_resources_fit(objects, remedy, cause)
         ({"runAsUser": 0, "runAsGroup": 0, "fsGroup": 0}, None, (65532, 65532), {}),
         ({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}, Ids(4, 5), (4, 5), {}),
         ({}, "openshift", (None, None), {}),
-        ({"runAsUser": 0}, "openshift", (65532, None), {}),
+        ({"runAsGroup": 0}, "openshift", (None, 65532), {}),
+        ({"runAsUser": 0}, "openshift", (65532, 65532), {"fsGroup": 65532}),
     ],
 )
 def test_added_containers_take_the_pods_ids_except_root_and_keep_the_group_of_their_files(
@@ -494,15 +495,33 @@ def test_added_containers_take_the_pods_ids_except_root_and_keep_the_group_of_th
     assert objects.pod()["spec"]["securityContext"] == context | added_to_pod
 
 
-def test_application_that_sees_the_agents_process_does_not_share_its_user():
-    assert filtered(store(pod={"shareProcessNamespace": True})).agent()["securityContext"]["runAsUser"] == 65532
+@pytest.mark.parametrize("field", ["shareProcessNamespace", "hostPID"])
+def test_application_that_sees_the_agents_process_does_not_share_its_user(field):
+    assert filtered(store(pod={field: True})).agent()["securityContext"]["runAsUser"] == 65532
+    [warning] = warnings(store(pod={field: True}), run_as="openshift")
+    assert "credentials" in warning
+
+
+ROUTE = an("Route", "web", apiVersion="route.openshift.io/v1")
 
 
 def test_input_for_openshift_gets_a_warning_without_the_option():
-    objects = store(an("Route", "web", apiVersion="route.openshift.io/v1"))
+    objects = store(ROUTE, pod={"securityContext": {}})
     [warning] = warnings(objects)
     assert "--run-as openshift" in warning
     assert warnings(objects, run_as="openshift") == []
+
+
+@pytest.mark.parametrize("context", [{"runAsUser": 1000, "fsGroup": 1000}, {"runAsUser": 0}])
+def test_pods_whose_fixed_ids_openshift_admits_get_no_warning(context):
+    assert warnings(store(ROUTE, pod={"securityContext": context})) == []
+
+
+def test_option_for_openshift_removes_the_fs_group_of_an_earlier_run_but_not_the_users_own():
+    earlier = filtered(store(pod={"securityContext": {}}))
+    assert filtered(earlier, run_as="openshift").pod()["spec"]["securityContext"] == {}
+    own = filtered(store(pod={"securityContext": {"fsGroup": 3}}))
+    assert filtered(own, run_as="openshift").pod()["spec"]["securityContext"] == {"fsGroup": 3}
 
 
 # ------------------------------------------------------------------------------------------------------ NetworkPolicies
