@@ -16,6 +16,8 @@ from raftq_k8s.kube.objects import Pod
 
 PATIENCE_S = 120.0
 """Seconds that a new pod may take to become ready. This includes attaching its volume and pulling its images."""
+_MAX_ABSENCE_MS = 10 * 60 * 1000
+"""How long a replaced voter may be unavailable. A pod that is recreated over and over never becomes overdue itself."""
 
 
 def find_replaced_pods(release: ReleaseObjects) -> frozenset[str]:
@@ -50,8 +52,9 @@ def excuse_symptom(issue: Issue) -> Issue:
 
 def excuse_voters(finding: Finding, view: ClusterView, replaced: frozenset[str]) -> Finding:
     """Turn the error about unavailable voters into a warning if their pods are `replaced` and a quorum remains."""
-    away = {each.name for each in view.members if (each.kind, each.role) == ("voter", "away")}
-    if finding.check == "voters" and away and away <= replaced and view.tolerates >= 0:
+    away = [each for each in view.members if (each.kind, each.role) == ("voter", "away")]
+    is_expected = all(each.name in replaced and (each.last_seen_ms or 0) < _MAX_ABSENCE_MS for each in away)
+    if finding.check == "voters" and away and is_expected and view.tolerates >= 0:
         advice = f"this is normal while a pod is replaced, as in a rollout; {WAIT_FOR_POD}"
         return replace(finding, state=Severity.WARNING, advice=advice)
     return finding

@@ -92,9 +92,9 @@ def test_deleted_pod_may_be_missing_for_a_while(age_s, state):
 def voters(monkeypatch, closed_address):
     """Return a function that gives the state of the check `voters`, if Kubernetes is read with these results."""
 
-    async def examine(*diagnoses, away=2, tolerates=0):
+    async def examine(*diagnoses, away=2, tolerates=0, last_seen_ms=10_000):
         members = {each: {"http_address": None} for each in range(3)}
-        members[away]["role"] = "away"
+        members[away] |= {"role": "away", "last_seen_ms": last_seen_ms}
         view = cluster(by_member=members, tolerates=tolerates, version=None)
         monkeypatch.setattr(command, "diagnose_release", AsyncMock(side_effect=[*diagnoses, diagnoses[-1]]))
         monkeypatch.setattr(command, "fetch_view", AsyncMock(return_value=view))
@@ -116,6 +116,10 @@ async def test_voter_of_a_replaced_pod_is_an_error_only_if_it_is_overdue(voters,
 @pytest.mark.parametrize("outage", [{"away": 1}, {"tolerates": -1}], ids=["another voter", "no quorum"])
 async def test_rollout_excuses_no_other_outage(voters, outage):
     assert await voters(after(10, TERMINATING), **outage) is Severity.ERROR
+
+
+async def test_voter_of_a_pod_that_is_recreated_over_and_over_is_an_error(voters):
+    assert await voters(after(10, last_pod(CREATING)), last_seen_ms=3_600_000) is Severity.ERROR
 
 
 async def test_voter_of_a_new_pod_that_has_failed_is_an_error(voters):
