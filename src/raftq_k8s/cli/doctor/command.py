@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from rich.console import RenderableType
 
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.traffic import TrafficVerdict
+from raftq_k8s.api.traffic import TrafficState, TrafficVerdict
 from raftq_k8s.cli.common.agent_access import LocalTls
 from raftq_k8s.cli.common.client_options import (
     AsJson,
@@ -121,14 +121,15 @@ def doctor(
     peers, certificates and RBAC permissions. With a kubeconfig, it also explains
     why pods do not start, and checks your Ingresses and HTTPRoutes, the proxy's CPU
     limit, and whether a Prometheus selects the PodMonitor and the PrometheusRule.
-    The exit code is 1 if any check reports an error.
+    The exit code is 1 if traffic reaches no leader, or any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted", Exit.INTERRUPTED)) from None
     print_result(json, {"findings": result.findings}, result.draw())
-    raise typer.Exit(Exit.FAILURE if _has_error(result.findings) else 0)
+    has_failed = result.verdict.state is TrafficState.DOWN or _has_error(result.findings)
+    raise typer.Exit(Exit.FAILURE if has_failed else 0)
 
 
 async def examine(

@@ -1,4 +1,4 @@
-"""`raftq doctor` combines the checks, and only errors make the exit code 1."""
+"""`raftq doctor` combines the checks, and only errors and outages make the exit code 1."""
 
 import json
 import re
@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftq_k8s.api.routing_health import RoutingProblem
-from raftq_k8s.api.traffic import TrafficState
+from raftq_k8s.api.traffic import TrafficState, TrafficVerdict
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.common.suggestions import KubeContext
@@ -36,6 +36,14 @@ def test_error_is_exit_code_1(raftq, monkeypatch):
     )
     findings = {finding["check"]: finding["state"] for finding in json.loads(out)["findings"]}
     assert (code, findings["volume"], findings["leader"]) == (1, "error", "ok")
+
+
+@pytest.mark.parametrize(("state", "code"), [(TrafficState.DOWN, 1), (TrafficState.OK, 0)])
+def test_outage_is_exit_code_1_even_if_all_pods_are_only_starting(raftq, monkeypatch, state, code):
+    starting = Finding(Severity.WARNING, "pods", "a-0 is being created")
+    examination = command.Examination(TrafficVerdict(state, "Traffic"), (starting,))
+    monkeypatch.setattr(command, "examine", AsyncMock(return_value=examination))
+    assert raftq("doctor")[0] == code
 
 
 @pytest.mark.parametrize("has_agents", [True, False])
