@@ -463,6 +463,11 @@ def test_guard_rejects_an_upgrade_without_the_post_renderer(plain_user: GuideRea
     plain_user.shell(upgrade)
     assert sidecar_state(plain_user) == before
 
+    plain_user.edit("values.yaml", '"this release needs the post-renderer raftq"', "null")
+    plain_user.shell(from_guide("--reset-then-reuse-values", FILTER_GUIDE).replace("helm", helm, 1))
+    services, spec, _ = sidecar_state(plain_user)
+    assert (services, len(spec["template"]["spec"]["containers"])) == (["service/store"], 1)
+
 
 @pytest.mark.long
 @BOTH_HELMS

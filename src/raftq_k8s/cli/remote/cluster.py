@@ -148,7 +148,7 @@ class RemoteCluster(AbstractResolver):
         if not releases:
             selection = f" for --release {self._release}" if self._release else ""
             advice = (
-                "put --namespace with the namespace of the agents before the subcommand, or run "
+                "if they are in another one, name it with --namespace before the subcommand; otherwise run "
                 f"{selected().raftq('doctor')}"
             )
             if self._release and (others := await list_installed(self._api, PODS)):

@@ -58,7 +58,8 @@ def sidecar(
             min=1,
             max=65535,
             metavar="PORT",
-            help="Port to route to the leader (repeatable). The default is all ports of the pods' Services.",
+            help="Port of a Service or a container to route to the leader (repeatable). The default is all ports of "
+            "the pods' Services.",
         ),
     ] = None,
     no_proxy: Annotated[
