@@ -282,7 +282,7 @@ def summarize(
     # Prefer the leader's report, because the leader has the most accurate information about the other members.
     leading = current.get(leader) if leader is not None else None
     best = leading if leading is not None and leading.status.role is RaftRole.LEADER else own
-    label = best.status.label
+    label = best.status.label if leader in (None, best.status.member) else _label_seen_by_follower(best.status)
     labelled = (leader,) if label is None or label.leaders is None else label.leaders
     failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
@@ -320,6 +320,17 @@ def summarize(
         outage=_longest_outage(current.values(), now) if endpoints == () else None,
         direct_route=leader_health.direct_route,
     )
+
+
+def _label_seen_by_follower(status: StatusReport) -> LabelReport | None:
+    """Return a follower's report on the label, corrected by the Ready pods that have the label according to its watch.
+
+    A follower rarely lists the pods, so its last list may be from before the label has moved, or from in between.
+    """
+    labelled = status.health.leader_endpoints
+    if status.label is None or not labelled:
+        return status.label
+    return replace(status.label, labelled_leaders=len(labelled), leaders=labelled)
 
 
 def _longest_outage(answers: Iterable[Answer], now: float) -> Outage | None:

@@ -13,6 +13,7 @@ from raftq_k8s.api import cluster, member_client, ui
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.cluster_view import Answer, ClusterView, LabelReport, MemberView, StatusReport, summarize
+from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
 from raftq_k8s.raft.types import Incarnation, MemberId, Term
@@ -108,6 +109,14 @@ def test_label_is_that_of_the_pod_as_the_leader_sees_it(
         answer(ME, RaftRole.LEADER, 8, ME, label=LabelReport(pending, leaders=leaders)),
     )
     assert [each.label for each in view.members] == labels
+
+
+def test_watch_corrects_the_outdated_labels_of_a_follower_while_the_leader_is_silent() -> None:
+    """A former leader has last listed the pods between the removal of its label and the successor's write."""
+    former = answer(ME, RaftRole.FOLLOWER, 8, OTHER, label=LabelReport(labelled_leaders=0, leaders=()))
+    status = msgspec.structs.replace(former.status, health=HealthReport(leader_endpoints=(OTHER,)))
+    view = view_of(former._replace(status=status), raftq_1="it has not responded yet")
+    assert view.label == LabelReport(labelled_leaders=1, leaders=(OTHER,))
 
 
 def test_first_leader_after_a_restart_is_no_failover() -> None:
