@@ -15,4 +15,4 @@ class DirectRouteReport(msgspec.Struct, frozen=True):
     missing_ports: tuple[int, ...] = ()
     """Ports of the Service that have no endpoint. Normally empty."""
     service_deleted: bool = False
-    """Whether the leader has seen the deletion of the Service."""
+    """Whether the leader has found that the Service does not exist."""

@@ -39,8 +39,13 @@ class DirectPorts(Reconciler):
         """Whether the Service has been listed or watched since the last call of `expire`."""
         self._is_forbidden = False
         self._listeners: list[Callable[[], object]] = []
-        self.is_service_deleted = False
-        """Whether the watch has reported the deletion of the Service, and the Service has not been seen since."""
+        self._exists = False
+        """Whether the latest list or watch event has shown the Service."""
+
+    @property
+    def is_service_deleted(self) -> bool:
+        """Whether the Service is known not to exist, even if it was deleted before this agent started."""
+        return not self._exists and (self._watch.is_open or self._is_fresh)
 
     def subscribe(self, listener: Callable[[], object]) -> None:
         """Call `listener` whenever the result of `for_slice` may have changed."""
@@ -94,8 +99,10 @@ class DirectPorts(Reconciler):
     async def _list(self) -> None:
         events = self._events
         services = await self._client.list(SERVICES, fields=f"metadata.name={self._name}")
-        if services and events == self._events:  # an event that arrived meanwhile may be newer than the list
-            self.is_service_deleted = False
+        if events != self._events:  # an event that arrived meanwhile may be newer than the list
+            return
+        self._exists = bool(services)
+        if services:
             self._wanted = services[0].spec.ports or ()
             self._match()
 
@@ -104,7 +111,7 @@ class DirectPorts(Reconciler):
 
     def _on_event(self, service: Service, is_deleted: bool) -> None:
         self._events += 1
-        self.is_service_deleted = is_deleted
+        self._exists = not is_deleted
         if not is_deleted:  # the ports stay, so that a recreated Service works immediately
             self._wanted = service.spec.ports or ()
             self._match()

@@ -40,3 +40,21 @@ async def test_leader_reports_a_deleted_service_until_it_returns(api, leader):
     api.services[DIRECT] = service
     api.announce("services", service, "ADDED")
     await api.until(lambda: leader.operator.direct_route.report == WORKING)
+
+
+@pytest.mark.parametrize("may_watch", [True, False])
+async def test_leader_reports_a_service_that_was_deleted_before_it_started(api, members, may_watch):
+    def refuse_watch(request):
+        return 403 if request.path.endswith("/services") and "watch" in request.query and not may_watch else None
+
+    api.refuse = refuse_watch
+    member = await members(0, **SETTINGS)
+    await member.lead(5)
+    await api.until(lambda: member.operator.direct_route.report == DirectRouteReport(DIRECT, 1, service_deleted=True))
+
+
+async def test_leader_that_may_not_read_the_service_does_not_report_it_as_deleted(api, members):
+    api.refuse = lambda request: 403 if request.path.endswith("/services") else None
+    member = await members(0, **SETTINGS)
+    await member.lead(5)
+    await api.until(lambda: member.operator.direct_route.report == WORKING)
