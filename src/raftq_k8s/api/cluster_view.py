@@ -263,6 +263,8 @@ class ClusterView(msgspec.Struct, frozen=True):
         return any(problem.code == code for problem in self.routing_problems)
 
 
+MOVING_S: Final = 5.0
+"""Seconds after a leader change in which the routes may still be moving to the new leader."""
 _FRESH_S: Final = 2.0
 """Maximum age, in seconds, of a report whose outage counts. An older report may be about an outage that has ended."""
 
@@ -286,9 +288,12 @@ def summarize(
     labelled = (leader,) if label is None or label.leaders is None else label.leaders
     failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
+    leader_for_s = None if led_since is None else max(0.0, now_s - led_since)
     voters = [member.connected for member in best.members if member.kind == "voter"]
     holders = (name for name, answer in current.items() if answer.status.label and answer.status.label.held)
     leader_health = best.status.health if best.status.member == leader else HealthReport()
+    if _is_replacing_predecessor(leader_health.direct_route, leader_for_s):
+        leader_health = replace(leader_health, direct_route=None)
     views = (answer.status.health.leader_endpoints for answer in (best, *current.values()))
     endpoints = next((view for view in views if view is not None), None)  # the leader may have lost the Kubernetes API
     return ClusterView(
@@ -300,7 +305,7 @@ def summarize(
         waiting_for=own.status.waiting_for,
         term=newest.term,
         leader=leader,
-        leader_for_s=None if led_since is None else max(0.0, now_s - led_since),
+        leader_for_s=leader_for_s,
         leaderless_s=0.0 if leader else own.status.leaderless_ms / 1000,
         voters=len(voters),
         tolerates=max(-1, tolerable_failures(voters)),
@@ -320,6 +325,11 @@ def summarize(
         outage=_longest_outage(current.values(), now) if endpoints == () else None,
         direct_route=leader_health.direct_route,
     )
+
+
+def _is_replacing_predecessor(route: DirectRouteReport | None, leader_for_s: float | None) -> bool:
+    """Return whether a new leader has found another pod in the direct route, as it does after every leader change."""
+    return route is not None and bool(route.other_pods) and leader_for_s is not None and leader_for_s < MOVING_S
 
 
 def _label_seen_by_follower(status: StatusReport) -> LabelReport | None:

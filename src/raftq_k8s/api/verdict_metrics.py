@@ -7,16 +7,10 @@ which is normally the leader, and add only what no agent can report, such as its
 from enum import IntEnum
 from typing import Final
 
-from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.api.cluster_view import MOVING_S, ClusterView
 from raftq_k8s.api.metric_definitions import Readings
 from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, find_direct_route_fault
 from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic
-
-MOVING_S: Final = 5.0
-"""Seconds after a leader change in which a missing route does not count.
-
-A scrape can fall into the moment in which the routes move, and would then show an outage for a whole scrape interval.
-"""
 
 TRAFFIC_VALUES: Final = {
     TrafficState.DOWN: 0,
@@ -77,4 +71,5 @@ def find_condition(view: ClusterView, *, has_lost_api: bool) -> Condition:
 
 
 def _is_moving(view: ClusterView) -> bool:
+    """Return whether the routes may still be moving. A scrape would show that as an outage for a whole interval."""
     return view.label is not None and view.leader_for_s is not None and view.leader_for_s < MOVING_S

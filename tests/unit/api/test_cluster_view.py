@@ -12,9 +12,11 @@ from aiohttp import ClientSession, web
 from raftq_k8s.api import cluster, member_client, ui
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.cluster_view import Answer, ClusterView, LabelReport, MemberView, StatusReport, summarize
-from raftq_k8s.api.routing_health import HealthReport
+from raftq_k8s.api.cluster_view import MOVING_S, Answer, ClusterView, LabelReport, MemberView, StatusReport, summarize
+from raftq_k8s.api.routing_health import DIRECT_ROUTE, HealthReport
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.api.traffic import TrafficState, judge_traffic
+from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
 from raftq_k8s.raft.types import Incarnation, MemberId, Term
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
@@ -117,6 +119,17 @@ def test_watch_corrects_the_outdated_labels_of_a_follower_while_the_leader_is_si
     status = msgspec.structs.replace(former.status, health=HealthReport(leader_endpoints=(OTHER,)))
     view = view_of(former._replace(status=status), raftq_1="it has not responded yet")
     assert view.label == LabelReport(labelled_leaders=1, leaders=(OTHER,))
+
+
+@pytest.mark.parametrize(("leader_for_s", "is_broken"), [(0.1, False), (MOVING_S, True)])
+def test_new_leader_has_time_to_replace_its_predecessor_in_the_direct_route(
+    leader_for_s: float, is_broken: bool
+) -> None:
+    leading = answer(ME, RaftRole.LEADER, 8, ME)
+    health = HealthReport(leader_endpoints=(ME,), direct_route=DirectRouteReport("direct", 1, other_pods=(OTHER,)))
+    elected = Failover(1e9 - leader_for_s, OTHER, ME, Term(8), "transfer", 5.0)
+    view = view_of(leading._replace(status=msgspec.structs.replace(leading.status, health=health), failovers=[elected]))
+    assert (view.has_problem(DIRECT_ROUTE), judge_traffic(view).state is TrafficState.DOWN) == (is_broken, is_broken)
 
 
 def test_first_leader_after_a_restart_is_no_failover() -> None:

@@ -6,10 +6,10 @@
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
+from raftq_k8s.api.cluster_view import MOVING_S, Answer, LabelReport, StatusReport, summarize
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.traffic import TrafficState, judge_traffic
-from raftq_k8s.api.verdict_metrics import MOVING_S, TRAFFIC_VALUES, Condition, read_verdicts
+from raftq_k8s.api.verdict_metrics import TRAFFIC_VALUES, Condition, read_verdicts
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole
 
