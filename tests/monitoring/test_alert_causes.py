@@ -97,6 +97,8 @@ async def running(tmp_path_factory):
         create_pods(kube, cluster)
         for agent in cluster.agents:
             kube.set_ready(agent.name, True)
+        api = [{"name": "http", "port": 7480, "targetPort": 7480}]
+        kube.create_service("raftq-leader-direct", selector={"raftq.io/direct": "written-by-the-leader"}, ports=api)
         workload = LocalWorkload(kube)
         await workload.start()
         use_tls(cluster, folder / "pki")
