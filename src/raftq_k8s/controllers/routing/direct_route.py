@@ -24,6 +24,7 @@ publishes the ports in the setting `bridge_ports` in `NAME-leader` too, by the s
     and every version of the bridge's Role and of the admission policies covers it.
  3. The address goes only when the direct route loses it, so a reader that drops an address as soon as any slice loses
     it (see `bridge_rules.py`) never loses a pod that leads.
+ 4. The slice is written after the direct route's, because kube-proxy applies only the first of two changes at once.
 """
 
 import asyncio
@@ -49,7 +50,7 @@ from raftq_k8s.controllers.routing.slice_rules import (
 )
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound, KubeRejected
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
@@ -188,7 +189,7 @@ class DirectRouteController(Reconciler):
         self._releasing = True
         try:
             async with asyncio.timeout(self._timings.release), self._lock:
-                await self._slices.update(self._decide)
+                await self._update()
         except (TimeoutError, KubeError) as error:
             log.warning(
                 "could not check or update the Service %s before shutting down, so it may still route to this pod: %s",
@@ -240,7 +241,7 @@ class DirectRouteController(Reconciler):
         if not self._was_enqueued:
             self._slices.forget()
         async with self._lock:
-            self.pending = not await self._slices.update(self._decide)
+            self.pending = not await self._update()
         soon = self._was_enqueued or self._node.leadership().leader is None
         delay_s = self._timings.recheck if soon else self._timings.check
         if not isinstance(self._role(), Following):
@@ -250,6 +251,12 @@ class DirectRouteController(Reconciler):
 
     def describe_failure(self, error: KubeError) -> str:
         match error:
+            case KubeForbidden() | KubeInvalid() if self._bridged:
+                return (
+                    "the Kubernetes API rejected a request for the direct route or for the setting bridge_ports, so a "
+                    "Service may keep a former leader. Check that this pod's ServiceAccount has the Roles "
+                    "NAME-leader-direct and NAME-bridge, and that the Service NAME-leader selects the leader label"
+                )
             case KubeForbidden():
                 return (
                     "cannot check or update the direct route, because the Kubernetes API refused a request (403). If "
@@ -264,15 +271,42 @@ class DirectRouteController(Reconciler):
     def describe_recovery(self) -> str:
         return "the direct route needs no further changes from this member"
 
+    async def _update(self) -> bool:
+        """Update the direct route and then the bridged ports. Return whether both are current. Raises `KubeError`."""
+        try:
+            is_current = await self._slices.update(self._decide)
+        except KubeRejected:
+            await self._update_bridged()  # a fault of the direct route must not keep a former leader in NAME-leader
+            raise
+        return await self._update_bridged() and is_current
+
+    async def _update_bridged(self) -> bool:
+        return not self._bridged or await self._slices.update(self._decide_bridged)
+
     async def _decide(self, slices: Slices) -> list[RouteDecision]:
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
         self._addresses = min(len(each.endpoints or ()) if each and each.ports else 0 for each in observed)
-        role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
         self._observed = [each for each in observed if each is not None]
-        ports = self._ports.for_slice(next((each.ports for each in observed if each and each.ports), ()))
-        wanted = [replace(each, ports=ports) for each in self._own.endpoints]
-        wanted += [replace(each, ports=_among(ports, each.ports)) for each in self._bridged]
-        return [decide_route_write(slices.get(each.slice_name), each, role) for each in wanted]
+        role, ports = await self._role_for(observed), self._direct_ports(slices)
+        return [
+            decide_route_write(each, replace(own, ports=ports), role)
+            for each, own in zip(observed, self._own.endpoints, strict=True)
+        ]
+
+    async def _decide_bridged(self, slices: Slices) -> list[RouteDecision]:
+        observed = [slices.get(own.slice_name) for own in self._bridged]
+        role, ports = await self._role_for(observed), self._direct_ports(slices)
+        return [
+            decide_route_write(each, replace(own, ports=_among(ports, own.ports)), role)
+            for each, own in zip(observed, self._bridged, strict=True)
+        ]
+
+    def _direct_ports(self, slices: Slices) -> tuple[EndpointPort, ...]:
+        observed = (slices.get(own.slice_name) for own in self._own.endpoints)
+        return self._ports.for_slice(next((each.ports for each in observed if each and each.ports), ()))
+
+    async def _role_for(self, observed: Iterable[EndpointSlice | None]) -> RouteRole:
+        return self._role(await self._absent_pods(filter(None, observed)) if self._lacks_successor() else ())
 
     async def _absent_pods(self, slices: Iterable[EndpointSlice]) -> list[Uid]:
         """Return the pods that have an address in these EndpointSlices but no longer exist."""

@@ -54,6 +54,34 @@ async def test_each_leader_publishes_the_port_of_its_own_pod_under_the_name_in_t
     await api.until(lambda: route(api) == ("10.0.0.1", {"site": 17090}))
 
 
+async def test_slice_is_touched_only_once_the_direct_route_has_the_leader(api, members):
+    """kube-proxy applies only the first change at once, so that must be the direct route's."""
+    seen = []
+
+    def look(request, _):
+        if request.path.endswith(SLICE):
+            seen.append(published(api, DIRECT))
+
+    api.before = look
+    await first_leader(api, members)
+    assert seen[0] == {"10.0.0.0", "fd00::0"}
+
+
+@pytest.mark.parametrize(("rejected", "service"), [(DIRECT, LEADER), ("raftq-bridge-15", DIRECT)])
+async def test_rejected_write_leaves_no_former_leader_in_the_other_service(api, members, rejected, service):
+    old, new = await first_leader(api, members), await members(1, **OLD)
+    api.refuse = lambda request: 422 if rejected in request.path else None
+    await old.node.follow(6, new.name)
+    await new.lead(6)
+    await api.until(lambda: published(api, service) == {"10.0.0.1", "fd00::1"})
+
+
+async def test_last_leader_removes_its_address_when_it_shuts_down(api, members):
+    member = await first_leader(api, members)
+    await member.operator.direct_route.release()
+    assert not published(api, LEADER)
+
+
 async def test_bridge_leaves_the_slice_alone_even_if_it_needs_its_whole_pool(api, members):
     for number in range(bridge_rules.MAX_SERVICES):
         api.create_service(f"web-{number}")
