@@ -28,6 +28,7 @@ def endpoint_slice(service, *pods, ready=True, manager="kubernetes"):
         ([endpoint_slice("leader", "b"), endpoint_slice("direct", "a")], False),
         ([endpoint_slice("leader"), endpoint_slice("direct", "b")], False),
         ([endpoint_slice("leader", "a", "b")], False),
+        ([endpoint_slice("leader"), endpoint_slice("leader", "b", manager="raftq")], False),  # only the bridged ports
         ([endpoint_slice("leader", "b", ready=False)], False),
         ([endpoint_slice("leader", "b"), endpoint_slice("direct")], True),  # no right to write it
         ([endpoint_slice("direct", "b")], True),

@@ -45,14 +45,13 @@ class LeaderRoutes:
 
 
 def is_routed_to(pod: MemberId, service: str, slices: Collection[EndpointSlice]) -> bool:
-    """Return whether `service` routes to `pod`, and no other pod has a ready endpoint in `slices`.
+    """Return whether Kubernetes has published `pod` for `service`, and no other pod has a ready endpoint in `slices`.
 
     If Kubernetes has no EndpointSlices for `service`, it is assumed not to exist, and only the second condition is
-    checked. A slice of the bridge can outlive its Service.
+    checked. A slice of the bridge can outlive its Service, and may have only some of its ports.
     """
-    services = {each.service for each in slices if not is_managed_by_agents(each)}
-    behind = routes(slices)
-    return all(name == pod for _, name in behind) and (service not in services or (service, pod) in behind)
+    published = [each for each in slices if each.service == service and not is_managed_by_agents(each)]
+    return all(name == pod for _, name in routes(slices)) and (not published or (service, pod) in routes(published))
 
 
 def routes(slices: Collection[EndpointSlice]) -> set[tuple[str | None, str]]:
