@@ -48,8 +48,11 @@ def prepare_rollout(workload: Workload) -> None:
 
 
 def require_readiness_probes(workload: Workload, routes: Sequence[Route]) -> None:
-    """Make sure that each container with a routed TCP port has a readiness probe, which triggers the failover."""
-    ports = [each.target.number for each in routes if each.target.protocol == "TCP"]
+    """Make sure that each container with a routed TCP port has a readiness probe, which triggers the failover.
+
+    A guessed port does not count, because the pod would never be Ready if nothing listened on it.
+    """
+    ports = [each.target.number for each in routes if each.target.protocol == "TCP" and not each.is_guess]
     containers = workload.containers()
     serving = []
     for container in containers:

@@ -236,6 +236,23 @@ def test_guess_never_causes_a_refusal_or_an_ambiguous_merge(objects, expected):
     assert reached(result, result) == expected
 
 
+@pytest.mark.parametrize("guess", [{"port": 17000}, {"port": 25}], ids=["the proxy's number", "the same name"])
+def test_guess_takes_nothing_from_another_route(guess):
+    result = filtered(store(headless=[guess], ordinary=[WEB | {"name": "tcp-25"}]))
+    assert [each["port"] for each in leader(result)["ports"]] == [80]
+    assert reached(result, result) == {"tcp-25": 17000}
+
+
+def test_guessed_port_gets_no_readiness_probe_because_nothing_may_listen_on_it():
+    objects = store(headless=[], ordinary=[CACHE], declared=[{"name": "unused", "containerPort": 7946}])
+    [server] = objects.pod()["spec"]["containers"]
+    del server["readinessProbe"]
+    objects.pod()["spec"]["containers"].append({"name": "helper", "ports": [{"containerPort": 6060}]})
+    result = filtered(objects)
+    assert container(result, "server")["readinessProbe"]["tcpSocket"] == {"port": 7000}
+    assert "readinessProbe" not in container(result, "helper")
+
+
 # ------------------------------------------------------------------------------------------------------ leader Services
 
 

@@ -60,10 +60,14 @@ _Routes: TypeAlias = dict[tuple[int, str], Route]
 def find_routes(workload: Workload, chosen: Sequence[int], *, proxy: bool) -> list[Route]:
     """Return the ports that clients use today, or the `chosen` ports."""
     found = _likeliest_routes(workload, chosen)
+
+    def as_routes() -> list[Route]:
+        routes = list(found.values())
+        return list(_through_the_proxy(workload, routes)) if proxy else routes
+
     if not chosen:
-        _add_guesses(workload, found)
-    routes = list(found.values())
-    return list(_through_the_proxy(workload, routes)) if proxy else routes
+        _add_guesses(workload, found, {each.entry for each in as_routes()})
+    return as_routes()
 
 
 def _likeliest_routes(workload: Workload, chosen: Sequence[int]) -> _Routes:
@@ -102,8 +106,8 @@ def _likeliest_routes(workload: Workload, chosen: Sequence[int]) -> _Routes:
     return found
 
 
-def _add_guesses(workload: Workload, found: _Routes) -> None:
-    """Add the routes of rule 2.
+def _add_guesses(workload: Workload, found: _Routes, entries: Collection[int]) -> None:
+    """Add the routes of rule 2. `entries` are the ports on which the pods receive the clients of the other routes.
 
     A guess avoids the numbers of the other routes even for another protocol, because `kubectl apply` and Helm 3 would
     merge it into the port that the running Service has under that number.
@@ -112,14 +116,15 @@ def _add_guesses(workload: Workload, found: _Routes) -> None:
     if all(map(is_headless, services)):
         return
     taken_ports = {number for number, _ in found}
-    taken_targets = {each.target.number for each in found.values()}
+    taken_targets = {each.target.number for each in found.values()}.union(entries)
     for service in filter(is_headless, services):
         added = []
         for port, target in exclusive_ports(workload, service):
             number = target.number if port["port"] in taken_ports else port["port"]
             is_free = number not in taken_ports and (number, target.protocol) not in found
-            if is_free and target.number not in taken_targets and not _is_ours(target):
-                route = _new_route(port | {"port": number}, target, found)
+            route = _new_route(port | {"port": number}, target, found)
+            has_own_name = all(each.fields["name"] != route.fields["name"] for each in found.values())
+            if is_free and has_own_name and target.number not in taken_targets and not _is_ours(target):
                 found[number, target.protocol] = route._replace(is_guess=True)
                 added.append(str(number))
         if added:
