@@ -15,7 +15,7 @@ from raftq_k8s.cli.doctor.ingress import read_ingresses
 from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
-from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
+from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES, reserved_slice
 from raftq_k8s.controllers.routing.services import selecting_services
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
@@ -113,15 +113,16 @@ async def read_selecting_services(
     labels of each agent pod. `direct_route` is the agents' setting, by default the chart's name. `services` are all
     Services of the namespace, if the caller has already listed them. Raises `KubeError`.
     """
+    statefulset = pod_labels[0].get(_POD_NAME, "").rpartition("-")[0]
     if direct_route is None:
-        direct_route = object_names.direct_leader_service(pod_labels[0].get(_POD_NAME, "").rpartition("-")[0])
+        direct_route = object_names.direct_leader_service(statefulset)
     services = services or await api.list(SERVICES)
     slices, pods = await asyncio.gather(api.list(ENDPOINT_SLICES), list_installed(api, PODS))
     in_use = [each.metadata.labels for each in pods]
     # A release that is scaled to 0 has no pods, but still has its headless Service.
     headless = [each.spec.selector or {} for each in services if each.metadata.name.endswith("-headless")]
     in_use += [each for each in headless if each.get(_NAME) == "raftq"]
-    beyond_pool = selecting_services(services, pod_labels[0], label_key)[MAX_SERVICES:]
+    beyond_pool = selecting_services(services, pod_labels[0], label_key)[_bridge_capacity(statefulset, slices) :]
     ingresses = await read_ingresses(api, services)
     found = []
     for service in services:
@@ -143,6 +144,13 @@ async def read_selecting_services(
             if mismatch := next(filter(None, mismatches), None):
                 found.append(ServiceEndpoints(name, own_slices, mismatch=mismatch))
     return found
+
+
+def _bridge_capacity(statefulset: str, slices: Sequence[EndpointSlice]) -> int:
+    """Return how many Services the bridge covers. The agents' setting `bridge_ports` takes one slice of its pool."""
+    filled = (each for each in slices if each.endpoints and each.service == object_names.leader_service(statefulset))
+    has_bridged_ports = any(each.metadata.name == reserved_slice(statefulset, each.address_type) for each in filled)
+    return MAX_SERVICES - 1 if has_bridged_ports else MAX_SERVICES
 
 
 def _find_mismatch(

@@ -82,7 +82,7 @@ def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> I
     """Warn about the routes that will fail requests when the leader changes."""
     if cluster.label and cluster.label.bridge and (names := [each.name for each in services if each.is_beyond_pool]):
         found = (
-            f"the bridge covers only the oldest {MAX_SERVICES} Services that select the leader label, so these "
+            f"the bridge's {MAX_SERVICES} slices do not cover all Services that select the label, so the newest "
             f"Services may refuse connections when the leader changes: {', '.join(names)}"
         )
         yield Finding.warning("bridge", found, "delete unused Services, or combine several into one with several ports")

@@ -13,7 +13,7 @@ from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.handover.decision import StayReason
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.listed_routes import POD_LABELS, ListedRoutes, service
-from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, pod, seen, terminated
+from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, metadata, pod, seen, terminated
 
 UNREADY = {"pod_ready": False}
 FAILING = {"application_healthy": False}
@@ -172,3 +172,18 @@ async def test_newest_service_beyond_the_pool_of_the_bridge_is_a_warning(count, 
         each for each in check_routing(cluster(label=LabelReport(bridge=bridge)), services) if each.check == "bridge"
     ]
     assert [(each.state, each.found.rpartition(": ")[2]) for each in found] == [(Severity.WARNING, n) for n in named]
+
+
+@pytest.mark.parametrize(
+    ("service_name", "beyond"), [("raftq-leader", [f"web-{MAX_SERVICES - 1}"]), (f"web-{MAX_SERVICES - 1}", [])]
+)
+async def test_slice_for_the_bridged_ports_leaves_the_bridge_one_service_less(service_name, beyond):
+    def filled(number, name):
+        labels = {"kubernetes.io/service-name": name}
+        return {"metadata": metadata(f"raftq-bridge-{number}-ipv4", labels=labels), "endpoints": [{"addresses": ["a"]}]}
+
+    names = ["raftq-leader", *(f"web-{number}" for number in range(1, MAX_SERVICES))]
+    listed = [service(name, creationTimestamp=f"2026-01-{day:02}T00:00:00Z") for day, name in enumerate(names, 1)]
+    slices = [filled(0, "raftq-leader"), filled(MAX_SERVICES - 1, service_name)]
+    services = await read_selecting_services(ListedRoutes(services=listed, endpointslices=slices), "role", [POD_LABELS])
+    assert [each.name for each in services if each.is_beyond_pool] == beyond
