@@ -203,7 +203,7 @@ labelHoldSeconds: 15
 # more than kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and the proxy. On Kubernetes
 # 1.30 or later, it also applies to `extraContainers` and native sidecars: the chart adds a `preStop` sleep to those
 # that have no `preStop` hook, unless the agent starts the application. With 0, the chart adds no hook to them, and the
-# agent and the proxy drain for 3 s.
+# agent and the proxy drain for 3 s. With `leaderPorts`, the proxy serves 2 s longer, to allow for the handover.
 drainSeconds: 3
 
 # If true, a leader whose pod is not Ready transfers leadership to a Ready pod. If false, pod readiness does not affect

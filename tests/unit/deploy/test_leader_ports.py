@@ -52,6 +52,7 @@ def routing(objects: Objects, name: str) -> Object:
             for each in proxy.get("ports", ())
             if each.get("protocol", "TCP") == "TCP"
         ],
+        "hooks": proxy.get("lifecycle"),
         "setting": setting.removeprefix("http=7480,"),
     }
     for suffix in ("leader", "leader-direct"):
@@ -101,6 +102,15 @@ def test_chart_and_filter_grant_the_same_permissions_for_leader_services(deploym
     )
     filtered = Objects(add_sidecar(parse(STORE), SidecarOptions("raftq:1", settings={"leader_services": "shop"}))[0])
     assert verbs(filtered.one("Role", "store-raftq")) == verbs(role) | verbs(chart.one("Role", "raftq"))
+
+
+@pytest.mark.parametrize(
+    ("kubernetes", "hook"), [("1.30.0", {"sleep": {"seconds": 92}}), ("1.29.0", {"exec": {"command": ["sleep", "92"]}})]
+)
+def test_proxy_drains_after_the_handover(deployment: Deployment, kubernetes: str, hook: Object) -> None:
+    chart = render(deployment, 8080, drainSeconds=90, kubernetes=kubernetes)
+    assert containers(chart)["raftq-proxy"]["lifecycle"] == {"preStop": hook}
+    assert chart.pod()["spec"]["terminationGracePeriodSeconds"] > 92 + 1  # the proxy then waits for --close-after
 
 
 def test_order_of_the_entries_never_chooses_a_port_of_the_proxy_without_a_cluster(deployment: Deployment) -> None:

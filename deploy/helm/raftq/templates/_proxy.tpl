@@ -5,6 +5,8 @@
 {{- $proxy := .Values.proxy -}}
 {{- $files := include "raftq.proxyFiles" . | fromYaml -}}
 {{- $drain := div (include "raftq.drainMilliseconds" .) 1000 -}}
+{{- /* The hook begins when the pod is deleted, but traffic begins to leave a leader only after its handover. */ -}}
+{{- if .Values.routes }}{{ $drain = add $drain 2 }}{{ end -}}
 - name: raftq-proxy
   image: {{ include "raftq.image" . | quote }}
   {{- with .Values.image.pullPolicy }}

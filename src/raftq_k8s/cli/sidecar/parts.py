@@ -12,6 +12,8 @@ from raftq_k8s.controllers import object_names
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
 
 _READ_ONLY: Final = 0o444
+_HANDOVER_S: Final = 2
+"""The proxy's hook begins when the pod is deleted, but traffic begins to leave a leader only after its handover."""
 _RESTRICTED: Final = {
     "allowPrivilegeEscalation": False,
     "capabilities": {"drop": ["ALL"]},
@@ -85,7 +87,7 @@ def proxy(common: Common, routes: Sequence[Route], drain_s: int) -> Manifest:
         "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
         "readinessProbe": _probe("/readyz", "proxy-metrics", periodSeconds=2, timeoutSeconds=5),
         "livenessProbe": _probe("/livez", "proxy-metrics", timeoutSeconds=5, failureThreshold=6),
-        "lifecycle": {"preStop": {"sleep": {"seconds": drain_s}}},
+        "lifecycle": {"preStop": {"sleep": {"seconds": _HANDOVER_S + drain_s}}},
     }
 
 

@@ -271,7 +271,8 @@ def test_application_keeps_its_hook_and_its_time_to_stop(own_s, hook, grace_s):
 
 def test_hooks_follow_the_agents_drain_time():
     found = containers(filtered(store(), settings={"endpoint_settle_ms": "6500"}))
-    assert found["server"]["lifecycle"] == found["raftq-proxy"]["lifecycle"] == {"preStop": {"sleep": {"seconds": 7}}}
+    assert found["server"]["lifecycle"] == {"preStop": {"sleep": {"seconds": 7}}}
+    assert found["raftq-proxy"]["lifecycle"] == {"preStop": {"sleep": {"seconds": 9}}}  # with the handover
 
 
 def test_container_that_serves_gets_a_probe_although_another_has_one():
