@@ -292,6 +292,7 @@ def kubernetes() -> Iterator[str]:
         (write,) = bridge_rules.decide_leader_writes("m", slices, unassigned, leader, situation)
         return write
 
+    reserved = replace(own, service="m-leader", slice_name=bridge_rules.reserved_slice("m", "IPv4"))
     written = {
         "bootstrap record": record_patch(RecordWrite(config_map, RECORD, 5, ("c0",))),
         "pod of the leader": {"labels": pod["labels"], "annotations": pod["annotations"]},
@@ -301,6 +302,8 @@ def kubernetes() -> Iterator[str]:
         "leader Service": _sent(led(observed)),
         "new bridge": _sent(bridged({})),
         "bridge": _sent(bridged({"m-bridge-0-ipv4": empty_slice})),
+        "new bridged ports": _sent(decide_route_write(None, reserved, serving)),
+        "bridged ports": _sent(decide_route_write(empty_slice, reserved, serving)),
     }
     for name, fields in written.items():
         yield f"{name}: {msgspec.json.encode(fields, order='deterministic').decode()}"

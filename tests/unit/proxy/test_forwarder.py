@@ -50,6 +50,15 @@ async def test_attempt_to_reach_a_silent_leader_is_abandoned_for_its_successor(s
         assert await reader.read(1) == b"b"
 
 
+@scenario()
+async def test_connection_stays_open_when_the_ports_of_the_leaders_pod_become_known(scene):
+    reader, _, _, answers = await scene.connect_to(A)
+    scene.lead(A._replace(ports=(("web", 9090),)))
+    await asyncio.sleep(0.05)  # a connection to a former leader would have been closed by now
+    answers.write(b"a")
+    assert (await reader.read(1), scene.forwarder.closed_by_change) == (b"a", 0)
+
+
 @scenario(limit=40)
 async def test_many_clients_wait_for_an_application_that_restarts(scene):
     scene.lead(DOWN)
