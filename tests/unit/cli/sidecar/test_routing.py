@@ -276,3 +276,11 @@ def test_leader_services_are_granted_only_in_the_own_namespace(served):
     rules = filtered(store(), settings=settings).one("Role", "store-raftq")["rules"]
     assert any("route" in each["verbs"] for each in rules) == (served == "shop")
     assert ("security-optional.md" in notes(store(), settings=settings)) == (served == "jobs")
+
+
+@pytest.mark.parametrize(("port", "is_known"), [(80, True), (7000, True), (8080, True), (9090, True), (8008, False)])
+def test_port_that_nothing_declares_gets_a_warning(port, is_known):
+    ordinary = [WEB, {"name": "admin", "port": 90, "targetPort": 9090}]
+    objects = store(ordinary=ordinary, declared=[{"name": "http", "containerPort": 8080}])
+    _, notes = add_sidecar(objects, SidecarOptions("raftq:1", ports=[port]))
+    assert any(f"has the port {port}, so check --port" in each for each in notes) != is_known

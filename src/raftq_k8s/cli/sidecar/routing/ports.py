@@ -65,7 +65,9 @@ def find_routes(workload: Workload, chosen: Sequence[int], *, proxy: bool) -> li
         routes = list(found.values())
         return list(_through_the_proxy(workload, routes)) if proxy else routes
 
-    if not chosen:
+    if chosen:
+        _warn_of_unknown_ports(workload, chosen)
+    else:
         _add_guesses(workload, found, {each.entry for each in as_routes()})
     return as_routes()
 
@@ -104,6 +106,19 @@ def _likeliest_routes(workload: Workload, chosen: Sequence[int]) -> _Routes:
     if not is_complete():
         raise Unsuitable("neither a Service nor a container names a port of the application; give it with --port")
     return found
+
+
+def _warn_of_unknown_ports(workload: Workload, chosen: Sequence[int]) -> None:
+    """Warn of a likely typo. It is no refusal, because an application may listen on a port that nothing declares."""
+    ports = [*_without_raft(_ports_of(services_of(workload))), *_as_service_ports(workload.declared_ports())]
+    known = {each["port"] for each in ports}
+    targets = {each.get("targetPort") for each in ports}
+    for number in dict.fromkeys(chosen):
+        if known and number not in known | targets:
+            workload.warn(
+                f"No Service or container has the port {number}, so check --port. The known ports are "
+                f"{', '.join(sorted(map(str, known)))}."
+            )
 
 
 def _add_guesses(workload: Workload, found: _Routes, entries: Collection[int]) -> None:
