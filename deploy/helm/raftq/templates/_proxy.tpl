@@ -5,8 +5,13 @@
 {{- $proxy := .Values.proxy -}}
 {{- $files := include "raftq.proxyFiles" . | fromYaml -}}
 {{- $drain := div (include "raftq.drainMilliseconds" .) 1000 -}}
-{{- /* The hook begins when the pod is deleted, but traffic begins to leave a leader only after its handover. */ -}}
-{{- if .Values.routes }}{{ $drain = add $drain 2 }}{{ end -}}
+{{- /*
+The hook begins when the pod is deleted, but traffic begins to leave a leader only after its handover. Only a port that
+leaderPorts has named adds that time, so that a move from proxy.ports to leaderPorts changes no pod.
+*/ -}}
+{{- $handover := 0 -}}
+{{- range .Values.routes }}{{ if hasPrefix "raftq-tcp-" (toString .targetPort) }}{{ $handover = 2 }}{{ end }}{{ end -}}
+{{- $drain = add $drain $handover -}}
 - name: raftq-proxy
   image: {{ include "raftq.image" . | quote }}
   {{- with .Values.image.pullPolicy }}
