@@ -45,11 +45,14 @@ class TrafficVerdict(msgspec.Struct, frozen=True):
         text = self.headline
         if self.outage is not None:
             text += f" for {'at least ' if self.outage.at_least else ''}{format_seconds(self.outage.duration_s)}"
-        return text if self.cause is None else f"{text}: {self.cause}"
+        return self._with_cause(text)
 
     def sentence_without_time(self) -> str:
         """Return the verdict in words that stay the same while the situation lasts."""
-        return self.headline if self.cause is None else f"{self.headline}: {self.cause}"
+        return self._with_cause(self.headline)
+
+    def _with_cause(self, text: str) -> str:
+        return text if self.cause is None else f"{text}: {self.cause}"
 
 
 REACHES_NO_LEADER = "Traffic reaches no leader"

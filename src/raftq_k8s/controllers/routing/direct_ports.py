@@ -45,7 +45,12 @@ class DirectPorts(Reconciler):
     @property
     def is_service_deleted(self) -> bool:
         """Whether the Service is known not to exist, even if it was deleted before this agent started."""
-        return not self._exists and (self._watch.is_open or self._is_fresh)
+        return self._is_current and not self._exists
+
+    @property
+    def _is_current(self) -> bool:
+        """Whether an open watch or a fresh list shows the Service as it is now."""
+        return self._watch.is_open or self._is_fresh
 
     def subscribe(self, listener: Callable[[], object]) -> None:
         """Call `listener` whenever the result of `for_slice` may have changed."""
@@ -57,13 +62,12 @@ class DirectPorts(Reconciler):
             # Without the permission to list Services, only the setting can ever bring a new name into the slice.
             return self._pod.configured if self._is_forbidden else keep_names(published, self._pod, None)
         matched = tuple(self._matched.values())
-        return matched if self._watch.is_open or self._is_fresh else keep_names(published, self._pod, matched)
+        return matched if self._is_current else keep_names(published, self._pod, matched)
 
     def missing_from(self, published: tuple[EndpointPort, ...]) -> tuple[int, ...]:
         """Return the Service's ports that a slice with the ports `published` lacks, as far as that is certain."""
-        is_current = self._watch.is_open or self._is_fresh
         names = {each.name for each in published}
-        return tuple(each.port for each in self._wanted or () if is_current and each.name not in names)
+        return tuple(each.port for each in self._wanted or () if self._is_current and each.name not in names)
 
     def expire(self) -> None:
         """Treat the last list as out of date. Call this when the leader changes, because only a leader repeats it."""
