@@ -18,7 +18,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(not buffers.ARE_RESIZABLE, reason="needs Linux 5.14")
 
-SO_MEMINFO, SO_BUF_LOCK = 55, 72
+SO_BUF_LOCK = 72
 BOOKKEEPING_BYTES = 12 << 10
 """An allowance for the kernel's own data, and for the pages that it has reserved."""
 GROWTH_BYTES = USUAL_BYTES - BASE_BYTES
@@ -62,8 +62,11 @@ def is_locked(end):
     return bool(end.socket.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK))
 
 
-def drops_of(end):
-    return struct.unpack("9I", end.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36))[-1]
+def dropped_bytes(sender, end):
+    """Return how much was sent and not accepted. The socket's own count of drops includes duplicates."""
+    sent, repeated = struct.unpack("200x2Q", sender.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 216))
+    (received,) = struct.unpack("128xQ", end.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 136))
+    return sent - repeated - received
 
 
 def let_time_pass(scene):
@@ -146,7 +149,7 @@ async def test_small_messages_for_a_reader_that_pauses_are_not_dropped(scene):
     with suppress(BlockingIOError):
         for _ in range(1000):
             application.send(bytes(500))
-    assert (drops_of(relay._leader), is_locked(relay._leader)) == (0, False)
+    assert (dropped_bytes(application, relay._leader), is_locked(relay._leader)) == (0, False)
 
 
 @pytest.mark.usefixtures("distant")
