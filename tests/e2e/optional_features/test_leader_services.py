@@ -258,6 +258,9 @@ def test_mistakes_are_named_with_what_to_do(release: Release, orders: LedWorkloa
     for name, (_, _, expected) in PROBLEMS.items():
         eventually(lambda name=name, expected=expected: expected in problem(f"{name}-leader"), expected)
         eventually(partial(has_event, f"{name}-leader", expected), f"an event that names {expected}")
+        # The slices of a deleted Service go in any order, and the watch would count the time between them as a gap.
+        orders.kubectl("label", "service", f"{name}-leader", "raftq.io/leader-of-")
+        eventually(lambda name=name: not _routed(orders, f"{name}-leader"), "an empty route")
         orders.kubectl("delete", "service", f"{name}-leader")
 
 
