@@ -17,9 +17,9 @@ from tests.support.prerequisites import HISTORY
 from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, variables_of
 from tests.support.releases.stored_data import KEYS, MEMBER, STORED, unpack_volume
 
-WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9")
+WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378")
 """Mains whose volume holds a session."""
-FORMATS = {"8fbebe1": 1, "530d61d": 2, "d7d610c": 2, "dc6910b": 2, "f6ff6902": 2, "97e02f09": 2, "fac4dfe9": 2}
+FORMATS = dict.fromkeys(RELEASED, 2) | {"8fbebe1": 1}
 """Of the volumes."""
 
 READ = """
