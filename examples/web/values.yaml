@@ -4,7 +4,7 @@ extraContainers:
   - name: web
     # The agents' image contains Python and aiohttp. To use another name, pass this file and
     # `--set 'extraContainers[0].image=NAME'` in the same Helm command.
-    image: localhost/raftq:0.6.0
+    image: localhost/raftq:0.7.0
     command: [/opt/raftq/bin/python, /app/server.py]
     ports:
       - name: web # the agent uses the names `http` and `raft`
