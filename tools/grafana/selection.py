@@ -1,7 +1,7 @@
 """Restricts the dashboards' queries to the current samples of the chosen Helm releases.
 
 Queries are written with bare metric names. `select` applies two rules to every metric, so that they cannot be
-forgotten. The chart's templates/_alerts.tpl applies the same rules to the alerts, with a longer age.
+forgotten. The chart's render/_alerts.tpl applies the same rules to the alerts, with a longer age.
 
 1. The label `raftq_cluster` names the Helm release of a series. Only if that label is missing, `cluster` does. Users'
    scrape configurations may set only `cluster`, and some monitoring systems overwrite it.

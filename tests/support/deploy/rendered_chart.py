@@ -85,6 +85,11 @@ def copy_with_notes(copy: Path) -> Path:
     return copy
 
 
+def template_code(template: Path) -> str:
+    """Return the text of a template without its comments."""
+    return re.sub(r"/\*.*?\*/", "", template.read_text(), flags=re.DOTALL)
+
+
 def selected(selector: dict[str, str], labels: dict[str, str]) -> bool:
     return selector.items() <= labels.items()
 

@@ -124,7 +124,7 @@ def test_hook_of_the_agent_from_a_secret_counts_as_set(
 
 
 def test_chart_knows_all_earlier_names_of_settings() -> None:
-    template = (CHART / "templates" / "_earlier.tpl").read_text()
+    template = (CHART / "templates" / "context" / "_settings.tpl").read_text()
     names = template.partition('{{- define "raftq.renamedSettings" -}}')[2].partition("{{- end")[0]
     assert yaml.safe_load(names) == RENAMED
 

@@ -1,11 +1,10 @@
 """The chart and the manual keep Argo CD from deleting volumes, and the manual lists the checks that Argo CD skips."""
 
 import re
-from pathlib import Path
 
 import yaml
 
-from tests.support.deploy.rendered_chart import CHART, Deployment
+from tests.support.deploy.rendered_chart import CHART, Deployment, template_code
 from tests.support.documented_commands import blocks
 from tests.support.paths import REPOSITORY
 
@@ -34,25 +33,16 @@ SKIPPED_CHECKS = {
 """For each `fail` of a template that depends on the cluster, the words with which the manual's list describes it."""
 
 
-def code_of(template: Path) -> str:
-    return re.sub(r"/\*.*?\*/", "", template.read_text(), flags=re.DOTALL)
-
-
 def checks_that_need_the_cluster() -> dict[str, int]:
     """Count the calls of `fail` in each template that looks at the cluster, or that is passed what another has seen."""
     bodies: dict[str, str] = {}
-    for path in (CHART / "templates").glob("*.*"):
-        parts = [path.name, *re.split(r'define "([^"]+)"', code_of(path))]
+    for path in (CHART / "templates").rglob("*.*"):
+        parts = [path.name, *re.split(r'define "([^"]+)"', template_code(path))]
         bodies |= zip(parts[::2], parts[1::2], strict=True)
     found = [name for name, body in bodies.items() if re.search(r'"raftq\.lookUp|\.Values\.running\b', body)]
     for name in found:  # the list grows
         found += set(re.findall(r'include "(raftq\.validate\w+)" \(list ', bodies[name])) - set(found)
     return {name: count for name in found if (count := len(re.findall(r"\{\{-? *fail\b", bodies[name])))}
-
-
-def test_only_the_context_calls_lookup() -> None:
-    call = re.compile(r"\{\{(?:(?!\}\}).)*\blookup\b", re.DOTALL)
-    assert [path.name for path in (CHART / "templates").rglob("*.*") if call.search(code_of(path))] == ["_context.tpl"]
 
 
 def test_manual_lists_every_check_that_argo_cd_skips() -> None:

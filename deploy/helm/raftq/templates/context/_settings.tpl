@@ -40,6 +40,16 @@ with `valueFrom` is null, because the chart cannot know it.
 {{- end -}}
 
 {{/*
+Return a map from the deprecated names of the agent's settings to their current names, as in config/legacy_settings.py.
+*/}}
+{{- define "raftq.renamedSettings" -}}
+application_signal: application_status_source
+birth_replicas: initial_cluster_size
+maximum_election_ms: maximum_election_timeout_ms
+minimum_election_ms: minimum_election_timeout_ms
+{{- end -}}
+
+{{/*
 Return the value of one agent setting, or the default if the user does not set it or the chart cannot know its value.
 Arguments: context, name, default.
 */}}
@@ -49,14 +59,9 @@ Arguments: context, name, default.
 {{- end -}}
 
 {{/*
-Render an agent setting as an environment variable, unless extraEnv or extraArgs already sets it. Arguments: context,
-name, value.
+Return a non-empty string if extraEnv sets a variable. The first 0.1.0 release allowed extraEnv to set some variables
+that this chart sets by default. Arguments: context, variable name.
 */}}
-{{- define "raftq.variableUnlessGiven" -}}
-{{- $root := index . 0 -}}
-{{- $variable := index . 1 | upper | printf "RAFTQ_%s" -}}
-{{- if not (or (include "raftq.isGiven" (list $root $variable)) (hasKey (include "raftq.givenSettings" $root | fromJson) (index . 1))) }}
-- name: {{ $variable }}
-  value: {{ index . 2 | quote }}
-{{- end }}
+{{- define "raftq.isGiven" -}}
+{{- range (index . 0).Values.extraEnv }}{{ if eq .name (index $ 1) }}true{{ end }}{{ end -}}
 {{- end -}}

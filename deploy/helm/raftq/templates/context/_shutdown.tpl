@@ -11,6 +11,29 @@
 {{- end -}}
 
 {{/*
+Return the names of the containers that need a preStop hook, as a JSON list. Without a hook they get SIGTERM while
+kube-proxy still sends them new connections. An application that the agent starts needs none, because the agent stops it
+before it transfers leadership.
+*/}}
+{{- define "raftq.containersToDrain" -}}
+{{- $names := list -}}
+{{- if and (int .Values.drainSeconds) (not (include "raftq.agentStartsApplication" .)) -}}
+{{- range include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- if not (.lifecycle).preStop }}{{ $names = append $names .name }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $names -}}
+{{- end -}}
+
+{{/*
+Return "true" if the chart adds a preStop hook, or else nothing. Kubernetes enables the hook action `sleep` by default
+from version 1.30.
+*/}}
+{{- define "raftq.addsDrainHook" -}}
+{{- if and (include "raftq.containersToDrain" . | fromJsonArray) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
+{{- end -}}
+
+{{/*
 Return the longest time in seconds that a graceful shutdown of the agent can take: the steps in agent/shutdown.py, plus
 closing the agent. Arguments: context, and the drain time in ms that applies unless the user sets endpoint_settle_ms.
 */}}

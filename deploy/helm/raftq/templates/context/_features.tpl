@@ -1,3 +1,35 @@
+{{/* Which of the features that need their own permissions are enabled, and where. */}}
+
+{{/*
+Return "true" if the agents need the Role NAME-bridge, or else nothing. The default follows only the chart values that
+already grant the permission to write EndpointSlices in this namespace, so it never needs a more privileged installer.
+*/}}
+{{- define "raftq.hasBridge" -}}
+{{- $servesItself := and .Values.leaderServices.enabled (has .Release.Namespace (include "raftq.servedNamespaces" . | fromJsonArray)) -}}
+{{- $default := or .Values.directRoute.enabled $servesItself | empty | not -}}
+{{- $isOn := kindIs "bool" .Values.bridge.enabled | ternary .Values.bridge.enabled $default -}}
+{{- $given := include "raftq.setting" (list . "bridge" "") | lower -}}
+{{- if and (dig $given $isOn (dict "on" true "off" false "auto" $default)) (not (include "raftq.agentStartsApplication" .)) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+Return the namespaces with leader Services as a JSON list. Names are trimmed and empty names are dropped, because `--set
+'leaderServices.namespaces={shop, pay}'` keeps the space, and `{}` produces an empty name. The list is sorted, so that
+reordering it does not restart the pods.
+*/}}
+{{- define "raftq.servedNamespaces" -}}
+{{- $names := list -}}
+{{- range .Values.leaderServices.namespaces }}{{ $names = append $names (trim .) }}{{ end -}}
+{{- $names | compact | uniq | sortAlpha | default (list .Release.Namespace) | toJson -}}
+{{- end -}}
+
+{{/* Return the namespaces that get the Role NAME-programs, as a JSON list. */}}
+{{- define "raftq.singletonNamespaces" -}}
+{{- $names := list -}}
+{{- range .Values.rbac.singletonNamespaces }}{{ $names = append $names (trim .) }}{{ end -}}
+{{- $names | compact | uniq | sortAlpha | toJson -}}
+{{- end -}}
+
 {{/*
 Validate releaseLeases, and return it as a JSON list of maps with the keys namespace, name, pods and container. The list
 is sorted, so that reordering the entries does not restart the pods.
@@ -39,16 +71,4 @@ is sorted, so that reordering the entries does not restart the pods.
 {{- $sorted := list -}}
 {{- range keys $found | sortAlpha }}{{ $sorted = append $sorted (get $found .) }}{{ end -}}
 {{- toJson $sorted -}}
-{{- end -}}
-
-{{/* Format the list from `raftq.releasedLeases` as the value of RAFTQ_RELEASE_LEASES. */}}
-{{- define "raftq.leaseSetting" -}}
-{{- $entries := list -}}
-{{- range . -}}
-{{- $entry := printf "%s/%s" .namespace .name -}}
-{{- if ne .pods .namespace }}{{ $entry = printf "%s pods=%s" $entry .pods }}{{ end -}}
-{{- with .container }}{{ $entry = printf "%s container=%s" $entry . }}{{ end -}}
-{{- $entries = append $entries $entry -}}
-{{- end -}}
-{{- join "," $entries -}}
 {{- end -}}

@@ -64,16 +64,6 @@ drainSeconds: 3
 {{- end -}}
 
 {{/*
-Return a map from the deprecated names of the agent's settings to their current names, as in config/legacy_settings.py.
-*/}}
-{{- define "raftq.renamedSettings" -}}
-application_signal: application_status_source
-birth_replicas: initial_cluster_size
-maximum_election_ms: maximum_election_timeout_ms
-minimum_election_ms: minimum_election_timeout_ms
-{{- end -}}
-
-{{/*
 Return "true" if this Helm release still has the ConfigMap NAME-birth of the first 0.1.0 release, or uses that version's
 values `birth` or `token`. Otherwise return nothing.
 */}}
@@ -120,73 +110,4 @@ reject each other. The Secret is used as long as it exists, unless the running p
 {{- range (index . 0).spec.template.spec.volumes -}}
 {{- if eq (index $ 1) (dig "secret" "secretName" "" .) }}true{{ end -}}
 {{- end -}}
-{{- end -}}
-
-{{/*
-Return the value of the pod label app.kubernetes.io/instance, which is normally NAME. The first 0.1.0 release used the
-Helm release's name even with fullnameOverride, and the selector of a StatefulSet is immutable. The value is therefore
-read from the selector of the headless Service, which remains when the StatefulSet is replaced.
-*/}}
-{{- define "raftq.instance" -}}
-{{- .Values.running.instance -}}
-{{- end -}}
-
-{{/*
-Return a non-empty string if extraEnv sets a variable. The first 0.1.0 release allowed extraEnv to set some variables
-that this chart sets by default. Arguments: context, variable name.
-*/}}
-{{- define "raftq.isGiven" -}}
-{{- range (index . 0).Values.extraEnv }}{{ if eq .name (index $ 1) }}true{{ end }}{{ end -}}
-{{- end -}}
-
-{{/*
-Return the name of one of the chart's volumes, with the prefix `raftq-` if extraVolumes uses the same name. The first
-0.1.0 release did not reserve these names. Arguments: context, volume name.
-*/}}
-{{- define "raftq.volume" -}}
-{{- $name := index . 1 -}}
-{{- range (index . 0).Values.extraVolumes -}}
-{{- if eq .name (index $ 1) }}{{ $name = printf "raftq-%s" .name }}{{ end -}}
-{{- end -}}
-{{- $name -}}
-{{- end -}}
-
-{{/* Render the part of NOTES.txt about values whose name or meaning has changed. */}}
-{{- define "raftq.earlierNotes" -}}
-{{- $name := include "raftq.name" . -}}
-{{- $shutdown := include "raftq.minimumGracePeriodSeconds" . | int -}}
-{{- if lt (int .Values.terminationGracePeriodSeconds | default $shutdown) $shutdown }}
-
-WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} may be too short for a graceful shutdown, so the chart uses {{ include "raftq.gracePeriodSeconds" . }} instead.
-Set the value to null to remove this warning.
-{{- end }}
-{{- if include "raftq.isEarlier" . }}
-
-This Helm release still uses values or defaults from version 0.1.0 of the chart. They keep working, but you should
-migrate as follows (CHANGELOG.md#upgrade-from-the-first-010-release):
-{{- if .Values.auth.secretName }}
-  - Set auth.secretName={{ .Values.auth.secretName }} and auth.reads={{ .Values.auth.reads }}. They replace the value `token`.
-{{- else if not .Values.auth.enabled }}
-  - Set auth.enabled=true to require the API token for writes. Until then, anyone who can reach port 7480 can change
-    the data.
-{{- end }}
-{{- if not .Values.networkPolicy.enabled }}
-  - Set networkPolicy.enabled=true to let only members connect to port 7400. If you have your own NetworkPolicies for
-    these pods, read docs/network-policies.md first.
-{{- end }}
-{{- if .Values.extraContainers }}
-  - Mount the volume kubernetes-api in all extraContainers that use the Kubernetes API. After the migration, they no
-    longer get a service account token automatically.
-{{- end }}
-{{- with .Values.service.annotations }}
-  - Copy service.annotations to service.leaderAnnotations and service.followersAnnotations. After the migration,
-    service.annotations applies only to the Service {{ $name }}.
-{{- end }}
-{{- if eq .Values.peers.secretName (printf "%s-peers" $name) }}
-  - Set peers.secretName={{ .Values.peers.secretName }} to keep the members' shared secret.
-{{- end }}
-  - Set token=null and birth=null to remove these deprecated values. The ConfigMap {{ $name }}-bootstrap replaces `birth`.
-When you have set these values and all pods have been replaced, finish the migration with this command:
-  kubectl --namespace {{ .Release.Namespace }} delete configmap {{ $name }}-birth
-{{- end }}
 {{- end -}}

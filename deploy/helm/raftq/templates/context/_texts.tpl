@@ -1,3 +1,5 @@
+{{/* Conversions of values, which know nothing of raftq's objects. */}}
+
 {{/*
 Convert a value to a string, for fields in which Kubernetes accepts only strings. YAML parses an unquoted 100 as a
 number and an unquoted off as a boolean, and both users and tools often omit the quotes.
@@ -64,4 +66,15 @@ Arguments: context, value. `toYaml` before `tpl` would fold long lines and escap
 {{- $result = tpl $value $root -}}
 {{- end -}}
 {{- list $result | toJson -}}
+{{- end -}}
+
+{{/* Convert a quantity such as 1.5Gi, 1e9 or 107374182400m (which is how Kubernetes stores 0.1Gi) to bytes. */}}
+{{- define "raftq.bytes" -}}
+{{- $unit := regexFind "[A-Za-z]+$" . -}}
+{{- $power := regexFind "[kKMGTPE]" $unit | lower | default "-" -}}
+{{- $bytes := divf (trimSuffix $unit . | float64) (eq $unit "m" | ternary 1000 1) -}}
+{{- range until (index (dict "-" 0 "k" 1 "m" 2 "g" 3 "t" 4 "p" 5 "e" 6) $power) -}}
+{{- $bytes = mulf $bytes (hasSuffix "i" $unit | ternary 1024 1000) -}}
+{{- end -}}
+{{- ceil $bytes | int64 -}}
 {{- end -}}

@@ -86,15 +86,6 @@ count only with leaderPorts, so that other Helm releases keep their policy.
 {{- $_ := set .Values.running "defeated" (uniq $defeated) -}}
 {{- end -}}
 
-{{/* Return the ports on which the pods receive the clients of leaderPorts, for messages. */}}
-{{- define "raftq.podPorts" -}}
-{{- $ports := list -}}
-{{- range .Values.routes -}}
-{{- $ports = append $ports (printf "%d/%s" (int .podPort) .protocol | trimSuffix "/TCP") -}}
-{{- end -}}
-{{- uniq $ports | join ", " -}}
-{{- end -}}
-
 {{/*
 Return a JSON list of the roles (leader, follower) in which a label selector matches the agents' pods. Arguments:
 context, selector.
@@ -153,96 +144,4 @@ linkerd:
   controlPlane:
     pods: {matchExpressions: [{key: linkerd.io/control-plane-component, operator: In, values: [destination, identity]}]}
     ports: [{port: 8080}, {port: 8086}, {port: 8090}]
-{{- end -}}
-
-{{/*
-Render the ports on which the pods connect to each other: Raft, the HTTP API, the application's ports to which the
-proxies forward, and the meshes' tunnels. The ports on which the proxies listen are not among them.
-*/}}
-{{- define "raftq.memberPorts" -}}
-{{- $ports := list (dict "port" 7400) (dict "port" 7480) -}}
-{{- range .Values.proxy.ports }}{{ $ports = append $ports (dict "port" (int .targetPort)) }}{{ end -}}
-{{- range include "raftq.meshes" . | fromJsonArray }}{{ $ports = append $ports (dict "port" (int .tunnel)) }}{{ end -}}
-{{- uniq $ports | toYaml -}}
-{{- end -}}
-
-{{/*
-Render each port on which the pods are known to serve clients, for the network plugins that ignore the `endPort` of a
-range. A container that declares the Raft port does not open it.
-*/}}
-{{- define "raftq.clientPorts" -}}
-{{- $known := list (dict "port" 7480) -}}
-{{- $routed := include "raftq.routePorts" (list . "podPort") | fromJsonArray -}}
-{{- range concat (.Values.service.extraPorts | default list) $routed -}}
-{{- $known = append $known (dict "port" (.targetPort | default .port) "protocol" .protocol) -}}
-{{- end -}}
-{{- range include "raftq.applicationContainers" . | fromJsonArray -}}
-{{- range .ports -}}
-{{- if ne "7400/TCP" (printf "%d/%s" (int .containerPort) (.protocol | default "TCP")) -}}
-{{- $known = append $known (dict "port" .containerPort "protocol" .protocol) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- range .Values.proxy.ports -}}
-{{- $known = concat $known (list (dict "port" .port) (dict "port" .targetPort) (dict "port" $.Values.proxy.metricsPort)) -}}
-{{- end -}}
-{{- range include "raftq.meshes" . | fromJsonArray }}{{ $known = append $known (dict "port" .tunnel) }}{{ end -}}
-{{- $ports := list -}}
-{{- range $known -}}
-{{- $port := dict "port" (kindIs "string" .port | ternary .port (int .port)) -}}
-{{- if ne "TCP" (.protocol | default "TCP") }}{{ $_ := set $port "protocol" .protocol }}{{ end -}}
-{{- $ports = append $ports $port -}}
-{{- end -}}
-{{- uniq $ports | toYaml -}}
-{{- end -}}
-
-{{/* Render the part of NOTES.txt about connections that the user has to allow. */}}
-{{- define "raftq.networkNotes" -}}
-{{- $values := .Values.networkPolicy -}}
-{{- if and $values.enabled (not $values.allowExternal) }}
-
-NOTE: The NetworkPolicy {{ include "raftq.name" . }} admits only the members, so that it does not weaken your own policies.
-Allow the other connections to these pods in a policy of your own (docs/network-policies.md):
-{{- range .Values.proxy.ports }}
-  - port {{ int .port }} from the clients of your application's port {{ int .targetPort }}, which they reach through the proxy
-{{- end }}
-{{- if include "raftq.applicationContainers" . | fromJsonArray }}
-  - your application's ports from the clients that connect directly, and from these pods if the application replicates
-{{- end }}
-  - port 7480 from clients of the HTTP API, singletons, Prometheus, the Kubernetes API server (for the raftq CLI), and
-    the pod of `helm test` (app.kubernetes.io/name=raftq-test)
-{{- if .Values.proxy.ports }}
-  - port {{ int .Values.proxy.metricsPort }} from Prometheus
-{{- end }}
-{{- range include "raftq.meshes" . | fromJsonArray }}
-  - port {{ int .tunnel }} from those clients, if both they and these pods are in the service mesh that uses this port
-{{- end }}
-To admit every client on all ports except 7400 instead, set networkPolicy.allowExternal=true.
-{{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}
-If the namespace also restricts egress, set networkPolicy.egress.enabled=true, so that the agents can elect a leader.
-{{- end }}
-{{- else if .Values.running.defeated }}
-
-WARNING: The chart's NetworkPolicy admits every client, which defeats your policies for the same pods:
-{{ join ", " .Values.running.defeated }}.
-Allow your clients on the pods' ports {{ include "raftq.podPorts" . }} in your policies, and set
-networkPolicy.allowExternal=false. To keep admitting every client, set it to true (docs/network-policies.md).
-{{- else if .Values.running.isPolicyOmitted }}
-
-NOTE: The chart was rendered without access to the cluster, so it creates no ingress NetworkPolicy, and only the
-members' {{ eq .Values.peers.authentication "tls" | ternary "certificates guard" "shared secret guards" }} the Raft port
-7400. To close that port, set networkPolicy.allowExternal=true. If you have policies of your own, set it to false
-instead, and allow your clients on the pods' ports {{ include "raftq.podPorts" . }} (docs/network-policies.md).
-{{- else if .Values.routes }}
-{{- $ports := include "raftq.podPorts" . }}
-
-Before you restrict these pods with NetworkPolicies of your own, set networkPolicy.allowExternal=false, and allow your
-clients on the pods' port{{ if contains "," $ports }}s{{ end }} {{ $ports }} (docs/network-policies.md).
-{{- end }}
-{{- if and .Values.running.egressPolicies (not $values.egress.enabled) }}
-
-WARNING: These NetworkPolicies restrict the egress of the agents' pods: {{ join ", " .Values.running.egressPolicies }}.
-The agents elect no leader unless they reach each other, DNS and the Kubernetes API. To allow these connections, set
-networkPolicy.egress.enabled=true (docs/network-policies.md).
-{{- end }}
 {{- end -}}

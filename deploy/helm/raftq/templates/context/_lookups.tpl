@@ -1,34 +1,8 @@
 {{/*
-Prepares the values for all other templates, and contains every call of `lookup`. If the chart is rendered without access
-to Kubernetes, as by `helm template` and Argo CD, each lookup finds nothing. Each lookup also takes Helm about half a
-second and needs a permission, so put new checks of the cluster into `raftq doctor` where possible.
+Every call of `lookup`. If the chart is rendered without access to Kubernetes, as by `helm template` and Argo CD, each
+lookup finds nothing. Each lookup also takes Helm about half a second and needs a permission, so put new checks of the
+cluster into `raftq doctor`.
 */}}
-
-{{/*
-Every template checks `raftq.isEnabled` and then includes this one. Afterwards, `.Values` contains everything that the
-other templates expect. That holds even with the values file of an earlier version, and with `helm upgrade
---reuse-values`, which omits all values that were added since. All templates share `.Values`, so this runs only once.
-*/}}
-{{- define "raftq.loadContext" -}}
-{{- if not (hasKey .Values "running") -}}
-{{- include "raftq.lookUp" . -}}
-{{- include "raftq.completeValues" . -}}
-{{- if .Values.leaderPorts }}{{ include "raftq.lookUpRoutes" . }}{{ end -}}
-{{- include "raftq.deriveRoutes" . -}}
-{{- include "raftq.completeMonitoring" . -}}
-{{- include "raftq.chooseIngress" . -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Apply monitoring.enabled and monitoring.labels to each kind of object, whose own labels take precedence. */}}
-{{- define "raftq.completeMonitoring" -}}
-{{- $monitoring := .Values.monitoring -}}
-{{- range $name, $switch := dict "podMonitor" "enabled" "prometheusRule" "enabled" "grafanaDashboard" "create" -}}
-{{- $part := get $monitoring $name -}}
-{{- if $monitoring.enabled }}{{ $_ := set $part $switch true }}{{ end -}}
-{{- $_ := set $part "labels" (mergeOverwrite (deepCopy $monitoring.labels) ($part.labels | default dict)) -}}
-{{- end -}}
-{{- end -}}
 
 {{/* Look up what every rendering needs, and store it in `.Values.running`. */}}
 {{- define "raftq.lookUp" -}}

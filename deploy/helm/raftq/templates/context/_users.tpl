@@ -85,20 +85,6 @@ the default was chosen for the whole pod.
 {{- toJson $own -}}
 {{- end -}}
 
-{{/* Render the security context that all containers of an agent's pod share. */}}
-{{- define "raftq.sharedSecurityContext" -}}
-{{- $context := include "raftq.podSecurityContext" . | fromYaml -}}
-{{- range $key, $_ := include "raftq.ownIdentity" . | fromJson }}{{ $context = omit $context $key }}{{ end -}}
-{{- toYaml $context -}}
-{{- end -}}
-
-{{/* Return the security context of the agent and the proxy as JSON. */}}
-{{- define "raftq.ownSecurityContext" -}}
-{{- $context := include "raftq.ownIdentity" . | fromJson -}}
-{{- range $key, $value := .Values.securityContext }}{{ $_ := set $context $key $value }}{{ end -}}
-{{- toJson $context -}}
-{{- end -}}
-
 {{/*
 Return the names of the user's containers that get runAsNonRoot back, as a JSON list. They meet the other rules of the
 `restricted` Pod Security Standard, which requires that field. Other containers may run as root.
@@ -117,57 +103,4 @@ Return the names of the user's containers that get runAsNonRoot back, as a JSON 
 {{- end -}}
 {{- end -}}
 {{- toJson $names -}}
-{{- end -}}
-
-{{/* Reject keeping the user 65532 for the whole pod if a container that never had that user would get it too. */}}
-{{- define "raftq.validateKeptUser" -}}
-{{- if .Values.running.pod -}}
-{{- $kept := include "raftq.keptContainers" . | fromJsonArray -}}
-{{- $others := include "raftq.extraNamesWithoutUser" . | fromJsonArray -}}
-{{- range $kept }}{{ $others = without $others . }}{{ end -}}
-{{- if and $kept $others -}}
-{{- fail (printf (print
-  "with leaderPorts, these containers should run as the user of their image: %s. But they would get the pod's user "
-  "65532, which these containers still need for their files: %s. Set runAsUser: 65532 and runAsGroup: 65532 in the "
-  "securityContext of the latter, or set podSecurityContext.runAsUser=null to give all containers their image's user"
-) (join ", " $others) (join ", " $kept)) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/*
-Reject the removal of leaderPorts if it would give raftq's user to a container that runs as the user of its image.
-Arguments: context, running StatefulSet.
-*/}}
-{{- define "raftq.validateUserUpgrade" -}}
-{{- $root := index . 0 -}}
-{{- $pod := (index . 1).spec.template.spec -}}
-{{- $agent := first $pod.containers -}}
-{{- $hadOwnUser := and (not ($pod.securityContext).runAsUser) (eq 65532 (int ($agent.securityContext).runAsUser)) -}}
-{{- $getsDefault := eq 65532 (int (include "raftq.sharedSecurityContext" $root | fromYaml).runAsUser) -}}
-{{- if and $hadOwnUser $getsDefault (not ($root.Values.securityContext).runAsUser) -}}
-{{- with include "raftq.inheritingContainers" $root | fromJsonArray -}}
-{{- fail (printf (print
-  "without leaderPorts, these containers would run as the user 65532 instead of the user of their image, and could "
-  "lose access to their files: %s. Set runAsUser in the securityContext of each, for root together with runAsNonRoot: "
-  "false"
-) (join ", " .)) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Render the part of NOTES.txt about the users and restrictions that the values do not show. */}}
-{{- define "raftq.userNotes" -}}
-{{- with include "raftq.restrictedContainers" . | fromJsonArray }}
-
-NOTE: The chart adds `runAsNonRoot: true` to these containers, so each needs a runAsUser or an image with a numeric,
-non-root user: {{ join ", " . }}.
-{{- end }}
-{{- with include "raftq.keptContainers" . | fromJsonArray }}
-
-NOTE: These containers keep the user 65532, which may own their files:
-{{ join ", " . }}.
-A new installation would use the user of their image. To keep 65532 there too, set runAsUser and runAsGroup in each
-container's securityContext. To use the image's user now, set podSecurityContext.runAsUser=null.
-{{- end }}
 {{- end -}}

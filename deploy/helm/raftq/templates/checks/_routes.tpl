@@ -3,52 +3,6 @@ Compares the routes of leaderPorts with the running Service NAME-leader and its 
 once, but the pods one at a time, so each port that has clients must work with both the old and the new pods.
 */}}
 
-{{/* Return the running Service's port with the number and protocol of a route, as JSON. Arguments: context, route. */}}
-{{- define "raftq.runningServicePort" -}}
-{{- $route := index . 1 -}}
-{{- $found := dict -}}
-{{- range (index . 0).Values.running.leaderPorts -}}
-{{- if and (eq (int .port) (int $route.port)) (eq (.protocol | default "TCP") $route.protocol) -}}
-{{- $found = . -}}
-{{- end -}}
-{{- end -}}
-{{- toJson $found -}}
-{{- end -}}
-
-{{/* Return the ports of the proxy in a pod's spec as a JSON list, in the form of proxy.ports. */}}
-{{- define "raftq.proxyPortsOf" -}}
-{{- $ports := list -}}
-{{- range $container := .containers -}}
-{{- if eq .name "raftq-proxy" -}}
-{{- $arguments := join " " .args -}}
-{{- range .ports -}}
-{{- $port := pick . "name" | merge (dict "port" (int .containerPort)) -}}
-{{- with regexFind (printf "--listen=:%d --port=[0-9]+" $port.port) $arguments -}}
-{{- $ports = append $ports (set $port "targetPort" (splitList "=" . | last | atoi)) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- toJson $ports -}}
-{{- end -}}
-
-{{/*
-Return the number of the application's port that a Service's targetPort reaches in a pod, directly or through the proxy.
-Return 0 if the pod has no port of that name. Arguments: spec of the pod, targetPort.
-*/}}
-{{- define "raftq.reachedPort" -}}
-{{- $pod := index . 0 -}}
-{{- $target := include "raftq.text" (index . 1) -}}
-{{- $number := atoi $target -}}
-{{- range concat $pod.containers ($pod.initContainers | default list) -}}
-{{- range .ports }}{{ if eq (.name | default "") $target }}{{ $number = int .containerPort }}{{ end }}{{ end -}}
-{{- end -}}
-{{- range include "raftq.proxyPortsOf" $pod | fromJsonArray -}}
-{{- if eq (int .port) $number }}{{ $number = int .targetPort }}{{ end -}}
-{{- end -}}
-{{- $number -}}
-{{- end -}}
-
 {{/*
 Reject a change of leaderPorts with which requests would fail. Without a Ready pod, there are no requests to protect,
 and the upgrade may be the repair. Arguments: context, running StatefulSet.
@@ -175,32 +129,6 @@ alone, so it would remove both protocols instead of one, or add none.
 {{- end -}}
 {{- end -}}
 
-{{/* Return the sorted protocols of each number in a list of Service ports, as a JSON object. */}}
-{{- define "raftq.protocolsByPort" -}}
-{{- $protocols := dict -}}
-{{- range . -}}
-{{- $number := toString (int .port) -}}
-{{- $known := get $protocols $number | default list -}}
-{{- $_ := set $protocols $number (append $known (.protocol | default "TCP") | sortAlpha) -}}
-{{- end -}}
-{{- toJson $protocols -}}
-{{- end -}}
-
-{{/*
-Return "true" if the running Helm release has leaderPorts, or else nothing. Only that value gives NAME-leader a port
-that NAME lacks.
-*/}}
-{{- define "raftq.hadLeaderPorts" -}}
-{{- with include "raftq.lookUpMembersService" . | fromJson | dig "spec" "ports" list -}}
-{{- $ports := $.Values.running.leaderPorts -}}
-{{- if not $ports }}{{ $ports = include "raftq.lookUpLeaderService" $ | fromJson | dig "spec" "ports" list }}{{ end -}}
-{{- $names := list -}}
-{{- range $ports }}{{ $names = append $names .name }}{{ end -}}
-{{- range . }}{{ $names = without $names .name }}{{ end -}}
-{{- if $names }}true{{ end -}}
-{{- end -}}
-{{- end -}}
-
 {{/* Reject the removal of leaderPorts if an exposed Service would get the port of the agents' HTTP API back. */}}
 {{- define "raftq.validateExposure" -}}
 {{- if and .Values.running.statefulSet (not .Values.routes) -}}
@@ -216,21 +144,61 @@ that NAME lacks.
 {{- end -}}
 {{- end -}}
 
-{{/* Render the part of NOTES.txt about the ports that NAME and NAME-followers lose in the move to leaderPorts. */}}
-{{- define "raftq.moveNotes" -}}
-{{- if and .Values.routes .Values.running.leaderPorts (not (include "raftq.hadLeaderPorts" .)) -}}
-{{- $name := include "raftq.name" . -}}
-{{- $lost := list -}}
-{{- range $component, $service := dict "members" $name "followers" (print $name "-followers") -}}
-{{- $ports := include "raftq.ports" (list $ $component) | fromYamlArray -}}
-{{- $kept := include "raftq.protocolsByPort" $ports | fromJson -}}
-{{- range $number, $_ := include "raftq.protocolsByPort" $.Values.running.leaderPorts | fromJson -}}
-{{- if not (hasKey $kept $number) }}{{ $lost = append $lost (print $service ":" $number) }}{{ end -}}
+{{/*
+Reject an upgrade that moves a Service port to a proxy port that the leader's pod lacks, or that removes a proxy port
+that the Services still use. Only named ports are checked, because a container can listen on a number that it does not
+declare. Arguments: context, running StatefulSet.
+*/}}
+{{- define "raftq.validateProxyUpgrade" -}}
+{{- $root := index . 0 -}}
+{{- $spec := (index . 1).spec -}}
+{{- if and $root.Values.service.extraPorts (include "raftq.replicas" $root | int) -}}
+{{- $wanted := include "raftq.portOwners" (append (include "raftq.applicationContainers" $root | fromJsonArray) (dict "name" "raftq-proxy" "ports" $root.Values.proxy.ports)) | fromJson -}}
+{{- $running := include "raftq.portOwners" $spec.template.spec.containers | fromJson -}}
+{{- range $port := $root.Values.service.extraPorts -}}
+{{- $target := toString .targetPort -}}
+{{- if eq "raftq-proxy" (get $wanted $target) -}}
+{{- include "raftq.validateLeaderPort" (list $root $spec $port) -}}
+{{- else if and (eq "raftq-proxy" (get $running $target)) (ne $target "proxy-metrics") (not (hasKey $wanted $target)) -}}
+{{- fail (printf "proxy.ports no longer has the port %q, but it is still the targetPort of %q in service.extraPorts, which would lose all its endpoints. Set that targetPort to your application's port, or keep the proxy's port" $target .name) -}}
 {{- end -}}
 {{- end -}}
-{{- with $lost }}
+{{- end -}}
+{{- end -}}
 
-NOTE: This upgrade removes these addresses: {{ join ", " . }}. Move their clients to the Service {{ $name }}-leader.
-{{- end }}
-{{- end }}
+{{/*
+Reject a new targetPort that the leader's pod lacks. Arguments: context, spec of the running StatefulSet, entry of
+service.extraPorts.
+*/}}
+{{- define "raftq.validateLeaderPort" -}}
+{{- $root := index . 0 -}}
+{{- $spec := index . 1 -}}
+{{- $port := index . 2 -}}
+{{- $target := toString $port.targetPort -}}
+{{- $moves := false -}}
+{{- range include "raftq.lookUpLeaderService" $root | fromJson | dig "spec" "ports" list -}}
+{{- if and (eq (int .port) (int $port.port)) (eq "TCP" (.protocol | default "TCP")) (ne (toString .targetPort) $target) -}}
+{{- $moves = true -}}
+{{- end -}}
+{{- end -}}
+{{- if $moves -}}
+{{- range until (int $spec.replicas) -}}
+{{- $name := printf "%s-%d" (include "raftq.name" $root) (add . (dig "ordinals" "start" 0 $spec)) -}}
+{{- $pod := include "raftq.lookUpPod" (list $root $name) | fromJson -}}
+{{- if eq "leader" (dig "metadata" "labels" $root.Values.roleLabel "" $pod) -}}
+{{- if not (hasKey (include "raftq.portOwners" (concat $pod.spec.containers ($pod.spec.initContainers | default list)) | fromJson) $target) -}}
+{{- fail (printf "service.extraPorts moves the port %q to the proxy's port %q, which the leader's pod %s does not have yet, so clients could not reach the leader during the rollout. Add the port to proxy.ports first, wait for the rollout, and change the targetPort in a second upgrade" $port.name $target $pod.metadata.name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Return a JSON map from the name of each port in a list of containers to the name of its container. */}}
+{{- define "raftq.portOwners" -}}
+{{- $owners := dict -}}
+{{- range $container := . -}}
+{{- range .ports }}{{ $_ := set $owners (.name | default "") $container.name }}{{ end -}}
+{{- end -}}
+{{- toJson $owners -}}
 {{- end -}}

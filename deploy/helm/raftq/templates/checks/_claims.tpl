@@ -1,50 +1,41 @@
-{{/* Templates for the PersistentVolumeClaims (PVCs): their protection, and extraVolumeClaimTemplates. */}}
+{{/* Checks the claim templates, which an upgrade cannot change. */}}
 
 {{/*
-Render the pod annotations that keep Argo CD from pruning the pods and PVCs while the StatefulSet is replaced. If Argo CD
-tracks by label and the Application is named NAME, it prunes every pod and PVC that has no StatefulSet.
-
-The PVCs cannot be annotated here, because claim templates are immutable and do not affect existing PVCs. The pods' sync
-wave protects them instead. Argo CD prunes in the reverse order of the waves, so the PVCs move behind the wave that
-creates the StatefulSet, and by then they have an owner again. Argo CD ignores these annotations on pods with an owner.
+Reject new volumes smaller than 64Mi, which would soon be permanently full: the agent reserves 16 MiB, and the Raft log
+grows by another 16 MiB between two snapshots. Existing volumes are not checked, because the storage provider may have
+made them larger than requested.
 */}}
-{{- define "raftq.pruneProtection" -}}
-argocd.argoproj.io/sync-options: Prune=false
-argocd.argoproj.io/sync-wave: "1"
+{{- define "raftq.validateSize" -}}
+{{- $size := include "raftq.text" .Values.persistence.size -}}
+{{- if lt (include "raftq.bytes" $size | int64) (include "raftq.bytes" "64Mi" | int64) -}}
+{{- fail (printf "persistence.size %s is too small: each member needs at least 64Mi, plus three times the size of the replicated data" $size) -}}
 {{- end -}}
-
-{{/*
-Render the application's claim templates as a YAML list. Kubernetes gives every PVC the labels of the StatefulSet's
-selector, so the label raftq.io/volume distinguishes these PVCs from the agents' own. That label must never change,
-because claim templates are immutable.
-*/}}
-{{- define "raftq.extraClaims" -}}
-{{- $claims := deepCopy (.Values.extraVolumeClaimTemplates | default list) -}}
-{{- range $claims -}}
-{{- $_ := merge . (dict "apiVersion" "v1" "kind" "PersistentVolumeClaim") -}}
-{{- $_ := set .metadata "labels" (set (.metadata.labels | default dict) "raftq.io/volume" "application") -}}
-{{- end -}}
-{{- toYaml $claims -}}
 {{- end -}}
 
 {{/*
-Reject a claim template that has the name of another volume of the pod. Kubernetes would silently replace that volume
-with the PVC.
+Reject a change of the agents' claim template. Kubernetes would reject it too, but only after Helm has changed other
+objects. Arguments: context, running StatefulSet.
 */}}
-{{- define "raftq.validateExtraClaimNames" -}}
-{{- $owners := dict -}}
-{{- $volumes := list "data" "auth" "peers" "token" "members" "kubernetes-api" -}}
-{{- if .Values.tls.enabled }}{{ $volumes = append $volumes "http-tls" }}{{ end -}}
-{{- range $volumes -}}
-{{- $_ := set $owners (include "raftq.volume" (list $ .)) "the chart" -}}
+{{- define "raftq.validateClaims" -}}
+{{- $values := (index . 0).Values.persistence -}}
+{{- $name := (index . 1).metadata.name -}}
+{{- $claim := first (index . 1).spec.volumeClaimTemplates -}}
+{{- $size := $claim.spec.resources.requests.storage -}}
+{{- $class := hasKey $claim.spec "storageClassName" | ternary ($claim.spec.storageClassName | default "-") "" -}}
+{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods" $name (index . 0).Release.Namespace -}}
+{{- $wanted := include "raftq.text" $values.size -}}
+{{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
+{{- if lt $growth 0 -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set persistence.size=%[2]s. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
+{{- else if $growth -}}
+{{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $wanted -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. Change the existing PVCs with kubectl, then %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}
 {{- end -}}
-{{- range .Values.extraVolumes }}{{ $_ := set $owners .name "extraVolumes" }}{{ end -}}
-{{- range .Values.extraVolumeClaimTemplates -}}
-{{- $name := .metadata.name -}}
-{{- with get $owners $name -}}
-{{- fail (printf "extraVolumeClaimTemplates: the volume name %q is already used by %s; choose another name" $name .) -}}
+{{- if ne $class ($values.storageClass | default "") -}}
+{{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, %s. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $steps) -}}
 {{- end -}}
-{{- $_ := set $owners $name "another claim template" -}}
+{{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
+{{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. To change it for new volumes only, %s. Existing PVCs keep their access mode, and you can change their annotations with kubectl" $steps) -}}
 {{- end -}}
 {{- end -}}
 

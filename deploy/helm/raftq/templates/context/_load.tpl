@@ -1,0 +1,35 @@
+{{/* The entry point of this folder, which looks things up and derives facts from the values. */}}
+
+{{/*
+Return "true" unless `enabled` is false. The value is absent after `helm upgrade --reuse-values` from an earlier version
+of the chart.
+*/}}
+{{- define "raftq.isEnabled" -}}
+{{- if or .Values.enabled (kindIs "invalid" .Values.enabled) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+Every template checks `raftq.isEnabled` and then includes this one. Afterwards, `.Values` contains everything that the
+other templates expect. That holds even with the values file of an earlier version, and with `helm upgrade
+--reuse-values`, which omits all values that were added since. All templates share `.Values`, so this runs only once.
+*/}}
+{{- define "raftq.loadContext" -}}
+{{- if not (hasKey .Values "running") -}}
+{{- include "raftq.lookUp" . -}}
+{{- include "raftq.completeValues" . -}}
+{{- if .Values.leaderPorts }}{{ include "raftq.lookUpRoutes" . }}{{ end -}}
+{{- include "raftq.deriveRoutes" . -}}
+{{- include "raftq.completeMonitoring" . -}}
+{{- include "raftq.chooseIngress" . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Apply monitoring.enabled and monitoring.labels to each kind of object, whose own labels take precedence. */}}
+{{- define "raftq.completeMonitoring" -}}
+{{- $monitoring := .Values.monitoring -}}
+{{- range $name, $switch := dict "podMonitor" "enabled" "prometheusRule" "enabled" "grafanaDashboard" "create" -}}
+{{- $part := get $monitoring $name -}}
+{{- if $monitoring.enabled }}{{ $_ := set $part $switch true }}{{ end -}}
+{{- $_ := set $part "labels" (mergeOverwrite (deepCopy $monitoring.labels) ($part.labels | default dict)) -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,51 @@
+{{/* The names and labels of the chart's objects. */}}
+
+{{/*
+Return NAME, the prefix of all object names. In a subchart, NAME includes the chart's name or alias, so that two copies
+of the chart get different names.
+*/}}
+{{- define "raftq.name" -}}
+{{- .Values.fullnameOverride | default (.Chart.IsRoot | ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name)) -}}
+{{- end -}}
+
+{{/*
+Return the value of the pod label app.kubernetes.io/instance, which is normally NAME. The first 0.1.0 release used the
+Helm release's name even with fullnameOverride, and the selector of a StatefulSet is immutable. The value is therefore
+read from the selector of the headless Service, which remains when the StatefulSet is replaced.
+*/}}
+{{- define "raftq.instance" -}}
+{{- .Values.running.instance -}}
+{{- end -}}
+
+{{/*
+Render the labels that select the agents' pods. They use NAME, which is unique in a namespace, because one Helm release
+may contain this chart twice. These labels must never change, because Kubernetes rejects an upgrade that changes a
+selector.
+*/}}
+{{- define "raftq.selector" -}}
+app.kubernetes.io/name: raftq
+app.kubernetes.io/instance: {{ include "raftq.instance" . | quote }}
+{{- end -}}
+
+{{- define "raftq.labels" -}}
+{{ include "raftq.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
+{{- end -}}
+
+{{- define "raftq.serviceAccount" -}}
+{{- .Values.serviceAccount.name | default (ternary (include "raftq.name" .) "default" .Values.serviceAccount.create) -}}
+{{- end -}}
+
+{{/*
+Return the name of one of the chart's volumes, with the prefix `raftq-` if extraVolumes uses the same name. The first
+0.1.0 release did not reserve these names. Arguments: context, volume name.
+*/}}
+{{- define "raftq.volume" -}}
+{{- $name := index . 1 -}}
+{{- range (index . 0).Values.extraVolumes -}}
+{{- if eq .name (index $ 1) }}{{ $name = printf "raftq-%s" .name }}{{ end -}}
+{{- end -}}
+{{- $name -}}
+{{- end -}}
