@@ -1,13 +1,11 @@
 """The value `leaderPorts` routes an application by the rules of `raftq sidecar`, and brings safe defaults."""
 
 import json
-import re
 from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
 import pytest
-import yaml
 
 from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
 from tests.support.deploy.fake_cluster import fake_cluster
@@ -65,16 +63,14 @@ def routing(objects: Objects, name: str) -> Object:
 
 
 @pytest.mark.parametrize("proxy", [True, False])
-@pytest.mark.parametrize("chosen", [[8080], [8080, 9080], [8080, 514], [514], [53], [6379]], ids=str)
+@pytest.mark.parametrize("chosen", [[8080], [8080, 9080], [1883, 8883], [8080, 514], [514], [53], [6379]], ids=str)
 def test_chart_and_filter_route_the_same_ports_alike(deployment: Deployment, chosen: list[int], proxy: bool) -> None:
     store = parse(STORE)
     store.pod()["spec"]["containers"][0]["ports"] = PORTS
     store.one("Service")["spec"]["ports"] = []
     filtered = Objects(add_sidecar(store, SidecarOptions("raftq:1", ports=chosen, proxy=proxy))[0])
     entries = [each if proxy else {"port": each, "proxy": False} for each in chosen]
-    with fake_cluster() as cluster:
-        chart = render(deployment, *entries, cluster=cluster)
-    assert routing(chart, "raftq") == routing(filtered, "store")
+    assert routing(render(deployment, *entries), "raftq") == routing(filtered, "store")
 
 
 def test_chart_and_filter_route_other_service_ports_alike(deployment: Deployment) -> None:
@@ -87,8 +83,7 @@ def test_chart_and_filter_route_other_service_ports_alike(deployment: Deployment
     store.pod()["spec"]["containers"][0]["ports"] = PORTS
     store.one("Service")["spec"]["ports"] = ports
     filtered = Objects(add_sidecar(store, SidecarOptions("raftq:1"))[0])
-    with fake_cluster() as cluster:
-        assert routing(render(deployment, *ports, cluster=cluster), "raftq") == routing(filtered, "store")
+    assert routing(render(deployment, *ports), "raftq") == routing(filtered, "store")
 
 
 def test_chart_and_filter_grant_the_same_permissions_for_leader_services(deployment: Deployment) -> None:
@@ -113,14 +108,28 @@ def test_proxy_drains_after_the_handover(deployment: Deployment, kubernetes: str
     assert chart.pod()["spec"]["terminationGracePeriodSeconds"] > 92 + 1  # the proxy then waits for --close-after
 
 
-def test_order_of_the_entries_never_chooses_a_port_of_the_proxy_without_a_cluster(deployment: Deployment) -> None:
-    with pytest.raises(Refused) as refused:
-        render(deployment, 8080, 9080)
-    [item] = re.findall(r"\{name: .*?\}", refused.value.chart_message)
-    for entries in ([8080, 9080], [9080, 8080], [9080]):
-        chart = render(deployment, *entries, proxy={"ports": [yaml.safe_load(item)]})
-        for port in chart.one("Service", "raftq-leader-direct")["spec"]["ports"]:
-            assert port["targetPort"] == {8080: 17080, 9080: 17081}[port["port"]]
+def proxy_numbers(chart: Objects) -> dict[int, int]:
+    """Return the proxy's port for each port of the direct route."""
+    return {each["port"]: each["targetPort"] for each in chart.one("Service", "raftq-leader-direct")["spec"]["ports"]}
+
+
+@pytest.mark.parametrize(("low", "high", "first"), [(1883, 8883, 17883), (80, 8080, 17080), (6379, 26379, 17379)])
+def test_order_of_the_entries_and_a_higher_port_change_no_number_without_a_cluster(
+    deployment: Deployment, low: int, high: int, first: int
+) -> None:
+    assert proxy_numbers(render(deployment, low)) == {low: first}
+    for entries in ([low, high], [high, low]):
+        assert proxy_numbers(render(deployment, *entries)) == {low: first, high: first + 1}
+
+
+def test_higher_port_does_not_take_the_number_to_which_a_lower_one_has_moved(deployment: Deployment) -> None:
+    assert proxy_numbers(render(deployment, 8884, 8883, 1883)) == {1883: 17883, 8883: 17884, 8884: 17885}
+
+
+def test_pinned_number_stays_when_a_lower_port_is_added(deployment: Deployment) -> None:
+    pinned = {"ports": [{"name": "raftq-tcp-8883", "port": 17883, "targetPort": 8883}]}
+    assert render(deployment, 8883, proxy=pinned) == render(deployment, 8883)
+    assert proxy_numbers(render(deployment, 1883, 8883, proxy=pinned)) == {1883: 17884, 8883: 17883}
 
 
 @pytest.mark.parametrize(

@@ -76,6 +76,14 @@ def test_added_port_takes_neither_the_number_nor_the_name_of_a_running_one(deplo
     assert upgrade(deployment, running(after, pods_of=before), leaderPorts=entries).pod() == after.pod()
 
 
+def test_running_number_stays_when_a_lower_port_is_added_or_removed(deployment: Deployment) -> None:
+    added = upgrade(deployment, running(install(deployment, leaderPorts=[9080])), leaderPorts=[8080, 9080])
+    assert targets(added, "raftq-leader-direct") == {8080: ("web", 17081), 9080: ("admin", 17080)}
+    assert upgrade(deployment, running(added), leaderPorts=[8080, 9080]).pod() == added.pod()
+    removed = upgrade(deployment, running(install(deployment, leaderPorts=[8080, 9080])), leaderPorts=[9080])
+    assert targets(removed, "raftq-leader-direct") == {9080: ("admin", 17081)}
+
+
 @pytest.mark.parametrize(
     ("before", "after"),
     [

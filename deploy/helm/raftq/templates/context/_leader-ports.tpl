@@ -8,7 +8,6 @@ Each entry becomes a route, which is a map with these keys:
 - podPort: the number of the port on which the pod receives the clients, which is the proxy's or else `target`
 - targetPort: how NAME-leader refers to `podPort`
 - targetName: the name that the container gives to `target`, if any
-- isDerived: whether the chart has derived `podPort` from `target` in this rendering
 - given: the entry of leaderPorts, for messages
 */}}
 
@@ -43,7 +42,7 @@ Each entry becomes a route, which is a map with these keys:
 {{- if $routes -}}
 {{- range $routes }}{{ include "raftq.validateRoute" (list $ .) }}{{ end -}}
 {{- include "raftq.nameRoutes" . -}}
-{{- range $routes }}{{ if .hasProxy }}{{ include "raftq.chooseProxyPort" (list $ .) }}{{ end }}{{ end -}}
+{{- include "raftq.chooseProxyPorts" . -}}
 {{- end -}}
 {{- end -}}
 
@@ -191,82 +190,6 @@ Kubernetes refuses connections for a moment after a rename. A new port gets the 
 {{- $taken = append $taken .name -}}
 {{- end -}}
 {{- end -}}
-{{- end -}}
-
-{{/*
-Choose the proxy's port for a route. A port that already forwards to the same target is used, from proxy.ports or else
-from the running pods, because Services and NetworkPolicies refer to it. Arguments: context, route.
-*/}}
-{{- define "raftq.chooseProxyPort" -}}
-{{- $root := index . 0 -}}
-{{- $route := index . 1 -}}
-{{- $proxy := $root.Values.proxy -}}
-{{- $used := list (int $proxy.metricsPort) -}}
-{{- range include "raftq.applicationPorts" $root | fromJsonArray -}}
-{{- $used = concat $used (list (int .number) .name) -}}
-{{- end -}}
-{{- range $root.Values.routes }}{{ $used = append $used (int .target) }}{{ end -}}
-{{- $chosen := dict -}}
-{{- range $proxy.ports -}}
-{{- if eq (int .targetPort) (int $route.target) }}{{ $chosen = $chosen | default . }}{{ end -}}
-{{- $used = concat $used (list (int .port) (int .targetPort) .name) -}}
-{{- end -}}
-{{- if not $chosen -}}
-{{- range include "raftq.proxyPortsOf" $root.Values.running.pod | fromJsonArray -}}
-{{- if and (eq (int .targetPort) (int $route.target)) (not (has (int .port) $used)) (not (has .name $used)) -}}
-{{- $chosen = $chosen | default . -}}
-{{- end -}}
-{{- $used = append $used (int .port) -}}
-{{- end -}}
-{{- if not $chosen -}}
-{{- $chosen = include "raftq.newProxyPort" (list $root $route $used) | fromJson -}}
-{{- $_ := set $route "isDerived" true -}}
-{{- end -}}
-{{- $_ := set $proxy "ports" (append $proxy.ports $chosen) -}}
-{{- end -}}
-{{- $_ := set $route "podPort" $chosen.port -}}
-{{- $_ := set $route "targetPort" $chosen.name -}}
-{{- end -}}
-
-{{/*
-Return a new item of proxy.ports as JSON. Its number is 17000 plus the last three digits of the target, or else the next
-free one. Arguments: context, route, the numbers that are in use.
-*/}}
-{{- define "raftq.newProxyPort" -}}
-{{- $root := index . 0 -}}
-{{- $route := index . 1 -}}
-{{- $used := index . 2 -}}
-{{- $target := int $route.target -}}
-{{- $number := add 17000 (mod $target 1000) | int -}}
-{{- $skipped := list -}}
-{{- /* Templates have no `while`. Each number in use can be in the way only once. */ -}}
-{{- range $used -}}
-{{- if has $number $used -}}
-{{- $skipped = append $skipped $number -}}
-{{- $number = add1 $number | int -}}
-{{- end -}}
-{{- end -}}
-{{- $port := dict "name" (printf "raftq-tcp-%d" $target) "port" $number "targetPort" $target -}}
-{{- range $root.Values.routes -}}
-{{- if and .isDerived (has (int .podPort) $skipped) (not (include "raftq.lookUpAccess" $root)) -}}
-{{- include "raftq.rejectProxyClash" (list . $route $port) -}}
-{{- end -}}
-{{- end -}}
-{{- toJson $port -}}
-{{- end -}}
-
-{{/*
-Reject two routes that derive the same port of the proxy. Without the running pods, only the order of the entries could
-decide, and a later edit would send the clients of one route to the other. Arguments: both routes, a free port.
-*/}}
-{{- define "raftq.rejectProxyClash" -}}
-{{- $first := index . 0 -}}
-{{- $free := index . 2 -}}
-{{- fail (printf (print
-  "leaderPorts: the entries %s and %s would both get the proxy's port %d, and without access to the cluster, the chart "
-  "cannot see which of them has it. Add {name: %s, port: %d, targetPort: %d} to proxy.ports. If the pods already run, "
-  "list the ports that their container raftq-proxy has instead"
-) $first.given (index . 1).given (int $first.podPort) $free.name $free.port $free.targetPort) -}}
 {{- end -}}
 
 {{/*

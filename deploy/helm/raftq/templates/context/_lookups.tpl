@@ -36,11 +36,6 @@ StatefulSet has been deleted to change its volumes.
 {{- (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items | default list | toJson -}}
 {{- end -}}
 
-{{/* Return "true" if the chart has access to Kubernetes, or else nothing. Even an empty list is an object then. */}}
-{{- define "raftq.lookUpAccess" -}}
-{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
-{{- end -}}
-
 {{/* Arguments: context, pod name. */}}
 {{- define "raftq.lookUpPod" -}}
 {{- lookup "v1" "Pod" (index . 0).Release.Namespace (index . 1) | toJson -}}
