@@ -34,9 +34,9 @@ replicaCount: 3
 extraContainers: []
 # Ports of your application to route to the leader, for example `[6379]`. Clients use the Service NAME-leader, and an
 # Ingress uses NAME-leader-direct. An entry is the number or the name of a container's port, or an object such as
-# `{port: 80, targetPort: 8080}` or `{port: 53, protocol: UDP}`, which can also have a `name` and an `appProtocol`. TCP
-# connections pass the proxy, unless the entry has `proxy: false`. With this value, your containers run as the user of
-# their image, unless they already run as raftq's user.
+# `{port: 80, targetPort: 8080}` or `{port: 53, protocol: UDP}`, which can also have a `name`, an `appProtocol`, and a
+# `nodePort` for NAME-leader. TCP connections pass the proxy, unless the entry has `proxy: false`. With this value, your
+# containers run as the user of their image, unless they already run as raftq's user.
 leaderPorts: []
 # Init containers, which run before the agent starts. On Kubernetes 1.29 or later, an init container with
 # `restartPolicy: Always` is a native sidecar. It keeps running alongside the agent, and counts as an application for
@@ -90,6 +90,10 @@ service:
   # Type of the Service NAME-leader: ClusterIP, NodePort or LoadBalancer. With `leaderPorts`, only a ClusterIP Service
   # also has the agents' HTTP API.
   leaderType: ClusterIP
+  # Further fields of the `spec` of NAME-leader, for example `{loadBalancerSourceRanges: [10.0.0.0/8]}`. It cannot set
+  # `selector`, `ports`, `type`, `publishNotReadyAddresses` or `clusterIP: None`. With `leaderPorts`, `externalIPs`
+  # removes the port of the agents' HTTP API, as the type NodePort does.
+  leaderSpec: {}
   # Annotations for the Service NAME-leader only, for example a host name for external-dns.
   leaderAnnotations: {}
   # Labels for the Service NAME-leader only.

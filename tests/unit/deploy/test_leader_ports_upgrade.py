@@ -224,10 +224,14 @@ def test_only_the_move_notes_the_addresses_that_it_removes(deployment: Deploymen
     assert "raftq:80" not in upgrade(deployment, running(moved), leaderPorts=[SITE], chart=chart_with_notes).notes()
 
 
-@pytest.mark.parametrize("field", ["leaderType", "directType"])
-def test_removal_does_not_expose_the_agents(deployment: Deployment, field: str) -> None:
-    exposed = {field: "LoadBalancer"}
+@pytest.mark.parametrize(
+    "exposed",
+    [{"leaderType": "LoadBalancer"}, {"directType": "LoadBalancer"}, {"leaderSpec": {"externalIPs": ["192.0.2.1"]}}],
+    ids=str,
+)
+def test_removal_does_not_expose_the_agents(deployment: Deployment, exposed: Object) -> None:
+    [field] = exposed
     objects = running(install(deployment, leaderPorts=[SITE], service=exposed))
-    assert f"service.{field}=ClusterIP" in rejection(deployment, objects, extraContainers=[], service=exposed)
+    assert f"service.{field}" in rejection(deployment, objects, extraContainers=[], service=exposed)
     removed = upgrade(deployment, objects, extraContainers=[])
     upgrade(deployment, running(removed), extraContainers=[], service=exposed)

@@ -59,7 +59,7 @@ metadata:
 spec:
   type: {{ $service.leaderType | quote }}
   publishNotReadyAddresses: {{ include "raftq.proxiesEveryPort" . | default "false" }}
-  {{- include "raftq.ipFamilies" . }}
+  {{- include "raftq.leaderSpec" . }}
   selector:
     {{- include "raftq.selector" . | nindent 4 }}
     {{ .Values.roleLabel | quote }}: leader

@@ -133,12 +133,12 @@ alone, so it would remove both protocols instead of one, or add none.
 {{- define "raftq.validateExposure" -}}
 {{- if and .Values.running.statefulSet (not .Values.routes) -}}
 {{- range .Values.directRoute.enabled | ternary (list "leader" "direct") (list "leader") -}}
-{{- $type := get $.Values.service (print . "Type") -}}
-{{- if and (ne $type "ClusterIP") (include "raftq.hasApiPort" (list $ .)) (include "raftq.hadLeaderPorts" $) -}}
+{{- $value := include "raftq.exposedBy" (list $ .) -}}
+{{- if and $value (include "raftq.hasApiPort" (list $ .)) (include "raftq.hadLeaderPorts" $) -}}
 {{- fail (printf (print
-  "without leaderPorts, service.%sType=%s would expose the agents' HTTP API outside the cluster. Set "
-  "service.%[1]sType=ClusterIP in this upgrade. If you want to expose that API, change the type in a later upgrade"
-) . $type) -}}
+  "without leaderPorts, %s would expose the agents' HTTP API outside the cluster. Remove that value from your values "
+  "file too. If you want to expose that API, add the value again in a later upgrade"
+) $value) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -45,7 +45,7 @@ bridge: {}
 labelHoldSeconds: 15
 leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
-service: {directType: ClusterIP}
+service: {directType: ClusterIP, leaderSpec: {}}
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
 tls: {enabled: false, only: false}
 limits: {}

@@ -3,6 +3,7 @@ The value leaderPorts. Its rules are those of `raftq sidecar` (cli/sidecar/routi
 Each entry becomes a route, which is a map with these keys:
 
 - name, port, protocol, appProtocol: the port of the Services NAME-leader and NAME-leader-direct
+- nodePort: the port of NAME-leader on the nodes, or 0 if Kubernetes chooses it
 - target: the number of the application's port
 - hasProxy: whether the clients pass the proxy
 - podPort: the number of the port on which the pod receives the clients, which is the proxy's or else `target`
@@ -27,8 +28,8 @@ Each entry becomes a route, which is a map with these keys:
 {{- range $routes -}}
 {{- if and (eq .port $route.port) (eq .protocol $route.protocol) -}}
 {{- $isRepeated = true -}}
-{{- $meaning := list .target .hasProxy .name .appProtocol -}}
-{{- if not (deepEqual $meaning (list $route.target $route.hasProxy $route.name $route.appProtocol)) -}}
+{{- $meaning := list .target .hasProxy .name .appProtocol .nodePort -}}
+{{- if not (deepEqual $meaning (list $route.target $route.hasProxy $route.name $route.appProtocol $route.nodePort)) -}}
 {{- fail (printf
   "leaderPorts: the entries %s and %s both define the Service port %d; remove one, or give it another `port`"
   .given $route.given (int .port)) -}}
@@ -54,9 +55,9 @@ declare its number for several. Arguments: context, entry.
 {{- $given := toJson (index . 1) -}}
 {{- $entry := kindIs "map" (index . 1) | ternary (index . 1) (dict "port" (index . 1)) -}}
 {{- $invalid := printf "leaderPorts: the entry %s" $given -}}
-{{- range omit $entry "port" "targetPort" "protocol" "name" "appProtocol" "proxy" | keys | sortAlpha -}}
+{{- range omit $entry "port" "targetPort" "nodePort" "protocol" "name" "appProtocol" "proxy" | keys | sortAlpha -}}
 {{- fail (printf
-  "%s has the unknown field %q; use port, targetPort, protocol, name, appProtocol or proxy"
+  "%s has the unknown field %q; use port, targetPort, nodePort, protocol, name, appProtocol or proxy"
   $invalid .) -}}
 {{- end -}}
 {{- if kindIs "invalid" $entry.port -}}
@@ -69,6 +70,8 @@ declare its number for several. Arguments: context, entry.
 {{- $isNamed := regexMatch "^[-0-9]*[a-zA-Z]" $target -}}
 {{- $numbers := list $port $target -}}
 {{- if $isNamed }}{{ $numbers = without $numbers $target }}{{ end -}}
+{{- $nodePort := $entry.nodePort | default "" | include "raftq.text" | trim -}}
+{{- if $nodePort }}{{ $numbers = append $numbers $nodePort }}{{ end -}}
 {{- range $numbers -}}
 {{- if not (and (regexMatch "^[1-9][0-9]{0,4}$" .) (le (atoi .) 65535)) -}}
 {{- fail (printf "%s has the invalid port %s; use a number from 1 to 65535" $invalid .) -}}
@@ -112,6 +115,7 @@ declare its number for several. Arguments: context, entry.
   "name" ($entry.name | default "" | toString)
   "targetName" .name
   "port" (atoi $port | default .number)
+  "nodePort" (atoi $nodePort)
   "protocol" .protocol
   "appProtocol" $appProtocol
   "target" .number
@@ -190,20 +194,6 @@ Kubernetes refuses connections for a moment after a rename. A new port gets the 
 {{- $taken = append $taken .name -}}
 {{- end -}}
 {{- end -}}
-{{- end -}}
-
-{{/*
-Return the routes as a JSON list of Service ports. Arguments: context, and the key of the route that becomes the
-targetPort.
-*/}}
-{{- define "raftq.routePorts" -}}
-{{- $ports := list -}}
-{{- range (index . 0).Values.routes -}}
-{{- $port := set (pick . "name" "port" "protocol") "targetPort" (get . (index $ 1)) -}}
-{{- with .appProtocol }}{{ $_ := set $port "appProtocol" . }}{{ end -}}
-{{- $ports = append $ports $port -}}
-{{- end -}}
-{{- toJson $ports -}}
 {{- end -}}
 
 {{/*

@@ -17,7 +17,7 @@ range. A container that declares the Raft port does not open it.
 */}}
 {{- define "raftq.clientPorts" -}}
 {{- $known := list (dict "port" 7480) -}}
-{{- $routed := include "raftq.routePorts" (list . "podPort") | fromJsonArray -}}
+{{- $routed := include "raftq.routePorts" (list . "direct") | fromJsonArray -}}
 {{- range concat (.Values.service.extraPorts | default list) $routed -}}
 {{- $known = append $known (dict "port" (.targetPort | default .port) "protocol" .protocol) -}}
 {{- end -}}

@@ -26,6 +26,13 @@ annotations:
 {{- end }}
 {{- end -}}
 
+{{/* Render the optional fields of NAME-leader's spec. service.leaderSpec overrides the IP families of all Services. */}}
+{{- define "raftq.leaderSpec" -}}
+{{- with merge (deepCopy .Values.service.leaderSpec) (include "raftq.ipFamilies" . | fromYaml) }}
+{{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
 {{/*
 Render the ports of a Service that clients use. Arguments: context, and the Service's component, which is `members`,
 `followers`, `leader` or `direct`.
@@ -37,7 +44,7 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
 {{- if eq $component "direct" -}}
 {{- $ports = include "raftq.numberedPorts" $root | fromJsonArray -}}
 {{- else if eq $component "leader" -}}
-{{- $ports = concat $ports (include "raftq.routePorts" (list $root "targetPort") | fromJsonArray) -}}
+{{- $ports = concat $ports (include "raftq.routePorts" (list $root "leader") | fromJsonArray) -}}
 {{- else if and (eq $component "followers") $root.Values.routes -}}
 {{- /* A follower's proxy forwards to the leader. */ -}}
 {{- range $ports -}}
@@ -61,18 +68,45 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
 {{- end -}}
 
 {{/*
+Return the routes of leaderPorts as a JSON list of Service ports. NAME-leader refers to the proxy's ports by name, and
+the direct route by number. Arguments: context, and `leader` or `direct`.
+*/}}
+{{- define "raftq.routePorts" -}}
+{{- $isLeader := eq (index . 1) "leader" -}}
+{{- $ports := list -}}
+{{- range (index . 0).Values.routes -}}
+{{- $port := set (pick . "name" "port" "protocol") "targetPort" ($isLeader | ternary .targetPort .podPort) -}}
+{{- with .appProtocol }}{{ $_ := set $port "appProtocol" . }}{{ end -}}
+{{- if and $isLeader .nodePort }}{{ $_ := set $port "nodePort" .nodePort }}{{ end -}}
+{{- $ports = append $ports $port -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
+{{/*
+Return the value that exposes NAME-leader or the direct route outside the cluster, or else nothing. Arguments: context,
+component.
+*/}}
+{{- define "raftq.exposedBy" -}}
+{{- $service := (index . 0).Values.service -}}
+{{- $component := index . 1 -}}
+{{- if has (get $service (print $component "Type")) (list "NodePort" "LoadBalancer") -}}
+service.{{ $component }}Type
+{{- else if and (eq $component "leader") $service.leaderSpec.externalIPs -}}
+service.leaderSpec.externalIPs
+{{- end -}}
+{{- end -}}
+
+{{/*
 Return "true" if a Service has the port of the agents' HTTP API, or else nothing. A Service with leaderPorts has it only
 inside the cluster. By default, the direct route then lacks it altogether, because an Ingress could choose that port.
 Arguments: context, component.
 */}}
 {{- define "raftq.hasApiPort" -}}
 {{- $values := (index . 0).Values -}}
-{{- $component := index . 1 -}}
-{{- $type := get (dict "leader" $values.service.leaderType "direct" $values.service.directType) $component -}}
-{{- $isExposed := and $values.routes (has $type (list "NodePort" "LoadBalancer")) -}}
 {{- $given := $values.service.directHttpApi -}}
-{{- $isWanted := or (ne $component "direct") (kindIs "bool" $given | ternary $given (empty $values.routes)) -}}
-{{- if and $isWanted (not $isExposed) }}true{{ end -}}
+{{- $isWanted := or (ne (index . 1) "direct") (kindIs "bool" $given | ternary $given (empty $values.routes)) -}}
+{{- if and $isWanted (not (and $values.routes (include "raftq.exposedBy" .))) }}true{{ end -}}
 {{- end -}}
 
 {{/* Return the application's Service ports as a JSON list, with a number in place of each named targetPort. */}}
@@ -95,7 +129,7 @@ Arguments: context, component.
 {{- end -}}
 {{- $ports = append $ports $port -}}
 {{- end -}}
-{{- concat $ports (include "raftq.routePorts" (list . "podPort") | fromJsonArray) | default list | toJson -}}
+{{- concat $ports (include "raftq.routePorts" (list . "direct") | fromJsonArray) | default list | toJson -}}
 {{- end -}}
 
 {{/*
