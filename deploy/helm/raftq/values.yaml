@@ -508,6 +508,10 @@ extraVolumeMounts: []
 # as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME
 # (docs/install.md#add-objects-to-the-helm-release).
 extraObjects: []
+# Replace the pods when the data changes in a ConfigMap or Secret of `extraObjects` that your containers use. The pods
+# then have a hash of that data as an annotation. Set this to false if your application reloads its configuration, if a
+# template generates the data anew in each upgrade, or if those who can read pods must not see the hash of a password.
+restartOnConfigChange: true
 
 # If false, the chart renders no objects. A parent chart can also use this value as the `condition` of its dependency.
 # Setting it to false for a running raftq cluster removes that cluster, as `helm uninstall` does.

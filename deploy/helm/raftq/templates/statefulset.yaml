@@ -41,6 +41,10 @@ spec:
         # This annotation makes the pods restart when the value nofailover changes.
         raftq.io/nofailover: {{ join "," . | quote }}
         {{- end }}
+        {{- with and .Values.restartOnConfigChange (include "raftq.configChecksum" .) }}
+        # This annotation makes the pods restart when the application's data in extraObjects changes.
+        raftq.io/config-checksum: {{ quote . }}
+        {{- end }}
     spec:
       serviceAccountName: {{ include "raftq.serviceAccount" . | quote }}
       # The agent's container mounts its service account token explicitly. Other containers get no token, except after

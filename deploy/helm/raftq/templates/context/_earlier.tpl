@@ -61,6 +61,7 @@ monitoring:
   prometheusRule: {enabled: false}
   grafanaDashboard: {create: false, labels: {grafana_dashboard: "1"}}
 drainSeconds: 3
+restartOnConfigChange: true
 {{- end -}}
 
 {{/*

@@ -56,11 +56,9 @@ count only with leaderPorts, so that other Helm releases keep their policy.
 {{- define "raftq.extraPolicies" -}}
 {{- $policies := list -}}
 {{- if and .Values.routes .Values.extraObjects -}}
-{{- range regexSplit "(?m)^---" (include (print .Template.BasePath "/extra-objects.yaml") .) -1 -}}
-{{- $object := fromYaml . -}}
-{{- $isPolicy := eq "networking.k8s.io/v1 NetworkPolicy" (print $object.apiVersion " " $object.kind) -}}
-{{- $namespace := ($object.metadata).namespace | default $.Release.Namespace | toString -}}
-{{- if and $isPolicy (eq $namespace $.Release.Namespace) -}}
+{{- /* `.Values.extraManifests` is rendered later, because its templates may read the choice that is being made. */ -}}
+{{- range $object := include "raftq.objectsIn" (list . (include "raftq.renderExtraObjects" .)) | fromJsonArray -}}
+{{- if eq "networking.k8s.io/v1 NetworkPolicy" (print $object.apiVersion " " $object.kind) -}}
 {{- $spec := $object.spec | default dict -}}
 {{- $types := empty $spec.egress | ternary (list "Ingress") (list "Ingress" "Egress") -}}
 {{- $_ := set $spec "policyTypes" ($spec.policyTypes | default $types) -}}

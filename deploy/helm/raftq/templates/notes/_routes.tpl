@@ -13,12 +13,10 @@ label.
 {{- $services = list (list (printf "%s-leader" (include "raftq.name" .)) $ports) -}}
 {{- end -}}
 {{- $leader := merge (dict .Values.roleLabel "leader") (include "raftq.labels" . | fromYaml) (.Values.podLabels | default dict) -}}
-{{- range regexSplit "(?m)^---" (include (print .Template.BasePath "/extra-objects.yaml") .) -1 -}}
-{{- $object := fromYaml . -}}
+{{- range $object := include "raftq.objectsIn" (list . .Values.extraManifests) | fromJsonArray -}}
 {{- if eq "Service" (toString $object.kind) -}}
 {{- $selector := ($object.spec).selector | default dict -}}
-{{- $namespace := ($object.metadata).namespace | default $.Release.Namespace | toString -}}
-{{- $selectsLeader := and (hasKey $selector $.Values.roleLabel) (eq $namespace $.Release.Namespace) -}}
+{{- $selectsLeader := hasKey $selector $.Values.roleLabel -}}
 {{- range $key, $value := $selector -}}
 {{- if ne (toString $value) (toString (get $leader $key)) }}{{ $selectsLeader = false }}{{ end -}}
 {{- end -}}

@@ -1,0 +1,73 @@
+{{/* The user's objects in extraObjects. `.Values.extraManifests` has their rendered text. */}}
+
+{{/* Return the items of extraObjects as YAML documents, with their templates rendered. */}}
+{{- define "raftq.renderExtraObjects" -}}
+{{- range $index, $object := .Values.extraObjects }}
+{{- $text := "" }}
+{{- if kindIs "string" $object }}
+{{- $text = tpl $object $ }}
+{{- else }}
+{{- $text = include "raftq.renderStrings" (list $ $object) | fromJsonArray | first | toYaml }}
+{{- end }}
+{{- range regexSplit "(?m)^---" $text -1 }}
+{{- $parsed := fromYaml . }}
+{{- if and $parsed (not (and $parsed.apiVersion $parsed.kind)) }}
+{{- fail (printf "extraObjects[%d] is not a Kubernetes object: %s" $index ($parsed.Error | default "add apiVersion and kind")) }}
+{{- end }}
+{{- end }}
+---
+{{ $text }}
+{{- end }}
+{{- end -}}
+
+{{/* Return the objects of a YAML text that are in the pods' namespace, as a JSON list. Arguments: context, text. */}}
+{{- define "raftq.objectsIn" -}}
+{{- $namespace := (index . 0).Release.Namespace -}}
+{{- $objects := list -}}
+{{- range regexSplit "(?m)^---" (index . 1) -1 -}}
+{{- $document := fromYaml . -}}
+{{- range eq "List" (toString $document.kind) | ternary $document.items (list $document) -}}
+{{- if and . (eq $namespace ((.metadata).namespace | default $namespace | toString)) -}}
+{{- $objects = append $objects . -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $objects -}}
+{{- end -}}
+
+{{/*
+Return a hash of the data of those ConfigMaps and Secrets in extraObjects that the user's containers use, or nothing if
+there are none.
+*/}}
+{{- define "raftq.configChecksum" -}}
+{{- $used := include "raftq.usedConfiguration" . | fromJsonArray -}}
+{{- $data := dict -}}
+{{- range include "raftq.objectsIn" (list . .Values.extraManifests) | fromJsonArray -}}
+{{- $key := list .kind (.metadata).name -}}
+{{- if has $key $used }}{{ $_ := set $data (join "/" $key) (pick . "data" "binaryData" "stringData") }}{{ end -}}
+{{- end -}}
+{{- with $data }}{{ toJson . | sha256sum }}{{ end -}}
+{{- end -}}
+
+{{/*
+Return the ConfigMaps and Secrets that the user's containers mount or take variables from, as a JSON list of pairs of a
+kind and a name.
+*/}}
+{{- define "raftq.usedConfiguration" -}}
+{{- $sources := list -}}
+{{- $mounted := list -}}
+{{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
+{{- range .volumeMounts }}{{ $mounted = append $mounted .name }}{{ end -}}
+{{- range .env }}{{ with .valueFrom }}{{ $sources = append $sources . }}{{ end }}{{ end -}}
+{{- range .envFrom }}{{ $sources = append $sources . }}{{ end -}}
+{{- end -}}
+{{- range .Values.extraVolumes -}}
+{{- if has .name $mounted }}{{ $sources = concat $sources ((.projected).sources | default (list .)) }}{{ end -}}
+{{- end -}}
+{{- $used := list -}}
+{{- range $sources -}}
+{{- with or .configMap .configMapRef .configMapKeyRef }}{{ $used = append $used (list "ConfigMap" .name) }}{{ end -}}
+{{- with or .secret .secretRef .secretKeyRef }}{{ $used = append $used (list "Secret" (or .secretName .name)) }}{{ end -}}
+{{- end -}}
+{{- toJson $used -}}
+{{- end -}}
