@@ -3,8 +3,8 @@
 # NAME-headless. If this chart is a dependency of another chart, NAME is RELEASE-raftq, or RELEASE-ALIAS if the
 # dependency has an alias.
 #
-# No value is required. If you pushed the image to your own registry, set image.repository (docs/install.md). To route
-# an application, set extraContainers and leaderPorts (docs/route-to-leader.md).
+# Keep your values in one file, together with the image (docs/install.md#the-values-file). To route an application, set
+# extraContainers and leaderPorts (docs/route-to-leader.md).
 #
 # `make docs` copies the comment above each value into values.schema.json and into a table in README.md.
 
@@ -374,7 +374,7 @@ peers:
   secretName: ""
   # The cert-manager issuer of the members' certificate, for example `{name: my-issuer, kind: Issuer}`. It must provide
   # `ca.crt`, and should not be a SelfSigned issuer. The chart creates the Certificate (by default NAME-tls) even before
-  # you set `peers.authentication=tls`, so that it can be issued while the members still run (docs/tls.md).
+  # you switch to the method `tls`, so that it can be issued while the members still run (docs/tls.md).
   issuerRef: {}
 
 serviceAccount:
@@ -522,9 +522,8 @@ enabled: true
 # instead.
 global: {}
 
-# Name to use for the chart's objects instead of the Helm release's name. It can have at most 49 characters, or 52 with
-# `directRoute.enabled=false`. You cannot change it after installation, because renamed pods would not use the existing
-# volumes.
+# Name to use for the chart's objects instead of the Helm release's name. It can have at most 49 characters, or 52 without
+# the direct route. You cannot change it after installation, because renamed pods would not use the existing volumes.
 fullnameOverride: ""
 
 # A leader Service is a Service with the label `raftq.io/leader-of`. The agents route it to one healthy pod of any

@@ -84,7 +84,7 @@ def test_pods_that_are_killed_while_scaled_down_are_removed_by_the_leader(releas
 def test_upgrade_after_kubectl_scale_keeps_the_number_or_changes_nothing(release: Release, image: Image) -> None:
     release.scale(1)
     release.wait_settled()
-    with pytest.raises(CommandFailed, match="externalScaling=true"):
+    with pytest.raises(CommandFailed, match="externalScaling: true"):
         release.upgrade(image)
     release.upgrade(image, "--set", "externalScaling=true")
     assert release.get("statefulset", NAME)["spec"]["replicas"] == 1

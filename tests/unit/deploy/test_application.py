@@ -268,7 +268,7 @@ def test_budget_protects_voters_with_an_unready_application_or_the_notes_warn(
 ) -> None:
     chart = deployment.template(chart=chart_with_notes, **values)
     assert chart.one("PodDisruptionBudget")["spec"].get("unhealthyPodEvictionPolicy") == policy
-    assert ("unhealthyPodEvictionPolicy=IfHealthyBudget" in chart.notes()) == warns
+    assert ("IfHealthyBudget" in chart.notes()) == warns
 
 
 def test_notes_name_a_proxy_port_whose_target_no_container_declares(

@@ -835,8 +835,8 @@ def test_a_digest_pins_the_image(deployment: Deployment) -> None:
     ("values", "named"),
     [
         ({"fullnameOverride": "a.b"}, "a.b"),
-        ({"fullnameOverride": "a" * 53}, "directRoute.enabled=false"),
-        ({"release": "a" * 50}, "directRoute.enabled=false"),
+        ({"fullnameOverride": "a" * 53}, "directRoute: {enabled: false}"),
+        ({"release": "a" * 50}, "directRoute: {enabled: false}"),
         ({"podLabels": {"role": "database"}}, "role"),
         ({"podLabels": {"app.kubernetes.io/name": "x"}}, "app.kubernetes.io/name"),
         ({"podLabels": {"controller-revision-hash": "x"}}, "controller-revision-hash"),
@@ -964,7 +964,7 @@ def test_notes_name_the_missing_monitoring_labels(
     values = {each: {"enabled": True, "labels": {} if each in unlabelled else {"release": "a"}} for each in kinds}
     notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), monitoring=values).notes()
     assert [each for each in kinds if each.lower() in notes.lower()] == unlabelled
-    assert ("monitoring.labels.release" in notes) == bool(unlabelled)
+    assert ("  monitoring:\n    labels:\n      release: " in notes) == bool(unlabelled)
 
 
 def test_agents_may_watch_the_pods_in_the_namespaces_of_singletons(deployment: Deployment) -> None:

@@ -55,6 +55,11 @@ def test_only_the_context_changes_the_values() -> None:
     assert {path.parent.name for path, code in CODE.items() if change.search(code)} == {"context"}
 
 
+def test_no_message_prints_an_option_of_helm_that_bypasses_the_values_file() -> None:
+    option = re.compile(r"--set\b|reuse-values|helm upgrade")
+    assert [path.name for path in TEMPLATES.rglob("*.*") if option.search(template_code(path))] == []
+
+
 def test_only_one_file_calls_lookup() -> None:
     call = re.compile(r"\{\{(?:(?!\}\}).)*\blookup\b", re.DOTALL)
     assert [path.name for path in TEMPLATES.rglob("*.*") if call.search(template_code(path))] == ["_lookups.tpl"]

@@ -261,12 +261,11 @@ def test_notes_name_the_new_values(deployment: Deployment, reusing: Callable[...
     [grace] = [each for each in text.split("\n\n") if "terminationGracePeriodSeconds" in each]
     assert {"45", "56"} <= set(re.findall(r"\d+", grace))
     for value in (
-        "auth.secretName=mine",
-        "auth.reads=true",
+        "auth: {secretName: mine, reads: true}",
         "service.leaderAnnotations",
-        "peers.secretName=raftq-peers",
+        "peers: {secretName: raftq-peers}",
     ):
-        assert value in text
+        assert value in " ".join(text.split())
     assert "kubectl --namespace here delete configmap raftq-birth" in text
 
 

@@ -40,7 +40,7 @@ spec of the pod.
 {{- $before := include "raftq.reachedPort" (list $pod $running.targetPort) | int -}}
 {{- $after := include "raftq.reachedPort" (list $pod $route.targetPort) | int -}}
 {{- $change := printf "leaderPorts: the entry %s" $route.given -}}
-{{- $outage := "To accept an outage instead, set replicaCount=0 for this upgrade, and restore it afterwards" -}}
+{{- $outage := "To accept an outage instead, set `replicaCount: 0` for this upgrade, and restore it afterwards" -}}
 {{- $declared := list -}}
 {{- range concat $pod.containers ($pod.initContainers | default list) -}}
 {{- range .ports }}{{ $declared = append $declared (int .containerPort) }}{{ end -}}
@@ -103,7 +103,7 @@ route.
   "leaderPorts: the entry %s replaces the Service port %d with %d, because the container's port %s has a new number, "
   "so the requests of its clients would fail. Let your application also listen on %d, and add {port: %[2]d, "
   "targetPort: %[5]d, protocol: %[6]s} to leaderPorts until the clients have moved. To accept an outage instead, set "
-  "replicaCount=0 for this upgrade, and restore it afterwards"
+  "`replicaCount: 0` for this upgrade, and restore it afterwards"
 ) $route.given (int .port) (int $route.port) $route.targetName $reached $route.protocol) -}}
 {{- end -}}
 {{- end -}}

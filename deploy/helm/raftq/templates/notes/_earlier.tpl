@@ -5,20 +5,20 @@
 {{- if lt (int .Values.terminationGracePeriodSeconds | default $shutdown) $shutdown }}
 
 WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} may be too short for a graceful shutdown, so the chart uses {{ include "raftq.gracePeriodSeconds" . }} instead.
-Set the value to null to remove this warning.
+To remove this warning, delete that value from your values file.
 {{- end }}
 {{- if include "raftq.isEarlier" . }}
 
 This Helm release still uses values or defaults from version 0.1.0 of the chart. They keep working, but you should
 migrate as follows (CHANGELOG.md#upgrade-from-the-first-010-release):
 {{- if .Values.auth.secretName }}
-  - Set auth.secretName={{ .Values.auth.secretName }} and auth.reads={{ .Values.auth.reads }}. They replace the value `token`.
+  - Set `auth: {secretName: {{ .Values.auth.secretName }}, reads: {{ .Values.auth.reads }}}`, which replaces the value `token`.
 {{- else if not .Values.auth.enabled }}
-  - Set auth.enabled=true to require the API token for writes. Until then, anyone who can reach port 7480 can change
+  - Set `auth: {enabled: true}` to require the API token for writes. Until then, anyone who can reach port 7480 can change
     the data.
 {{- end }}
 {{- if not .Values.networkPolicy.enabled }}
-  - Set networkPolicy.enabled=true to let only members connect to port 7400. If you have your own NetworkPolicies for
+  - Set `networkPolicy: {enabled: true}` to let only members connect to port 7400. If you have your own NetworkPolicies for
     these pods, read docs/network-policies.md first.
 {{- end }}
 {{- if .Values.extraContainers }}
@@ -30,9 +30,9 @@ migrate as follows (CHANGELOG.md#upgrade-from-the-first-010-release):
     service.annotations applies only to the Service {{ $name }}.
 {{- end }}
 {{- if eq .Values.peers.secretName (printf "%s-peers" $name) }}
-  - Set peers.secretName={{ .Values.peers.secretName }} to keep the members' shared secret.
+  - Set `peers: {secretName: {{ .Values.peers.secretName }}}` to keep the members' shared secret.
 {{- end }}
-  - Set token=null and birth=null to remove these deprecated values. The ConfigMap {{ $name }}-bootstrap replaces `birth`.
+  - Delete the deprecated values `token` and `birth` from your values file. The ConfigMap {{ $name }}-bootstrap replaces `birth`.
 When you have set these values and all pods have been replaced, finish the migration with this command:
   kubectl --namespace {{ .Release.Namespace }} delete configmap {{ $name }}-birth
 {{- end }}

@@ -60,8 +60,8 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
 {{- else if not $ports -}}
 {{- fail (printf (print
   "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is "
-  "empty; add your application's port to leaderPorts, or set service.directHttpApi=true and "
-  "service.directType=ClusterIP"
+  "empty; add your application's port to leaderPorts, or set "
+  "`service: {directHttpApi: true, directType: ClusterIP}`"
 ) (include "raftq.name" $root)) -}}
 {{- end -}}
 {{- with $ports }}{{ toYaml . }}{{ end -}}
