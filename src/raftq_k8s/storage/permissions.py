@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftq_k8s.storage.volume import VolumeUnusable
+from raftq_k8s.util import log_markers
 
 
 class VolumeAccessDenied(VolumeUnusable):
@@ -71,8 +72,27 @@ def denial(path: Path, *, only_reading: bool = False) -> VolumeUnusable:
     return VolumeAccessDenied(
         f"cannot access {path}: it belongs to user {found.st_uid} and group {found.st_gid} with mode "
         f"{stat.S_IMODE(found.st_mode):o}, but this process runs as user {os.geteuid()} with group {groups}. This "
-        "is not a sign of damage. Correct the owner or the mode with chown -R or chmod. In a pod, set fsGroup and "
-        "fsGroupChangePolicy: Always, and then delete the pod, because Kubernetes applies them only to a new pod. If "
-        "the error returns, another container changes the permissions, or the storage ignores fsGroup (see "
-        "docs/storage.md#permissions)"
+        f"is not a sign of damage. {_remedy(found, found if path.is_dir() else path.parent.stat())}"
+    )
+
+
+def _remedy(denied: os.stat_result, directory: os.stat_result) -> str:
+    """Return how to regain access to a file in `directory`, or to the directory itself.
+
+    Kubernetes creates the directory for root, and `fsGroup` changes only its group. Another owner therefore suggests an
+    application that takes over its volume whenever it starts, which also undoes `fsGroup`.
+    """
+    owner = denied.st_uid
+    is_taken_over = owner == directory.st_uid and owner not in (0, os.geteuid())
+    if is_taken_over:
+        return (
+            "An application that starts as root may have changed the owner. If the agent is its sidecar, "
+            f"{log_markers.RUN_AS_OWNER} {owner}:{denied.st_gid}. If the application runs in the chart, give it a "
+            "volume of its own (docs/install.md#give-the-application-a-volume). For other causes, see "
+            "docs/storage.md#permissions"
+        )
+    return (
+        "Correct the owner or the mode with chown -R or chmod. In a pod, set fsGroup and fsGroupChangePolicy: Always, "
+        "and then delete the pod, because Kubernetes applies them only to a new pod. If the error returns, another "
+        "container changes the permissions, or the storage ignores fsGroup (see docs/storage.md#permissions)"
     )

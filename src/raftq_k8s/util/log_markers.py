@@ -9,4 +9,6 @@ from typing import Final
 ROLE_MISSING: Final = "bind the Role"
 DISCOVERY_FAILED: Final = "peer discovery failed"
 NO_PEERS: Final = "no peers discovered yet"
+RUN_AS_OWNER: Final = "run raftq sidecar with --run-as"
+"""Followed by a space and the `USER:GROUP` that owns the agent's directory."""
 LOOP_STALLED: Final = "event loop stalled"

@@ -144,3 +144,30 @@ def test_private_files_of_another_user_are_refused(pod_volume: Path) -> None:
         for attempt in (lambda: SqliteVolume(pod_volume, MEMBER).open(), lambda: inspect_volume(pod_volume)):
             with pytest.raises(VolumeAccessDenied, match=r"(?=.*raftq\.sqlite)(?=.*\b0\b).*\b10002\b"):
                 attempt()
+
+
+@needs_root
+def test_owner_of_a_volume_that_was_taken_over_is_advised_and_can_continue(pod_volume: Path) -> None:
+    with running_as(10001):
+        write(pod_volume, log(1, 1))
+    for path in (pod_volume, *pod_volume.iterdir()):
+        os.chown(path, 1883, 1884)
+    with running_as(10001), pytest.raises(VolumeAccessDenied, match=r"--run-as 1883:1884\b") as raised:
+        check_access(pod_volume)
+    assert "docs/install.md#give-the-application-a-volume" in str(raised.value)
+    assert "fsGroup" not in str(raised.value)
+    with running_as(1883):
+        write(pod_volume, log(2, 2))
+
+
+@needs_root
+@pytest.mark.parametrize("is_fresh", [True, False], ids=["fresh volume of root", "file of an earlier agent"])
+def test_fs_group_is_advised_where_no_application_owns_the_directory(pod_volume: Path, is_fresh: bool) -> None:
+    if is_fresh:
+        os.chown(pod_volume, 0, 0)
+    else:
+        with running_as(10001):
+            (pod_volume / "raftq.sqlite").touch(0o600)
+    with running_as(10002), pytest.raises(VolumeAccessDenied, match="fsGroup") as raised:
+        check_access(pod_volume)
+    assert "--run-as" not in str(raised.value)

@@ -257,6 +257,8 @@ def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifes
     if earlier and claim != earlier[0]:
         raise Unsuitable(f"the agent would lose its state, which is on the volume {earlier[0]}; keep that volume")
     workload.notes.append(
-        f"The agent stores its state in the directory raftq of the volume {claim}. The application must leave it alone."
+        f"The agent stores its state in the directory raftq of the volume {claim}. The application must leave it "
+        "alone. If the application changes the owner of the whole volume, as some images do when they start as root, "
+        "add --run-as USER:GROUP with that owner."
     )
     return claim
