@@ -24,6 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftq_k8s.cli.common.client_options import AsJson
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.common.values_file import MERGE, value_lines
 from raftq_k8s.util.text_input import trim
 
 SHARED = "all-pods"
@@ -118,7 +119,10 @@ def _create_for_http_api(
         "",
         f" kubectl --namespace {namespace} create secret generic {name}-http-tls --from-file={quote(str(created))}",
         " If that Secret already exists, append: --dry-run=client --output=yaml | kubectl apply --filename -",
-        f" Then set tls.enabled=true and tls.secretName={name}-http-tls in the values of the raftq chart.",
+        "",
+        f" {MERGE}, and upgrade the Helm release:",
+        "",
+        *value_lines(["tls.enabled=true", f"tls.secretName={name}-http-tls"]),
     ]
     result = {"authority": str(folder / "ca.crt"), "http_api": str(created), "names": names, "days": days}
     print_result(as_json, result, "\n".join(lines))

@@ -27,7 +27,7 @@ services = typer.Typer(name="services")
 commands.add_typer(services, rich_help_panel=Panel.OPTIONAL)
 
 _SWITCHED_OFF = (
-    "leader Services are disabled on this agent; set the chart value leaderServices.enabled=true, and "
+    "leader Services are disabled on this agent; set the chart value leaderServices.enabled to true, and "
     "list the Services' namespaces in leaderServices.namespaces"
 )
 _BOOKKEEPING = ("kubectl.kubernetes.io/", "meta.helm.sh/", "argocd.argoproj.io/")

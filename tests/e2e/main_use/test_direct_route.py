@@ -85,7 +85,7 @@ def test_route_by_label_remains_without_the_right_to_write_endpoints(release: Re
         new = release.wait_transferred(next(name for name in release.members if name != old.name))
         eventually(leader_is_routed, "the leader behind its Service")
         logged = partial(release.kubectl, "logs", new.name, "--since=60s")
-        eventually(lambda: "directRoute.enabled=false" in logged(), "a log message with the remedy", every_s=0.5)
+        eventually(lambda: "directRoute.enabled" in logged(), "a log message with the remedy", every_s=0.5)
     finally:
         bind_to(release, subjects)
     release.wait_settled()

@@ -2,7 +2,10 @@
 
 import gzip
 import json
+import re
 from base64 import b64encode
+
+import yaml
 
 from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
@@ -151,6 +154,22 @@ def seen(pods=(), claims=(), events=(), classes=None, logs={}, replicas=None, he
 def findings(*objects, place=SHOP, **others):
     """What the doctor says of them. Arguments as for `seen`."""
     return diagnose(seen(*objects, **others), place).findings
+
+
+def advised_values(advice):
+    """Return the Helm values that an advice prints for the values file, or `None`."""
+    return yaml.safe_load("\n".join(re.findall(r"^  ( *\w+:(?: .*)?)$", advice, re.MULTILINE)))
+
+
+def advised_steps(advice):
+    """Return an advice's commands and its Helm upgrade in order. The latter is "upgrade" or "upgrade, no wait"."""
+    steps = []
+    for line in advice.splitlines():
+        if line.startswith(("  kubectl ", "  helm ")):
+            steps.append(line.strip())
+        elif "upgrade the helm release" in line.lower():
+            steps.append("upgrade, no wait" if "without --wait" in line else "upgrade")
+    return steps
 
 
 def only(found):

@@ -125,7 +125,7 @@ def test_services_are_listed_and_moved(raftq, node):
 def test_agent_without_leader_services_says_how_to_switch_them_on(raftq, arguments):
     code, output, error = raftq("services", *arguments)
     assert (code, output) == (1, "")
-    assert "leaderServices.enabled=true" in error
+    assert "leaderServices.enabled" in error
 
 
 def test_options_before_move_would_have_no_effect(raftq, closed_address):

@@ -1,14 +1,12 @@
 """The value `proxy.ports` adds the proxy as a sidecar."""
 
-import re
 from typing import Any
 
 import pytest
-import yaml
 from typer.main import get_command
 
 from raftq_k8s.cli.app import load_application
-from tests.support.cli.stuck_objects import findings, ready_pod
+from tests.support.cli.stuck_objects import advised_values, findings, ready_pod
 from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused
 
 WEB = {"name": "web", "image": "web", "ports": [{"name": "web", "containerPort": 8080}, {"containerPort": 9090}]}
@@ -65,12 +63,9 @@ def test_probes_give_a_busy_proxy_as_long_to_answer_as_a_live_agent(deployment: 
 def test_values_that_doctor_suggests_remove_only_the_inherited_cpu_limit(deployment: Deployment) -> None:
     limited = {"limits": {"cpu": "100m"}}
     [finding] = findings([ready_pod(0) | {"spec": render(deployment, resources=limited).pod()["spec"]}])
-    suggested: Object = {"limits": {}, "requests": {}}
-    for kind, name, quantity in re.findall(r"proxy\.resources\.(\w+)\.(\w+)=(\w+)", finding.advice):
-        suggested[kind][name] = yaml.safe_load(quantity)
+    suggested = advised_values(finding.advice)["proxy"]["resources"]
     repaired = render(deployment, resources=limited, proxy={"ports": PORTS, "resources": suggested})
     assert proxy_of(repaired)["resources"] == proxy_of(render(deployment))["resources"]
-    assert "--reset-then-reuse-values" in finding.advice
 
 
 def test_command_accepts_the_arguments_and_the_users_option_wins(deployment: Deployment) -> None:

@@ -1,5 +1,6 @@
 """Findings of `raftq doctor`: what was checked, what was found, and how to solve it."""
 
+import re
 from collections.abc import Iterator, Sequence
 from enum import Enum
 
@@ -24,7 +25,7 @@ class Finding(msgspec.Struct, frozen=True):
     check: str
     found: str
     advice: str = ""
-    """Text that explains how to fix the problem. Commands may follow on separate, indented lines."""
+    """Text that explains how to fix the problem. Commands and Helm values may follow on separate, indented lines."""
 
     @classmethod
     def ok(cls, check: str, found: str, advice: str = "") -> "Finding":
@@ -53,6 +54,8 @@ _SYMBOLS = {
 
 _MIN_TEXT_WIDTH = 20
 _RIGHT_MARGIN = 3
+_VALUE_LINE = re.compile(r"  ( *\w+:(?: .*)?)")
+"""Matches a line of Helm values in an advice. It is shown without any margin, because indentation matters in YAML."""
 
 
 class _Report:
@@ -89,8 +92,11 @@ def _draw_finding(finding: Finding, check_width: int, width: int) -> Iterator[Te
     if finding.advice:
         emphasis = "bold" if finding.state is Severity.ERROR else ""
         lines += [(line, emphasis) for line in wrap(f"→ {finding.advice}", text_width)]
-    for number, line in enumerate(lines):
-        yield Text.assemble(margin if number == 0 else " " * len(margin), line)
+    for number, (line, line_style) in enumerate(lines):
+        if value := _VALUE_LINE.fullmatch(line):
+            yield Text.assemble((value[1], "cyan"))
+        else:
+            yield Text.assemble(margin if number == 0 else " " * len(margin), (line, line_style))
 
 
 def _draw_summary(findings: Sequence[Finding]) -> Text:

@@ -74,10 +74,6 @@ class KubeContext(msgspec.Struct, frozen=True):
     def raftq(self, command: str) -> str:
         return f"raftq{_join([*self._options(), ('--release', self.release)])} {command}{_join(self.connection)}"
 
-    def upgrade(self, release: str, values: Iterable[str] = ()) -> str:
-        """Return a `helm upgrade` command that sets `values`. The user must replace CHART with the chart's location."""
-        return self.helm(f"upgrade {release} CHART --reuse-values{_join([('--set', ','.join(values))])}")
-
     def in_agent(self, command: str) -> str:
         """Return a kubectl command that runs a raftq command in an agent's pod. The user must replace POD."""
         return self.kubectl(f"exec POD --container agent -- raftq {command}")

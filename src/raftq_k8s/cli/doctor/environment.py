@@ -31,6 +31,8 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import CONFIG_MAPS, ENDPOINT_SLICES, PODS, SECRETS, SERVICES, STATEFUL_SETS, Resource
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.storage.permissions import check_access
+from raftq_k8s.storage.volume import VolumeUnusable
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 from raftq_k8s.util.reloading_file import UnusableFile
 
@@ -75,12 +77,12 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
 def check_volume(folder: Path) -> list[Finding]:
     try:
         usage = shutil.disk_usage(folder)
+        check_access(folder)
         write_ms = _measure_write_ms(folder)
+    except VolumeUnusable as error:  # its message has the remedy
+        return [Finding.error("volume", str(error))]
     except OSError as error:
-        advice = (
-            "check that the volume is mounted at this path, is not full, and is writable by the agent's user (see "
-            "fsGroup in the pod's securityContext)"
-        )
+        advice = "check that the volume is mounted at this path, and is not full"
         return [
             Finding.error(
                 "volume", f"cannot write a test file in {folder}: {(error.strerror or str(error)).lower()}", advice
@@ -338,8 +340,8 @@ async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
     """Check that this agent may create and patch its EndpointSlices for the Service `NAME-leader-direct`."""
     names = [each.slice_name for each in route.endpoints]
     advice = (
-        f"bind the chart's Role {route.service} to the agents' service account, or set directRoute.enabled=false. "
-        "Services that select the leader label do not need this permission"
+        f"bind the chart's Role {route.service} to the agents' service account, or set the Helm value "
+        "directRoute.enabled to false. Services that select the leader label do not need this permission"
     )
     denied = await _check_optional_rights(api, "direct route", _slice_writes(names), advice)
     return denied or Finding.ok(
@@ -351,9 +353,9 @@ async def check_bridge(api: KubeClient, route: OwnRoute, statefulset: str) -> Fi
     """Check that this agent may find the Services that select the leader label, and write the bridge's slices."""
     names = [name for each in route.endpoints for name in slice_names(statefulset, each.address_type)]
     advice = (
-        f"bind the chart's Roles {statefulset} and {route.service} to the agents' service account, or set "
-        "bridge.enabled=false. Without the bridge, Services that select the leader label are empty for a moment when "
-        "the leader changes"
+        f"bind the chart's Roles {statefulset} and {route.service} to the agents' service account, or set the Helm "
+        "value bridge.enabled to false. Without the bridge, Services that select the leader label are empty for a "
+        "moment when the leader changes"
     )
     needed: list[_Right] = [("list", SERVICES, ""), ("list", ENDPOINT_SLICES, ""), *_slice_writes(names)]
     denied = await _check_optional_rights(api, "bridge", needed, advice)

@@ -137,7 +137,8 @@ class BridgeController(Reconciler):
         if isinstance(error, KubeForbidden):
             return (
                 f"{problem}. If an RBAC permission is missing, allow this pod's ServiceAccount to list Services and to "
-                "write the bridge's EndpointSlices (docs/rbac.md). To do without the bridge, set bridge.enabled=false"
+                "write the bridge's EndpointSlices (docs/rbac.md). To do without the bridge, set the chart value "
+                "bridge.enabled to false"
             )
         if isinstance(error, KubeInvalid):
             return f"{problem}. If a raftq admission policy is outdated, apply deploy/manifests/admission.yaml again"

@@ -261,7 +261,8 @@ class DirectRouteController(Reconciler):
                 return (
                     "cannot check or update the direct route, because the Kubernetes API refused a request (403). If "
                     "an RBAC permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart "
-                    "to this pod's ServiceAccount. To route by label only, set directRoute.enabled=false"
+                    "to this pod's ServiceAccount. To route by label only, set the chart value directRoute.enabled "
+                    "to false"
                 )
             case KubeInvalid():
                 return "the Kubernetes API rejected an update of the direct route (routing by label is not affected)"

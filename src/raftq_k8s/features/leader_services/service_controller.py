@@ -170,7 +170,7 @@ class ServiceController(Reconciler):
             if isinstance(error, KubeForbidden):
                 self._reporter.report(
                     f"cannot update the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
-                    "missing, apply the chart again with rbac.create=true"
+                    "missing, set the chart value rbac.create to true, and apply the chart again"
                 )
             raise
 

@@ -10,7 +10,7 @@ from rich.text import Text
 from raftq_k8s.cli.common.findings import Finding, draw
 from raftq_k8s.cli.common.output import as_text, show
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
-from raftq_k8s.cli.doctor.release.issue import quote, with_commands
+from raftq_k8s.cli.doctor.release.issue import quote, with_commands, with_values
 from tests.support.paths import REPOSITORY
 
 DOCTOR = REPOSITORY / "src" / "raftq_k8s" / "cli" / "doctor"
@@ -44,7 +44,6 @@ def advised_commands():
     ]
     commands = {PATCH}
     for place in (NO_KUBECONFIG, FAR_AWAY):
-        commands.add(place.upgrade("raftq", ["rbac.create=true", "image.tag=0.6.0"]))
         commands |= {getattr(place, BUILDERS[name])(as_string(args[-1])) for name, args in calls if name in BUILDERS}
     assert len(commands) > 60
     return sorted(commands)
@@ -62,6 +61,23 @@ def on_terminal(monkeypatch, capsys):
         return Text.from_ansi(capsys.readouterr().out).plain.splitlines()
 
     return printed
+
+
+@pytest.mark.parametrize("width", [1, 40, 120])
+def test_helm_values_can_be_pasted_into_a_values_file(on_terminal, width):
+    repository = "registry.example.org/" + "r" * 120
+    values = [f"image.repository={repository}", "a.b.c=[{name: x}]", 'image.tag="1.10"', "replicaCount=3"]
+    lines = on_terminal([Finding.error("image", "wrong", with_values("correct it", values))], width)
+    expected = [
+        "replicaCount: 3",
+        "image:",
+        f"  repository: {repository}",
+        '  tag: "1.10"',
+        "a:",
+        "  b:",
+        "    c: [{name: x}]",
+    ]
+    assert "\n".join(["", *expected, ""]) in "\n".join(lines)
 
 
 def findings_with(command):

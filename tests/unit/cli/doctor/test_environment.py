@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import os
 import re
 import socket
 from unittest.mock import AsyncMock, Mock
@@ -148,6 +149,15 @@ def test_throttling_in_the_past_is_a_warning_only_while_the_agent_stalls(has_sta
 def test_volume_check_leaves_no_files(tmp_path):
     assert [finding.check for finding in check_volume(tmp_path)] == ["volume", "disk"]
     assert list(tmp_path.iterdir()) == []
+
+
+def test_volume_of_another_user_names_that_user(tmp_path, monkeypatch):
+    owner = os.stat_result((0o40770, 0, 0, 0, 1883, 1884, 0, 0, 0, 0))
+    with monkeypatch.context() as patched:  # root may read and write everything
+        patched.setattr(os, "access", lambda *_: False)
+        patched.setattr(type(tmp_path), "stat", lambda *_, **__: owner)
+        [finding] = check_volume(tmp_path)
+    assert (finding.state, "--run-as 1883:1884" in finding.found) == (Severity.ERROR, True)
 
 
 def test_missing_volume_is_an_error(tmp_path):

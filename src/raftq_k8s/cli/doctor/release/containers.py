@@ -43,6 +43,7 @@ _PROGRESS = {"Pulling", "Pulled", "Created", "Started"}
 """Reasons of the Events that the kubelet records only after it has mounted the volumes and created the sandbox."""
 
 _NOT_FOUND = re.compile(r'\b(?:secret|configmap) "[^"]*" not found')
+_OWNER = re.compile(rf"{log_markers.RUN_AS_OWNER} (\d+):(\d+)")
 
 
 def check_container(container: ContainerStatus, events: Sequence[Event], log: str, *, is_new: bool) -> Issue:
@@ -115,7 +116,7 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
     found = f"the {name} container exited with code {crash.exit_code}"
     if last:  # a line from the log is not always the cause
         found += f"; its log contains: {last}" if said else f": {last}"
-    if known := _explain(name, found, last):
+    if known := _explain(name, found, said.text if said else last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
         return Issue(
@@ -181,10 +182,32 @@ fix it.
 
 def _explain(name: str, found: str, said: str) -> Issue | None:
     """Return the known failure that the message `said` of the container `name` shows, or `None`."""
+    if name == AGENT and (owner := _OWNER.search(said)):
+        return _describe_owner(owner[1], owner[2])
     for pattern, check, advice, values in _CAUSES:
         if re.search(pattern, said) and (name == AGENT or check == "image"):  # the other remedies concern the agent
             return Issue(check, found, advice, values)
     return None
+
+
+def _describe_owner(user: str, group: str) -> Issue:
+    """Diagnose an agent whose directory belongs to another user."""
+    found = (
+        f"the agent cannot access its data directory, which belongs to user {user} and group {group}. An application "
+        "that starts as root may have changed the owner"
+    )
+    otherwise = "For other causes, see docs/storage.md#permissions"
+    return Issue(
+        "volume",
+        found,
+        "give the application a volume of its own, instead of mounting the agent's volume data "
+        "(docs/install.md#give-the-application-a-volume). Then delete all of these pods, because a new pod may wait "
+        f"for the others. {otherwise}",
+        sidecar_advice=(
+            f"run raftq sidecar with --run-as {user}:{group}, so that the agent runs as that owner. Apply the result. "
+            f"If the rollout then waits for these pods, delete them. {otherwise}"
+        ),
+    )
 
 
 class LogMessage(NamedTuple):

@@ -18,7 +18,15 @@ from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
-from raftq_k8s.cli.doctor.release.issue import CHART_HINT, WAIT_FOR_POD, WAITS, Issue, PodFinding, with_commands
+from raftq_k8s.cli.doctor.release.issue import (
+    UPGRADE,
+    WAIT_FOR_POD,
+    WAITS,
+    Issue,
+    PodFinding,
+    with_commands,
+    with_values,
+)
 from raftq_k8s.cli.doctor.release.lost_agent import describe_lost_agent
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_defeated_policies, find_missing_rules
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
@@ -29,6 +37,8 @@ from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
 _ARGO_CD_GUIDE = "docs/operations.md#replace-the-statefulset"
+_UPGRADE_FIRST = "Upgrade the Helm release with your values file, but without --wait"
+"""With `--wait`, Helm would wait for pods that only the next step repairs."""
 
 
 class Diagnosis(NamedTuple):
@@ -52,9 +62,9 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
     findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
-    findings[:0] = (found for each in seen.releases for found in _check_policies(each, place))
+    findings[:0] = (found for each in seen.releases for found in _check_policies(each))
     findings[:0] = _check_services(seen, place)
-    findings += (found for each in seen.releases for found in _check_proxy(each, place))
+    findings += (found for each in seen.releases for found in _check_proxy(each))
     findings += (found for each in seen.releases for found in sidecar.check_sidecar(each))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
@@ -106,13 +116,8 @@ def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | 
             [replace(place, namespace=each, release=release or "").raftq("doctor") for each in seen.elsewhere],
         )
     else:
-        command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
         choice = "correct --release or --namespace" if release else "choose another namespace with --namespace"
-        remedy = (
-            f"{choice}, or build the image (docs/install.md) and install raftq. "
-            "CHART is deploy/helm/raftq in your clone of the repository:"
-        )
-        advice = with_commands(remedy, [command])
+        advice = f"{choice}, or install raftq as described in docs/install.md"
     return Finding(Severity.ERROR, "release", found, advice)
 
 
@@ -126,7 +131,7 @@ def _check_services(seen: ReleaseSnapshot, place: KubeContext) -> Iterator[Findi
         yield from check_discovery(seen.services, agent_variable(pod, "RAFTQ_SERVICE"), label_key_of(pod), place)
 
 
-def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Finding]:
+def _check_policies(release: ReleaseObjects) -> Iterator[Finding]:
     """Report missing rules. They are only warnings while the agents are ready, because open connections may last."""
     if release.network is None:
         if release.has_waiting_agent:
@@ -141,7 +146,10 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
             f"the chart's NetworkPolicy {release.name} admits every client, which defeats your policies for the same "
             f"pods: {', '.join(defeated)}"
         )
-        advice = f"allow your clients in those policies, then set networkPolicy.allowExternal=false (see {GUIDE})"
+        advice = (
+            "allow your clients in those policies, then set the Helm value networkPolicy.allowExternal to false "
+            f"(see {GUIDE})"
+        )
         yield Finding.warning("network", found, advice)
     for missing in find_missing_rules(release.network):
         advice = f"allow these connections in a NetworkPolicy (see {sidecar.GUIDE if release.is_sidecar else GUIDE})"
@@ -149,8 +157,7 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
             if f"{release.name}-egress" in missing.policies:
                 advice += ", or correct the Helm values under networkPolicy.egress"
             else:
-                command = place.upgrade(release.helm_release, [EGRESS_VALUE])
-                advice = with_commands(f"{advice}, or let the chart allow them. {CHART_HINT}:", [command])
+                advice = with_values(f"{advice}, or let the chart allow them", [EGRESS_VALUE])
         if release.has_waiting_agent:
             yield Finding.error("network", str(missing), advice)
         else:
@@ -158,7 +165,7 @@ def _check_policies(release: ReleaseObjects, place: KubeContext) -> Iterator[Fin
             yield Finding.warning("network", found, advice)
 
 
-def _check_proxy(release: ReleaseObjects, place: KubeContext) -> Iterator[Finding]:
+def _check_proxy(release: ReleaseObjects) -> Iterator[Finding]:
     if (proxy := find_limited_proxy(release.pods)) is None:
         return
     found = (
@@ -171,10 +178,8 @@ def _check_proxy(release: ReleaseObjects, place: KubeContext) -> Iterator[Findin
     else:
         advice += ". The proxy inherits the agent's resources unless you set the Helm value proxy.resources"
     if _has_top_level_values(release):
-        # With --reuse-values, Helm would ignore the null and keep a limit that is already in proxy.resources.
-        options = f"--reset-then-reuse-values --set {','.join(values_without_cpu_limit(proxy))}"
-        command = place.helm(f"upgrade {release.helm_release} CHART {options}")
-        advice = with_commands(f"{advice}. {CHART_HINT}:", [command])
+        then = f"Delete limits.cpu under proxy.resources if the file has it. {UPGRADE}"
+        advice = with_values(advice, values_without_cpu_limit(proxy), then)
     yield Finding.warning("cpu", found, advice)
 
 
@@ -191,18 +196,10 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
             advice = sidecar.advise_sidecar(trouble) if release.is_sidecar else trouble.advice
             remedy = place.fill_in(advice.replace("POD", names[0]))
             if trouble.replaces_claim:
-                commands = [*_replace_claims(release, place, names)]
-                if not _has_top_level_values(release):
-                    size = len(release.wanted_pods) or "the current number of pods"
-                    remedy += (
-                        f". To keep the number of pods, also edit FILE and set raftq's replicaCount to {size}. If you "
-                        "use plain manifests, apply your change instead of running helm upgrade. Argo CD can delete "
-                        f"the volumes after the first command, so with Argo CD follow {_ARGO_CD_GUIDE}"
-                    )
-            else:
-                commands = [*_cure(release, place, names, trouble.values)]
-            hint = f". {CHART_HINT}. Fill in any other uppercase placeholders:" if commands else ""
-            finding = Finding(trouble.severity, trouble.check, found, with_commands(remedy + hint, commands))
+                remedy = _replace_claims(remedy, release, place, names)
+            elif trouble.values and _has_top_level_values(release):
+                remedy = _cure(remedy, release, place, names, trouble.values)
+            finding = Finding(trouble.severity, trouble.check, found, remedy)
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
 
@@ -292,30 +289,34 @@ def _keep_size(release: ReleaseObjects) -> str:
     return f"replicaCount={len(release.wanted_pods)}"
 
 
-def _replace_claims(release: ReleaseObjects, place: KubeContext, unbound: Sequence[str]) -> Iterator[str]:
-    """Yield the shell commands that recreate the `unbound` PVCs from a corrected volume claim template.
+def _replace_claims(advice: str, release: ReleaseObjects, place: KubeContext, unbound: Sequence[str]) -> str:
+    """Append to `advice` the steps that recreate the `unbound` PVCs from a corrected volume claim template.
 
     The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template.
     """
+    delete_claims = place.kubectl(f"delete pvc {' '.join(unbound)}")
+    steps = with_commands(f"{_UPGRADE_FIRST}. Then delete the unbound PVCs:", [delete_claims])
     if release.statefulset is not None:
-        yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
-    values = [_keep_size(release)] if _has_top_level_values(release) else []
-    yield f"{place.upgrade(release.helm_release or 'RELEASE', values)} --values FILE"
-    yield place.kubectl(f"delete pvc {' '.join(unbound)}")
+        orphan = place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
+        steps = "\n".join([with_commands("Delete the StatefulSet, but not its pods:", [orphan]), steps])
+    if _has_top_level_values(release):
+        return with_values(advice, [_keep_size(release)], steps)
+    size = len(release.wanted_pods) or "the current number of pods"
+    return (
+        f"{advice}. To keep the number of pods, also set raftq's replicaCount to {size} in that file. If you use plain "
+        "manifests, apply your change instead of upgrading a Helm release. Argo CD can delete the volumes after the "
+        f"first command, so with Argo CD follow {_ARGO_CD_GUIDE}\n{steps}"
+    )
 
 
-def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
-    """Yield the shell commands that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
-
-    Yields nothing if `values` is empty, or if the StatefulSet is not named after a Helm release that owns it.
+def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Sequence[str], values: Sequence[str]) -> str:
+    """Append to `advice` the steps that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
 
     Pods without a running agent are deleted explicitly. A rolling update would hang, because it waits for the first new
     pod, and that pod waits for the others. The update may already have deleted one pod, so the command ignores missing
     pods. A change to `persistence.*` also requires a new StatefulSet. The old one is deleted with `--cascade=orphan`,
     so running pods keep running.
     """
-    if not values or not _has_top_level_values(release):
-        return
     claims = [f"pvc/{each.metadata.name}" for each in release.claims if each.metadata.name in names]
     needs_claims = values[0].startswith("persistence.")
     pods = [
@@ -325,7 +326,9 @@ def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], val
     ]
     delete = [place.kubectl(f"delete --ignore-not-found {' '.join([*pods, *claims])}")] if pods or claims else []
     if needs_claims:
-        yield place.kubectl(f"delete statefulset {release.helm_release} --cascade=orphan")
-        yield from [*delete, place.upgrade(release.helm_release, [*values, _keep_size(release)])]
-    else:
-        yield from [place.upgrade(release.helm_release, values), *delete]
+        orphan = place.kubectl(f"delete statefulset {release.helm_release} --cascade=orphan")
+        steps = with_commands("Run these commands:", [orphan, *delete])
+        return with_values(advice, [*values, _keep_size(release)], f"{steps}\n{UPGRADE}")
+    if delete:
+        return with_values(advice, values, with_commands(f"{_UPGRADE_FIRST}. Then delete the stuck pods:", delete))
+    return with_values(advice, values)

@@ -14,7 +14,7 @@ import msgspec
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.release.issue import CHART_HINT, quote, with_commands
+from raftq_k8s.cli.doctor.release.issue import quote, with_values
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import ObjectMeta
 
@@ -31,8 +31,6 @@ _OPTIONAL_ROLES = {
 
 Each entry has the feature that needs the Role, and the Helm value that disables the feature.
 """
-_RETRY_HINT = f"{CHART_HINT}. Pass the values of the failed command again if you still need them"
-"""Note for a repeated `helm upgrade`, whose `--reuse-values` ignores the values of a failed upgrade."""
 
 
 class _Info(msgspec.Struct, frozen=True):
@@ -101,14 +99,14 @@ def check_record(record: HelmRecord, place: KubeContext, *, is_running: bool) ->
         return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {place.helm(undo)}")
     found = f"the Helm release {name} has failed: {quote(info.description)}"
     severity = Severity.WARNING if is_running else Severity.ERROR
-    return Finding(severity, "helm", found, _advise(record, place))
+    return Finding(severity, "helm", found, _advise(record))
 
 
-def _advise(record: HelmRecord, place: KubeContext) -> str:
+def _advise(record: HelmRecord) -> str:
     """Return the remedy for a failed revision. It disables a feature only if that feature's Role was refused."""
     roles = _REFUSED_ROLE.findall(record.info.description)
     if not roles:
-        return with_commands(f"fix that error, and run Helm again. {_RETRY_HINT}:", [place.upgrade(record.name)])
+        return "fix that error, and repeat the Helm command that failed"
     advice = (
         "the account that ran Helm is not allowed to grant these RBAC permissions, so ask a cluster administrator to "
         "run the Helm command (see docs/rbac.md)"
@@ -118,5 +116,6 @@ def _advise(record: HelmRecord, place: KubeContext) -> str:
     features = dict(each for suffix, each in _OPTIONAL_ROLES.items() if any(role.endswith(suffix) for role in roles))
     advice += f". Alternatively, disable {' and '.join(features)}"
     if record.chart.metadata.name != CHART:  # the values of a subchart have different paths
-        return f"{advice} by setting {' and '.join(features.values())} in the values of the raftq subchart"
-    return with_commands(f"{advice}. {_RETRY_HINT}:", [place.upgrade(record.name, features.values())])
+        settings = " and ".join(each.replace("=", " to ") for each in features.values())
+        return f"{advice} by setting {settings} in the values of the raftq subchart"
+    return with_values(advice, features.values())

@@ -33,9 +33,9 @@ class _Cure(NamedTuple):
     """Whether missing credentials can cause this error."""
 
 
-_NAME = ("image.repository=REPOSITORY", "image.tag=TAG")
+_NAME = ("image.repository=REPOSITORY", 'image.tag="TAG"')
 _REGISTRY = _NAME[:1]
-_LOGIN = ("imagePullSecrets[0].name=SECRET",)
+_LOGIN = ("imagePullSecrets=[{name: SECRET}]",)
 
 _CURES = {
     r"no match for platform": _Cure("build the image for the CPU architecture of your nodes"),
@@ -109,7 +109,7 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Issue | 
         if cure.values == _NAME and "@" in image:
             advice += ". If you have set image.digest, it overrides image.tag"
         elif cure.values == _LOGIN:
-            advice += ". Helm's --set replaces that whole list, so repeat any Secrets that it already has"
+            advice += ". Keep any Secrets that this list already has"
         return Issue("image", found, advice, cure.values)
     advice = (
         f"check the image of the container {container.name} and imagePullSecrets in your Helm values, and check that "

@@ -1,7 +1,7 @@
 """Types that describe a problem with one object of a Helm release.
 
 Each check examines a single object, and uses the same wording for all objects with the same cause. `diagnosis.py`
-groups identical results, and adds the commands that carry out the advice.
+groups identical results, and adds the values and commands that carry out the advice.
 """
 
 import re
@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.values_file import MERGE, value_lines
 from raftq_k8s.cli.common.wrapping import shorten
 
 WAITS = "ready"
@@ -19,11 +20,7 @@ Such a problem is reported only if no more specific problem was found.
 
 WAIT_FOR_POD = "wait a moment, and run raftq doctor again"
 
-CHART_HINT = (
-    "Replace CHART with the location of the chart that you installed, such as deploy/helm/raftq. If raftq is a "
-    "subchart, use your parent chart instead"
-)
-"""Explains the placeholder in the commands that `KubeContext.upgrade` returns."""
+UPGRADE = "Then upgrade the Helm release with that file."
 
 _MAX_QUOTE = 400
 
@@ -41,7 +38,7 @@ class Issue(NamedTuple):
     `ANY_CLUSTER` get the namespace and context.
     """
     values: tuple[str, ...] = ()
-    """Helm values that fix the problem, in the syntax of `helm upgrade --set`."""
+    """Helm values that fix the problem, in the form that `value_lines` takes."""
     severity: Severity = Severity.ERROR
     unready_container: str = ""
     """Name of the application container, if the problem is that it runs but is not ready. Otherwise empty."""
@@ -66,6 +63,11 @@ class PodFinding(NamedTuple):
 def with_commands(advice: str, commands: Iterable[str]) -> str:
     """Append shell commands to the text `advice`. Each command gets its own indented line."""
     return "\n".join([advice, *(f"  {command}" for command in commands)])
+
+
+def with_values(advice: str, values: Iterable[str], then: str = UPGRADE) -> str:
+    """Append the lines for the user's values file to the text `advice`, followed by the steps that apply them."""
+    return "\n".join([with_commands(f"{advice}. {MERGE}:", value_lines(values)), then])
 
 
 def quote(message: str) -> str:

@@ -111,8 +111,8 @@ def check_claim(
         return trouble
     advice = (
         "fix the problem in your storage system, or change storageClassName under extraVolumeClaimTemplates in your "
-        "values file (FILE below). After such a change, recreate the StatefulSet and the unbound PVCs with the "
-        "commands below. Running pods restart only if the upgrade also changes their template"
+        "values file. After such a change, recreate the StatefulSet and the unbound PVCs with the steps below. "
+        "Running pods restart only if the upgrade also changes their template"
     )
     return Issue(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -176,7 +176,7 @@ def _choose(classes: Sequence[StorageClass] | None) -> tuple[str, ...]:
     if classes is not None and not classes:
         return ()
     names = _names(classes)
-    return (f"persistence.storageClass={names[0] if len(names) == 1 else 'CLASS'}",)
+    return (f'persistence.storageClass="{names[0] if len(names) == 1 else "CLASS"}"',)
 
 
 _CURES = (

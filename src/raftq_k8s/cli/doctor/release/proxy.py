@@ -25,11 +25,11 @@ def find_limited_proxy(pods: Iterable[Pod]) -> Container | None:
 
 
 def values_without_cpu_limit(proxy: Container) -> Iterator[str]:
-    """Yield the Helm values that remove the proxy's CPU limit, in the syntax of `--set`.
+    """Yield the Helm values that give the proxy its current resources, except for the CPU limit.
 
     They repeat the requests and the memory limit, because a proxy with any value in `proxy.resources` inherits nothing.
     """
-    limits = proxy.resources.limits | {"cpu": "null"}
+    limits = {name: quantity for name, quantity in proxy.resources.limits.items() if name != "cpu"}
     for kind, quantities in (("limits", limits), ("requests", proxy.resources.requests)):
         for name in ("cpu", "memory", "ephemeral-storage"):
             if name in quantities:

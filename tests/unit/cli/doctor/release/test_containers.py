@@ -12,6 +12,8 @@ from raftq_k8s.util import log_markers
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
     RUNNING,
+    advised_steps,
+    advised_values,
     container,
     event,
     findings,
@@ -112,9 +114,7 @@ def test_agents_without_rights_name_the_role():
     assert found.startswith("rights: raftq-0: ")
     assert NO_ROLE in found
     assert "https://" not in found
-    assert found.splitlines()[1:] == [
-        "  helm --namespace shop upgrade raftq CHART --reuse-values --set rbac.create=true"
-    ]
+    assert (advised_values(found), advised_steps(found)) == ({"rbac": {"create": True}}, ["upgrade"])
 
 
 def test_markers_are_those_of_the_released_agents():

@@ -1,6 +1,8 @@
 """Each cause once, and no consequence of another one."""
 
+import os
 import re
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -11,10 +13,13 @@ from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import StatefulSet
+from raftq_k8s.storage.permissions import denial
 from tests.support.cli.stuck_objects import (
     IMAGE,
     RUNNING,
     SHOP,
+    advised_steps,
+    advised_values,
     container,
     event,
     findings,
@@ -24,6 +29,7 @@ from tests.support.cli.stuck_objects import (
     ready_pod,
     seen,
     statefulset,
+    terminated,
     unscheduled_pod,
     waiting,
 )
@@ -55,18 +61,19 @@ def test_two_causes_are_both_named():
 
 def test_commands_replace_the_pods_that_never_ran_in_the_chosen_cluster():
     pods = [pod(0, NOT_FOUND), pod(1, NOT_FOUND)]
-    assert only(findings(pods, place=KubeContext("shop", "test"))).splitlines()[1:] == [
-        "  helm --kube-context test --namespace shop upgrade raftq CHART --reuse-values "
-        "--set image.repository=REPOSITORY,image.tag=TAG",
-        "  kubectl --context test --namespace shop delete --ignore-not-found pod/raftq-0 pod/raftq-1",
+    found = only(findings(pods, place=KubeContext("shop", "test")))
+    assert advised_values(found) == {"image": {"repository": "REPOSITORY", "tag": "TAG"}}
+    assert advised_steps(found) == [
+        "upgrade, no wait",
+        "kubectl --context test --namespace shop delete --ignore-not-found pod/raftq-0 pod/raftq-1",
     ]
 
 
-def sidecar_findings(pods):
+def sidecar_findings(pods, **others):
     """Diagnose a StatefulSet of three pods that belongs to the Helm release of a user's application."""
     owner = statefulset()
     owner["metadata"]["labels"] = {"raftq.io/sidecar": "raftq"}
-    release = replace(seen(pods).releases[0], statefulset=go_json.convert(owner, StatefulSet))
+    release = replace(seen(pods, **others).releases[0], statefulset=go_json.convert(owner, StatefulSet))
     return diagnose(ReleaseSnapshot(releases=(release,)), SHOP).findings
 
 
@@ -74,7 +81,21 @@ def test_helm_release_of_a_users_statefulset_is_not_upgraded_with_the_raftq_char
     [finding] = sidecar_findings([pod(2, NOT_FOUND)])
     assert finding.check == "image"
     assert "docs/own-statefulset.md" in finding.advice
-    assert "CHART" not in finding.advice
+    assert (advised_values(finding.advice), advised_steps(finding.advice)) == (None, [])
+
+
+@pytest.mark.parametrize("state", [terminated(2), RUNNING], ids=["exited", "restarted"])
+def test_directory_of_another_user_gets_the_remedy_for_the_kind_of_installation(state, tmp_path, monkeypatch):
+    owner = os.stat_result((0o40770, 0, 0, 0, 403, 1884, 0, 0, 0, 0))
+    with monkeypatch.context() as patched:
+        patched.setattr(Path, "stat", lambda *_, **__: owner)
+        logs = {"raftq-0": f"raftq agent: {denial(tmp_path)}"}
+    pods = [pod(0, container(state))]
+    [of_sidecar], [of_chart] = sidecar_findings(pods, logs=logs), findings(pods, logs=logs)
+    assert "--run-as 403:1884" in of_sidecar.advice
+    assert "docs/install.md#give-the-application-a-volume" in of_chart.advice
+    assert "--run-as" not in only([of_chart])
+    assert "fsGroup" not in only([of_sidecar]) + only([of_chart])
 
 
 def test_pods_without_a_sidecar_lead_to_the_rollout():
@@ -113,7 +134,7 @@ def test_absent_release_leads_to_another_namespace_or_to_the_installation():
     [found] = diagnose(ReleaseSnapshot(), SHOP, "mail").findings
     assert found.check == "release"
     assert re.search("mail.*shop", found.found)
-    assert "helm --namespace shop install mail CHART" in found.advice
+    assert "docs/install.md" in found.advice
 
 
 def test_missing_rights_are_named_and_the_rest_is_told():
@@ -153,8 +174,8 @@ def test_failure_of_helm_is_a_warning_while_all_pods_are_ready():
 
 def test_commands_use_the_chosen_kubeconfig():
     place = KubeContext("shop", kubeconfig="my clusters/live")
-    commands = only(findings([pod(0, NOT_FOUND)], place=place)).splitlines()[1:]
-    assert [" --kubeconfig 'my clusters/live' " in each for each in commands] == [True, True]
+    _, command = advised_steps(only(findings([pod(0, NOT_FOUND)], place=place)))
+    assert " --kubeconfig 'my clusters/live' " in command
 
 
 def test_kubectl_command_has_a_placeholder_for_an_unknown_namespace():
@@ -168,7 +189,7 @@ def test_diagnosis_in_another_namespace_keeps_the_chosen_release():
 
 def test_refusal_in_the_message_of_an_application_is_not_blamed_on_the_agents_role():
     crashed = container({"terminated": {"exitCode": 1, "message": "GET /bucket: 403"}}, name="web")
-    assert "rbac.create" not in only(findings([pod(0, container(RUNNING), crashed)]))
+    assert advised_values(only(findings([pod(0, container(RUNNING), crashed)]))) is None
 
 
 @pytest.mark.parametrize("fields", [{}, {"deletionTimestamp": "2026-01-05T09:06:00Z"}], ids=["running", "evicted"])

@@ -2,7 +2,7 @@ import pytest
 
 from raftq_k8s.cli.doctor.release.helm_record import check_record, decode_record, unfinished_secrets
 from raftq_k8s.kube.objects import ObjectMeta
-from tests.support.cli.stuck_objects import SHOP, encode_record, helm_record
+from tests.support.cli.stuck_objects import SHOP, advised_steps, advised_values, encode_record, helm_record
 
 
 def secret(name, revision, status):
@@ -17,7 +17,7 @@ def check(status, description=""):
 def test_reason_of_the_failure_is_told():
     found = check("failed", 'Release "raftq" failed: context deadline exceeded')
     assert 'Release "raftq" failed: context deadline exceeded' in found.found
-    assert found.advice.endswith("helm --namespace shop upgrade raftq CHART --reuse-values")
+    assert advised_steps(found.advice) == []
 
 
 def test_right_that_the_account_may_not_grant_is_not_needed():
@@ -26,25 +26,23 @@ def test_right_that_the_account_may_not_grant_is_not_needed():
         "attempting to grant RBAC permissions not currently held:\n"
         '{APIGroups:["discovery.k8s.io"], Resources:["endpointslices"], Verbs:["create" "patch" "delete"]}'
     )
-    assert check("failed", description).advice.endswith("--set directRoute.enabled=false")
+    assert advised_values(check("failed", description).advice) == {"directRoute": {"enabled": False}}
 
 
 @pytest.mark.parametrize(
-    ("roles", "values"),
+    ("roles", "features"),
     [
-        (["shop.raftq-leader-services"], "leaderServices.enabled=false"),
-        (
-            ["shop.raftq-leader-services", "raftq-leader-direct"],
-            "directRoute.enabled=false,leaderServices.enabled=false",
-        ),
-        (["raftq-bridge", "raftq-leader-direct"], "directRoute.enabled=false,bridge.enabled=false"),
-        (["raftq", "raftq-leader-direct"], ""),
+        (["shop.raftq-leader-services"], ["leaderServices"]),
+        (["shop.raftq-leader-services", "raftq-leader-direct"], ["directRoute", "leaderServices"]),
+        (["raftq-bridge", "raftq-leader-direct"], ["directRoute", "bridge"]),
+        (["raftq", "raftq-leader-direct"], []),
     ],
 )
-def test_only_the_features_whose_roles_were_refused_are_disabled(roles, values):
+def test_only_the_features_whose_roles_were_refused_are_disabled(roles, features):
     refusal = 'roles.rbac.authorization.k8s.io "{}" is forbidden: … Resources:["endpointslices"]'
     advice = check("failed", " && ".join(map(refusal.format, roles))).advice
-    assert (advice.partition("--set ")[2], "administrator" in advice) == (values, True)
+    assert (advised_values(advice) or {}) == {each: {"enabled": False} for each in features}
+    assert "administrator" in advice
 
 
 @pytest.mark.parametrize(("status", "undo"), [("pending-install", "uninstall"), ("pending-upgrade", "rollback")])
@@ -67,8 +65,8 @@ def test_record_of_another_kind_is_an_error(data, error):
         decode_record(data)
 
 
-def test_parent_chart_gets_no_command_with_the_values_of_the_subchart():
+def test_parent_chart_gets_no_lines_with_the_values_of_the_subchart():
     info = {"status": "failed", "description": 'roles.rbac.authorization.k8s.io "web-raftq-leader-direct" is forbidden'}
     record = decode_record(encode_record({"name": "web", "info": info, "chart": {"metadata": {"name": "web"}}}))
     advice = check_record(record, SHOP, is_running=False).advice
-    assert ("directRoute.enabled=false" in advice, "--set" in advice) == (True, False)
+    assert ("directRoute.enabled" in advice, advised_values(advice)) == (True, None)

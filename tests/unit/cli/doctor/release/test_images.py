@@ -2,7 +2,7 @@ import re
 
 import pytest
 
-from tests.support.cli.stuck_objects import IMAGE, container, event, findings, only, pod, waiting
+from tests.support.cli.stuck_objects import IMAGE, advised_values, container, event, findings, only, pod, waiting
 
 BEHIND = "rpc error: code = NotFound desc = failed to pull and unpack image"
 RESOLVE = f'{BEHIND} "{IMAGE}": failed to resolve reference "{IMAGE}"'
@@ -102,7 +102,7 @@ def test_missing_pull_secret_is_named_if_it_can_be_the_cause(answer, is_cause):
         "Unable to retrieve some image pull secrets (mirror, login); attempting to pull the image may not succeed."
     )
     found = image_finding("ErrImagePull", answer, [event("raftq-0", "FailedToRetrieveImagePullSecret", message)])
-    assert ("mirror, login" in found, "--set" in found) == (is_cause, not is_cause)
+    assert ("mirror, login" in found, bool(advised_values(found))) == (is_cause, not is_cause)
 
 
 @pytest.mark.parametrize("image", [IMAGE, "registry.example.org/raftq@sha256:5eed"])

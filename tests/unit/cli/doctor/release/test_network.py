@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
-from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, Network, find_missing_rules
+from raftq_k8s.cli.doctor.release.network import Network, find_missing_rules
 from raftq_k8s.util import log_markers
-from tests.support.cli.stuck_objects import LABELS, RUNNING, SHOP, container, pod, ready_pod, seen
+from tests.support.cli.stuck_objects import LABELS, RUNNING, SHOP, advised_values, container, pod, ready_pod, seen
 
 WAITING = [pod(number, container(RUNNING)) for number in range(3)]
 API_SERVER = {"endpoints": [{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}], "ports": [{"port": 6443}]}
@@ -147,7 +147,7 @@ def test_policy_is_blamed_instead_of_dns():
     cause, symptom = diagnosed(Network([policy()], WAITING), logs=logs)
     assert (cause.state, cause.check, symptom.check) == (Severity.ERROR, "network", "ready")
     assert "NetworkPolicy deny" in cause.found
-    assert EGRESS_VALUE in cause.advice
+    assert advised_values(cause.advice) == {"networkPolicy": {"egress": {"enabled": True}}}
     assert "clusterDomain" not in symptom.advice
 
 

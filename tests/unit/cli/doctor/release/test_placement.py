@@ -2,7 +2,17 @@ import re
 
 import pytest
 
-from tests.support.cli.stuck_objects import claim, event, findings, only, ready_pod, storage_class, unscheduled_pod
+from tests.support.cli.stuck_objects import (
+    advised_steps,
+    advised_values,
+    claim,
+    event,
+    findings,
+    only,
+    ready_pod,
+    storage_class,
+    unscheduled_pod,
+)
 
 
 def creation_finding(error, what="create Pod raftq-0 in StatefulSet raftq"):
@@ -18,7 +28,7 @@ def creation_finding(error, what="create Pod raftq-0 in StatefulSet raftq"):
         ),
         (
             'pods "raftq-0" is forbidden: failed quota: compute: must specify limits.cpu for: agent',
-            ["compute", "--set resources.limits.cpu=1"],
+            ["compute", "cpu: 1"],
         ),
         (
             'pods "raftq-0" is forbidden: violates PodSecurity "restricted:latest": allowPrivilegeEscalation != false '
@@ -63,7 +73,7 @@ def test_quota_of_storage_is_about_the_size_of_the_volumes():
         creation_finding(f"failed to create PVC data-raftq-0: {error}"),
     ):
         assert re.match("volume: raftq-0, raftq-1, raftq-2: .*disks", said)
-        assert "--set persistence.size=SIZE" in said
+        assert advised_values(said)["persistence"] == {"size": "SIZE"}
 
 
 def test_pods_that_are_missing_without_a_word_are_named(snapshot):
@@ -115,23 +125,26 @@ def test_only_unbound_claims_of_the_application_are_replaced_after_the_upgrade(h
     found = only(findings(pods, claims, classes=[storage_class("fast")], helm_release=helm_release))
     assert re.match("volume: .*fsat.*extraVolumeClaimTemplates", found)
     assert "persistence" not in found
-    size = " --set replicaCount=3" if helm_release == "raftq" else ""  # a subchart's value has another path
-    assert ("replicaCount to 3" in found) == (not size)
-    assert ("docs/operations.md#replace-the-statefulset" in found) == (not size)
-    assert found.splitlines()[1:] == [
-        "  kubectl --namespace shop delete statefulset raftq --cascade=orphan",
-        f"  helm --namespace shop upgrade {helm_release} CHART --reuse-values{size} --values FILE",
-        "  kubectl --namespace shop delete pvc files-raftq-1 files-raftq-2",
+    is_subchart = helm_release != "raftq"  # its value has another path
+    assert advised_values(found) == (None if is_subchart else {"replicaCount": 3})
+    assert ("replicaCount to 3" in found) == is_subchart
+    assert ("docs/operations.md#replace-the-statefulset" in found) == is_subchart
+    assert advised_steps(found) == [
+        "kubectl --namespace shop delete statefulset raftq --cascade=orphan",
+        "upgrade, no wait",
+        "kubectl --namespace shop delete pvc files-raftq-1 files-raftq-2",
     ]
 
 
 def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
     claims = [claim(0, "Bound", storageClassName="fast"), claim(1, storageClassName="fsat")]
     pods = [ready_pod(0), unscheduled_pod(1, UNBOUND)]
-    assert only(findings(pods, claims, classes=[storage_class("fast")])).splitlines()[1:] == [
-        "  kubectl --namespace shop delete statefulset raftq --cascade=orphan",
-        "  kubectl --namespace shop delete --ignore-not-found pod/raftq-1 pvc/data-raftq-1",
-        "  helm --namespace shop upgrade raftq CHART --reuse-values --set persistence.storageClass=fast,replicaCount=2",
+    found = only(findings(pods, claims, classes=[storage_class("100")]))
+    assert advised_values(found) == {"persistence": {"storageClass": "100"}, "replicaCount": 2}
+    assert advised_steps(found) == [
+        "kubectl --namespace shop delete statefulset raftq --cascade=orphan",
+        "kubectl --namespace shop delete --ignore-not-found pod/raftq-1 pvc/data-raftq-1",
+        "upgrade",
     ]
 
 

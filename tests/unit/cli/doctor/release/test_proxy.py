@@ -5,7 +5,7 @@ import pytest
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseSnapshot
-from tests.support.cli.stuck_objects import IMAGE, SHOP, findings, ready_pod, seen
+from tests.support.cli.stuck_objects import IMAGE, SHOP, advised_values, findings, ready_pod, seen
 
 
 def pods(cpu, image=IMAGE, port="proxy-metrics"):
@@ -33,10 +33,10 @@ def test_limit_of_another_container_gives_no_warning(other):
     assert findings(pods("100m", **other)) == ()
 
 
-def test_subchart_gets_the_helm_value_but_no_command():
+def test_subchart_gets_the_name_of_the_helm_value_but_no_lines():
     [finding] = findings(pods("100m"), helm_release="parent")
     assert "proxy.resources" in finding.advice
-    assert "--set" not in finding.advice
+    assert advised_values(finding.advice) is None
 
 
 def test_sidecar_gets_no_helm_value():
