@@ -15,8 +15,9 @@ from deploy.install.cluster import Context, check_reachable, current_context, li
 from deploy.install.delivery import choose_delivery
 from deploy.install.helm_release import check_helm_version, install_or_upgrade
 from deploy.install.helm_upgrade import NAME
-from deploy.install.options import Options
-from deploy.install.preflight import plan_installation
+from deploy.install.options import ImageName, Options
+from deploy.install.preflight import Plan, plan_installation
+from raftq_k8s.cli.common.values_file import MERGE, value_lines
 
 _INSTRUCTIONS = {"kubectl": "https://kubernetes.io/docs/tasks/tools/", "helm": "https://helm.sh/docs/intro/install/"}
 
@@ -53,13 +54,28 @@ def deploy(options: Options) -> None:
         for name in names:
             image.push(builder, name, plain_http=options.plain_http)
     _step(3, f"Installing or upgrading the chart with the image {unique}")
-    release = install_or_upgrade(plan.upgrade, unique)
-    _step(4, "Waiting for the pods")
-    release.replace_stuck_pods()
-    release.wait_for_rollout()
-    print(f"\n{release.pods_with_roles()}\n{release.next_steps()}")
-    if plan.notice:  # again, because the output of the build has pushed it off the screen
-        print(f"\n{plan.notice}")
+    reminder = _values_reminder(options, plan, unique)
+    try:
+        release = install_or_upgrade(plan.upgrade, unique)
+        _step(4, "Waiting for the pods")
+        release.replace_stuck_pods()
+        release.wait_for_rollout()
+        print(f"\n{release.pods_with_roles()}\n{release.next_steps()}")
+        if plan.notice:  # again, because the output of the build has pushed it off the screen
+            print(f"\n{plan.notice}")
+    finally:  # the Helm release can have the new image even after a failure or Ctrl-C
+        print(f"\n{reminder}", flush=True)
+
+
+def _values_reminder(options: Options, plan: Plan, image: ImageName) -> str:
+    """Return the lines that the user's values file needs to keep what this run sets. Call it before the upgrade."""
+    values = [f"image.repository={image.repository}", f'image.tag="{image.tag}"', *plan.chosen_values]
+    if plan.upgrade.replaces_digest():  # a digest that stays in the file would override the tag
+        values.append('image.digest=""')
+    text = [f"{MERGE}.", "Otherwise, your next helm upgrade returns to the earlier image."]
+    if options.helm_options:
+        text.append("The file also needs any values that you passed in ARGS.")
+    return "\n".join([*text, "", *value_lines(values)])
 
 
 def _ask_for_confirmation(context: Context, options: Options) -> None:

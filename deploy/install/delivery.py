@@ -53,7 +53,10 @@ def _check_shared_engine(context: Context, builder: str, nodes: Sequence[Object]
         warn(f"cannot list the nodes, so {context.name} is assumed to use the Docker engine")
         return
     if len(nodes) > 1 or not nodes[0]["status"]["nodeInfo"]["containerRuntimeVersion"].startswith("docker://"):
-        raise Refused(f"the cluster {context.name} is not a single node with the Docker engine, so {_ALTERNATIVES}")
+        raise Refused(
+            f"the cluster {context.name} is not a single node with the Docker engine, so it may not see your images: "
+            f"create another cluster with `kind create cluster`, {_ALTERNATIVES}"
+        )
     engine, node = capture("docker", "info", "--format", "{{.Name}}").stdout.strip(), nodes[0]["metadata"]["name"]
     if engine and engine.lower() != node:
         warn(

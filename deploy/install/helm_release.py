@@ -84,7 +84,6 @@ class HelmRelease(NamedTuple):
             "doctor",
         )
         subprocess.run([sys.executable, "-m", "raftq_k8s.cli.main", *doctor], check=False)
-        print("\nIf a command above contains CHART, replace that with deploy/helm/raftq.")
         print("Still waiting. Ctrl-C stops the waiting, but not the rollout.", flush=True)
         if not self._rolls_out(ROLLOUT_TIMEOUT_S - DIAGNOSE_AFTER_S):
             raise Refused(

@@ -63,6 +63,12 @@ class Upgrade(NamedTuple):
         objects = [item for each in objects for item in each.get("items", [each])]
         return Preview(objects, release.get("config") or {}, release["version"] == 1 or not self._is_installed())
 
+    def replaces_digest(self) -> bool:
+        """Return whether the Helm release has an `image.digest`, which this upgrade clears."""
+        found = capture("helm", "get", "values", NAME, *self.target, "--output", "json")
+        values = None if found.returncode else json.loads(found.stdout)
+        return bool(((values or {}).get("image") or {}).get("digest"))
+
     def _is_installed(self) -> bool:
         history = capture("helm", "history", NAME, *self.target, "--output", "json")
         if history.returncode:

@@ -26,8 +26,9 @@ A cluster administrator can turn both on by adding ARGS="--set directRoute.enabl
 _WITHOUT_BRIDGE = "bridge.enabled=false"
 _WITHOUT_POLICY = Path(__file__).with_name("without-policy.yaml")
 """Unlike `--set`, a first values file overrides none of the user's values."""
-_POLICY_IS_OFF = """\
-The chart's NetworkPolicy is off (networkPolicy.enabled=false): it could weaken policies that you may not list.
+_WITHOUT_POLICY_VALUE = "networkPolicy.enabled=false"
+_POLICY_IS_OFF = f"""\
+The chart's NetworkPolicy is off ({_WITHOUT_POLICY_VALUE}): it could weaken policies that you may not list.
 Ask an administrator to protect the Raft port, and to allow the connections in docs/network-policies.md."""
 
 
@@ -35,9 +36,12 @@ class Plan(NamedTuple):
     upgrade: Upgrade
     notice: str = ""
     """Tells the user which features were turned off, and which NetworkPolicies will block the agents."""
+    chosen_values: tuple[str, ...] = ()
+    """The values that the plan sets by itself, such as `directRoute.enabled=false`."""
 
     def with_value(self, value: str) -> "Plan":
-        return self._replace(upgrade=self.upgrade._replace(options=[*self.upgrade.options, "--set", value]))
+        upgrade = self.upgrade._replace(options=[*self.upgrade.options, "--set", value])
+        return self._replace(upgrade=upgrade, chosen_values=(*self.chosen_values, value))
 
     def with_notice(self, notice: str) -> "Plan":
         return self._replace(notice=f"{self.notice}\n\n{notice}".strip())
@@ -78,7 +82,7 @@ def _preview(plan: Plan, image: ImageName) -> tuple[Plan, Preview]:
             if denied(upgrade.context, [listing]):
                 reduced = upgrade._replace(options=["--values", str(_WITHOUT_POLICY), *upgrade.options])
                 if (preview := reduced.preview(image)).is_first:
-                    return Plan(reduced, _POLICY_IS_OFF), preview
+                    return Plan(reduced, _POLICY_IS_OFF, (_WITHOUT_POLICY_VALUE,)), preview
         raise
 
 

@@ -7,11 +7,13 @@ from io import StringIO
 from pathlib import Path
 
 import pytest
+import yaml
 
 from deploy.commands import Refused
 from deploy.install import helm_release
 from deploy.install.__main__ import deploy
 from deploy.install.options import Options
+from deploy.install.preflight import plan_installation
 from raftq_k8s.release import VERSION
 
 IMAGE_ID = "0123456789ab"
@@ -148,6 +150,48 @@ def test_chart_gets_the_unique_tag_and_keeps_earlier_values(machine, capsys):
         "kubectl --context kind-dev --namespace shop delete pod --selector app.kubernetes.io/instance=raftq,role=leader"
         in printed
     )
+
+
+def last_paragraph(capsys):
+    return capsys.readouterr().out.rpartition("\n\n")[2]
+
+
+IMAGE_VALUES = {"repository": "localhost/raftq", "tag": f"{VERSION}-{IMAGE_ID}"}
+
+
+def test_output_ends_with_the_lines_for_the_values_file(machine, capsys):
+    make_deploy()
+    assert last_paragraph(capsys) == f'image:\n  repository: localhost/raftq\n  tag: "{VERSION}-{IMAGE_ID}"\n'
+
+
+@pytest.mark.parametrize(("program", "failing"), [("helm", "upgrade*"), ("kubectl", "*rollout status*")])
+def test_lines_for_the_values_file_are_printed_after_a_failure(machine, capsys, monkeypatch, program, failing):
+    machine.install(program, {failing: "exit 1"})
+    monkeypatch.setattr(helm_release.sys, "executable", "/bin/true")
+    with pytest.raises(Refused):
+        make_deploy()
+    assert yaml.safe_load(last_paragraph(capsys)) == {"image": IMAGE_VALUES}
+
+
+def test_lines_for_the_values_file_include_what_make_deploy_has_chosen(machine, capsys, monkeypatch):
+    def plan(*arguments):
+        return plan_installation(*arguments).with_value("directRoute.enabled=false").with_notice("It is off.")
+
+    monkeypatch.setattr("deploy.install.__main__.plan_installation", plan)
+    make_deploy()
+    assert yaml.safe_load(last_paragraph(capsys)) == {"image": IMAGE_VALUES, "directRoute": {"enabled": False}}
+
+
+def test_lines_for_the_values_file_clear_a_digest_that_would_override_the_tag(machine, capsys, monkeypatch):
+    monkeypatch.setenv("VALUES", json.dumps(VALUES | {"image": {"digest": "sha256:5eed"}}))
+    make_deploy()
+    assert yaml.safe_load(last_paragraph(capsys)) == {"image": IMAGE_VALUES | {"digest": ""}}
+
+
+@pytest.mark.parametrize("options", ["", "--set profile=steady"])
+def test_user_is_told_to_keep_the_values_of_args(machine, capsys, options):
+    make_deploy(ARGS=options)
+    assert ("ARGS" in capsys.readouterr().out) == bool(options)
 
 
 def test_every_request_goes_to_the_context_that_was_shown(machine):
@@ -301,6 +345,14 @@ def test_cluster_that_does_not_see_the_image_is_refused_with_the_switch(machine,
     machine.install(builder, like="docker")
     with pytest.raises(Refused, match="LOAD=0"):
         make_deploy(YES="1")
+    machine.assert_nothing_was_changed()
+
+
+def test_default_cluster_of_docker_desktop_is_refused_with_kind_as_the_remedy(machine):
+    machine.use_context("docker-desktop")
+    machine.use_nodes("containerd")
+    with pytest.raises(Refused, match="kind create cluster"):
+        make_deploy()
     machine.assert_nothing_was_changed()
 
 

@@ -86,6 +86,7 @@ def test_first_installation_turns_off_the_direct_route_and_says_so(plan, history
     planned = plan(history=history)
     assert planned.upgrade.options == ["--set", OFF]
     assert OFF in planned.notice
+    assert planned.chosen_values == (OFF,)
 
 
 @pytest.mark.parametrize(
@@ -178,6 +179,7 @@ def test_user_who_may_not_list_policies_installs_without_opening_a_port(plan):
     assert (option, others) == ("--values", ["--set", OFF])
     assert yaml.safe_load(Path(file).read_text()) == {"networkPolicy": {"enabled": False}}
     assert "networkPolicy.enabled=false" in planned.notice
+    assert planned.chosen_values == ("networkPolicy.enabled=false", OFF)
 
 
 def test_policy_that_is_installed_is_never_turned_off(plan):
