@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -32,7 +33,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         with open(os.open("/files/visits", os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600), "w") as visits:
             visits.write(".")
         body = json.dumps({"pod": os.environ["HOSTNAME"], "user": os.getuid()}).encode()
-        self.send_response(200)
+        is_misrouted = self.headers["Host"].endswith(":9080") and self.server.server_port != 9080
+        self.send_response(421 if is_misrouted else 200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
@@ -50,7 +52,10 @@ while not os.path.exists("/files/crashed"):
     time.sleep(0.1)
 os._exit(1)
 """
-"""Writes to a file that only its owner may use. It exits, and stays down, once the file `crashed` exists."""
+"""Writes to a file that only its owner may use. It exits, and stays down, once the file `crashed` exists.
+
+A request for the Service port 9080 fails if it reaches the other server.
+"""
 WEB = {"port": 80, "targetPort": "web"}
 OLDER_VALUES = {
     "proxy": {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]},
@@ -76,7 +81,8 @@ class Application:
         self._image = image
         self._file = folder / "values.json"
 
-    def apply(self, **values: object) -> None:
+    def apply(self, *, is_rendered: bool = False, **values: object) -> None:
+        """With `is_rendered`, render the chart without access to the cluster and apply the result, as Argo CD does."""
         container = {
             "name": "web",
             "image": self._own_image.name,
@@ -91,12 +97,16 @@ class Application:
         values |= {"extraContainers": [container], "extraVolumeClaimTemplates": claims}
         self._file.write_text(json.dumps(values))
         options = ("--namespace", self.release.namespace, "--values", self._file, *self._image.settings)
-        helm("upgrade", "--install", NAME, CHART, *options)
+        if is_rendered:
+            self.release.kubectl("apply", "--filename=-", feed=helm("template", NAME, CHART, "--skip-tests", *options))
+        else:
+            helm("upgrade", "--install", NAME, CHART, *options)
         self.release.wait_rolled_out()
         self.release.wait_settled()
 
-    def add_service(self, name: str, target: str, **selector: str) -> None:
-        spec = {"selector": {"app.kubernetes.io/name": "raftq", **selector}, "ports": [WEB | {"targetPort": target}]}
+    def add_service(self, name: str, target: str | int, port: int = 80, **selector: str) -> None:
+        ports = [{"port": port, "targetPort": target}]
+        spec = {"selector": {"app.kubernetes.io/name": "raftq", **selector}, "ports": ports}
         service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}
         self.release.kubectl("create", "--filename=-", feed=json.dumps(service))
 
@@ -107,10 +117,10 @@ class Application:
         return place
 
     @contextmanager
-    def visited(self, *services: str) -> Iterator[dict[str, int]]:
+    def visited(self, *services: str, port: int = 80) -> Iterator[dict[str, int]]:
         """Send requests to the Services. The result then has the number of failures of each."""
         failures: dict[str, int] = {}
-        places = [self.wait_served(each) for each in services]
+        places = [self.wait_served(each, port) for each in services]
         with ExitStack() as stack:
             visitors = {each.name: stack.enter_context(PatientVisitors(self.release.access, each)) for each in places}
             yield failures
@@ -189,6 +199,23 @@ def test_port_is_added_without_a_failed_request(application: Application, figure
     assert not any(failures.values())
     for service in (BY_LABEL, DIRECT):
         application.wait_served(service, 9080)
+
+
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_rendered_manifests_move_the_proxys_port_without_a_failed_request(
+    application: Application, release: Release, figures: list[str]
+) -> None:
+    """Without access to the cluster, the lower port takes the proxy's port 17080 from 9080, and then returns it."""
+    application.apply(is_rendered=True, leaderPorts=[9080])
+    application.add_service("control", 9080, port=9080)
+    for entries, number in (([9080, 8080], 17081), ([9080], 17080)):
+        with application.visited(BY_LABEL, DIRECT, "control", port=9080) as failures:
+            application.apply(is_rendered=True, leaderPorts=entries)
+        figures.append(f"failures in {application.requests} requests each, rendered with {entries}: {failures}")
+        assert not any(failures.values())
+        assert release.get("service", DIRECT)["spec"]["ports"][0]["targetPort"] == number
+        for service, port in product((BY_LABEL, DIRECT), entries):
+            application.wait_served(service, port)
 
 
 def test_older_values_move_to_leader_ports_without_a_failed_request(
