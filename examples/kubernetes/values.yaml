@@ -1,11 +1,5 @@
 # Values for a worker that runs only in the leader's pod, in a container next to the agent. They assume a Helm release
-# named raftq. Build the raftq image (docs/install.md) and the worker's image (see the Dockerfile in this folder), and
-# load both into your nodes. Then run this command from the root of your clone:
-#
-#     helm upgrade --install raftq deploy/helm/raftq --namespace raftq --create-namespace \
-#         --reset-then-reuse-values --values examples/kubernetes/values.yaml
-#
-# If you push the images to a registry instead, change the worker's image below, and set image.repository.
+# named raftq. Copy these lines into your values file. docs/application.md has all the steps.
 
 # `raftq run` reports the worker's status to the agent, which adds the leader label once the worker is running.
 extraEnv:

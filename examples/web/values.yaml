@@ -2,8 +2,7 @@
 # The server comes from a ConfigMap: kubectl create configmap web --from-file=examples/web/server.py
 extraContainers:
   - name: web
-    # The agents' image contains Python and aiohttp. To use another name, pass this file and
-    # `--set 'extraContainers[0].image=NAME'` in the same Helm command.
+    # The agents' image contains Python and aiohttp.
     image: localhost/raftq:0.7.0
     command: [/opt/raftq/bin/python, /app/server.py]
     ports:

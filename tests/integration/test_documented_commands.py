@@ -4,9 +4,9 @@ import ast
 import asyncio
 import os
 import re
-import shlex
 import subprocess
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from threading import Thread
 
 import pytest
@@ -17,7 +17,7 @@ from raftq_k8s.client import Client
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.documented_commands import EXCEPTIONS, REUSED_VALUES, blocks, command_blocks
+from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks, values_blocks
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
 
@@ -28,24 +28,18 @@ for each in command_blocks():
         SCRIPTS[each.page] = SCRIPTS.get(each.page, "") + each.commands + "\n"
 
 NEED_HELM = {page for page, script in SCRIPTS.items() if "without_operator.py" in script}
-HELM_COMMAND = re.compile(r"^helm (?:install|upgrade) raftq (?P<options>(?:.*\\\n)*.*)$", re.MULTILINE)
 
 
 @HELM.mark
-def test_the_chart_accepts_the_values_in_documented_commands() -> None:
-    """Without a cluster, `helm template` checks them."""
-    found = {match["options"] for block in command_blocks() for match in HELM_COMMAND.finditer(block.commands)}
-    values = {tuple(re.findall(r"--set \S+|--values deploy/\S+", re.sub(r"\\\n", " ", options))) for options in found}
-    assert len(values) > 3
-    for given in values:
-        arguments = [word for value in (*REUSED_VALUES.get(given, ()), *given) for word in shlex.split(value)]
-        rendered = processes.run(
-            ["helm", "template", "raftq", REPOSITORY / "deploy/helm/raftq", *arguments],
-            cwd=REPOSITORY,
-            capture_output=True,
-            check=False,
-        )
-        assert rendered.returncode == 0, (given, rendered.stderr.decode())
+@pytest.mark.parametrize("page", sorted({block.page for block in values_blocks()}))
+def test_chart_accepts_the_values_file_after_each_step_of_the_page(page: str, tmp_path: Path) -> None:
+    """Helm merges the blocks as a reader does, who edits the keys that the file already has."""
+    command = ["helm", "template", "raftq", str(REPOSITORY / "deploy/helm/raftq")]
+    for step, block in enumerate(each for each in values_blocks() if each.page == page):
+        (tmp_path / f"{step}.yaml").write_text(block.text)
+        command += ["--values", f"{step}.yaml"]
+        rendered = processes.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert rendered.returncode == 0, f"{block.text}\n{rendered.stderr}"
 
 
 PRELUDE = """

@@ -9,6 +9,9 @@ import yaml
 
 from tests.support.paths import REPOSITORY
 
+APPLY = "helm upgrade --install raftq deploy/helm/raftq --namespace raftq --wait --values values.yaml"
+"""The only command with which the manual installs or changes the Helm release."""
+
 _PAGES = ("*.md", "docs/**/*.md", "deploy/**/*.md", "examples/**/*.md", "simulator/*.md")
 _FENCE = re.compile(r"^(?P<indent> *)```(?P<language>\S*)\n(?P<text>.*?)^(?P=indent)```$", re.MULTILINE | re.DOTALL)
 """Blocks of list items are indented."""
@@ -42,6 +45,11 @@ def command_blocks() -> list[Block]:
     return [block for block in blocks() if block.language in ("sh", "console")]
 
 
+def values_blocks() -> list[Block]:
+    """Return the blocks with lines for the user's values file."""
+    return [block for block in blocks() if block.language == "yaml" and block.text.startswith("# values.yaml")]
+
+
 def documented_file(name: str) -> dict[str, Any]:
     """Return the content of the only YAML block whose first line is a comment with this name."""
     [text] = [block.text for block in blocks() if block.text.startswith(f"# {name}\n")]
@@ -60,18 +68,14 @@ NEED_A_CLUSTER = (
     ("docs/install.md", "kubectl"),
     ("docs/install.md", "make image"),
     ("docs/kubernetes-objects.md", "kubectl get events"),
-    ("docs/leader-services.md", "helm upgrade"),
     ("docs/leader-services.md", "kubectl"),
-    ("docs/leases.md", "helm upgrade"),
     ("docs/leases.md", "kubectl"),
-    ("docs/monitoring.md", "helm upgrade"),
     ("docs/monitoring.md", "kubectl"),
     ("docs/network-policies.md", "kubectl"),
     ("docs/operate-optional.md", "kubectl"),
     ("docs/operations.md", ""),
     ("docs/recovery.md", "kubectl"),
     ("docs/releasing.md", "gh attestation"),
-    ("docs/routing.md", "helm upgrade"),
     ("docs/routing.md", "kubectl"),
     ("docs/runbooks/", "kubectl"),
     ("docs/security.md", "KEY="),
@@ -80,11 +84,9 @@ NEED_A_CLUSTER = (
     ("docs/security.md", "kubectl"),
     ("docs/security-optional.md", "kubectl"),
     ("docs/singletons.md", "kubectl"),
-    ("docs/tls.md", "helm upgrade"),
     ("docs/tls.md", "kubectl"),
     ("docs/troubleshooting-optional.md", "kubectl --namespace shop rollout"),
     ("docs/upgrade.md", ""),
-    ("docs/wrapper.md", "helm upgrade"),
     ("docs/wrapper.md", "kubectl"),
 )
 """Commands that need a Kubernetes cluster, and some a registry."""
@@ -124,12 +126,6 @@ TESTED_ELSEWHERE = {
     ("examples/four_nodes/README.md", ""): "integration/test_four_nodes.py",
 }
 """Those that run until they are stopped, change a cluster for good, or take minutes, with the tests of what they do."""
-
-REUSED_VALUES = {
-    ("--set replicaCount=3,peers.authentication=tls,peers.secretName=",): ("--set peers.issuerRef.name=raftq-peers",),
-    ("--set tls.only=true",): ("--set tls.enabled=true,tls.issuerRef.name=raftq-http",),
-}
-"""For a `helm upgrade` that builds on an earlier step of its guide, the options that the earlier step has set."""
 
 MEASUREMENTS = (("docs/benchmarks.md", ""),)
 """They take half an hour of a quiet machine."""

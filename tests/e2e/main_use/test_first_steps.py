@@ -13,23 +13,27 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
 
 from tests.support import processes, timeouts
-from tests.support.cluster.cluster_access import CHART, Access, helm, kubectl
+from tests.support.cluster import images
+from tests.support.cluster.cluster_access import CHART, Access, Image, helm, kubectl
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.operator_kinds import SPECS, operator_kinds
+from tests.support.cluster.proxied_examples import MOSQUITTO
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release, delete_namespace
 from tests.support.committed_copy import committed_copy
-from tests.support.documented_commands import command_blocks, documented_file
+from tests.support.documented_commands import APPLY, command_blocks, documented_file, values_blocks
 from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
 
+GUIDE = "docs/route-to-leader.md"
 REGISTRY = "registry.example.org"
 NOT_RUN = re.compile(r"^make test|^make demo$|^kind create")
 """What `.ci/new-user` runs, and what needs the real kind."""
@@ -55,6 +59,7 @@ class Terminal:
         self._registry = f"{faults.registry()}/{release.namespace}"
         self._port = first_of_free_ports([0])
         self._assignments = ""
+        self.values_file = self.clone / "values.yaml"
         # The copy borrows the packages of these tests, instead of installing them again.
         (self.clone / ".venv/bin").mkdir(parents=True)
         for program in ("python", "raftq"):
@@ -98,6 +103,13 @@ class Terminal:
         if re.match(r"\w+=", command):
             self._assignments += f"{command}\n"
         return str(done.stdout)
+
+    def edit_values(self, lines: dict[str, Any], without: Iterable[str] = ()) -> None:
+        """Put top-level keys into the values file in place of the same keys, and delete the keys in `without`."""
+        values = yaml.safe_load(self.values_file.read_text()) | lines
+        for key in without:
+            del values[key]
+        self.values_file.write_text(yaml.safe_dump(values))
 
     def become_namespace_administrator(self) -> None:
         """Create the namespace, and run later commands with IMAGE as a user who has only the role `admin` there."""
@@ -156,7 +168,7 @@ def follow(commands: list[str], terminal: Terminal) -> dict[str, str]:
         outputs[command] = terminal.run(command)
         if before:
             release.wait_elected(before)
-        if before or command.startswith(("make deploy", "helm install")):
+        if before or command.startswith("make deploy") or "--create-namespace" in command:
             release.wait_settled()
     return outputs
 
@@ -185,23 +197,39 @@ for host in ("raftq-leader-direct:8080", "web"):
 ONE_LEADER = ["follower", "follower", "leader"]
 
 
+def pod_ids(release: Release) -> set[str]:
+    return set(release.kubectl("get", "pods", "--output", "jsonpath={.items[*].metadata.uid}").split())
+
+
+def pod_spec(release: Release) -> Any:
+    return release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]
+
+
 def test_commands_of_the_readme_work(terminal: Terminal) -> None:
-    """The test of the routing guide runs the same `helm upgrade`, with an image that needs no download."""
-    outputs = follow(commands_of("README.md", without="^make image|^helm"), terminal)
-    assert {"make deploy", "make demo ARGS=--ui"} <= outputs.keys()
+    """The tests of the routing guide add an application to the values file, with images that need no download."""
+    outputs = follow(commands_of("README.md", without="^make image|^echo|--create-namespace"), terminal)
+    assert {"make deploy", APPLY, "make demo ARGS=--ui"} <= outputs.keys()
     assert roles(outputs["make deploy"]) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
+    revisions = terminal.release.kubectl("get", "controllerrevisions", "--output=name").split()
+    assert len(revisions) == 1, "the values file must keep the image of `make deploy`"
 
 
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
-    *steps, uninstall, delete = commands_of("docs/quick-start.md")
+    *steps, apply_monitoring, uninstall, delete, remove_file = commands_of("docs/quick-start.md")
+    [monitoring] = [block.text for block in values_blocks() if block.page == "docs/quick-start.md"]
     with operator_kinds():
         outputs = follow(steps, terminal)
+        values = terminal.values_file.read_text() + monitoring
+        terminal.values_file.write_text(values)
+        terminal.run(apply_monitoring)
         labels = {terminal.release.get(kind, "raftq")["metadata"]["labels"].get("release") for kind in SPECS}
         terminal.press_ctrl_c()
-        follow([uninstall, delete], terminal)
+        follow([uninstall, delete, remove_file], terminal)
+    keys = re.findall(r"^(\w+):", values, re.MULTILINE)
+    assert sorted(keys) == ["extraContainers", "extraVolumes", "image", "leaderPorts", "monitoring"]
     assert labels == {"kube-prometheus-stack"}
     assert "[y/N]" not in outputs["make deploy"]
     assert "[y/N]" in output_of(outputs, "deploy IMAGE=")
@@ -216,24 +244,87 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
     release = terminal.release
-    follow(commands_of("README.md", without="^make de|^kubectl|^helm upgrade"), terminal)
-    image = release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]["containers"][0]["image"]
-    values = documented_file("web-values.yaml")
+    follow(commands_of("README.md", without="^make de|^kubectl|^helm get|--values values.yaml$"), terminal)
+    values = documented_file("values.yaml, for a web server")
+    image = pod_spec(release)["containers"][0]["image"]
     values["extraContainers"][0] |= {"image": image, "command": ["sh", "-c", SERVE_POD_NAME]}
-    (terminal.clone / "web-values.yaml").write_text(yaml.safe_dump(values))
+    terminal.edit_values(values)
     release.kubectl("apply", "--filename=-", feed=yaml.safe_dump(documented_file("web-service.yaml")))
-    commands = commands_of("docs/route-to-leader.md")
+    commands = commands_of(GUIDE, without="mosquitto")
     clean_up = next(index for index, command in enumerate(commands) if "delete pod client" in command)
-
-    outputs = follow(commands[:clean_up], terminal)
-    assert re.findall(r"(\d+):\d+/TCP", output_of(outputs, "get service")) == ["8080"]
+    follow(commands[:clean_up], terminal)
 
     def routes_to_leader() -> bool:
         answers = release.kubectl("exec", "client", "--", "python3", "-c", READ_OTHER_SERVICES).split()
         return {release.kubectl("logs", "client").split()[-1], *answers} == {release.wait_settled().name}
 
     eventually(routes_to_leader, "all Services of the guide to reach the leader", every_s=0.5)
-    follow(commands[clean_up:], terminal)
+    terminal.edit_values({}, without=values)
+    follow([APPLY, *commands[clean_up:]], terminal)
+    assert [each["name"] for each in pod_spec(release)["containers"]] == ["agent"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+@pytest.mark.needs_image.with_args(images.derived, MOSQUITTO)
+def test_each_change_to_the_guides_mosquitto_takes_effect_with_the_same_command(
+    terminal: Terminal, image: Image, extra_image: Image
+) -> None:
+    release = terminal.release
+    [with_password] = [each for each in commands_of(GUIDE) if "mosquitto_pub" in each]
+    [show_service] = [each for each in commands_of(GUIDE) if "get service" in each]
+    anonymous = with_password.partition(" -u ")[0]
+    large_message = with_password.replace("hello", "x" * 2000 + " -q 1")
+
+    def mosquitto(name: str) -> dict[str, Any]:
+        values = documented_file(f"values.yaml, for Mosquitto {name}")
+        values["extraContainers"][0]["image"] = extra_image.name
+        return values
+
+    def apply(lines: dict[str, Any], without: Iterable[str] = ()) -> None:
+        terminal.edit_values(lines, without)
+        terminal.run(APPLY)
+        release.wait_settled()
+
+    def succeeds(command: str) -> bool:
+        return "published" in terminal.run(f"{command} && echo published || true")
+
+    def wait_published(command: str) -> None:
+        eventually(lambda: succeeds(command), "the broker to accept a message", every_s=0.5)
+
+    agents = {"repository": image.repository, "tag": image.tag, "digest": image.digest}
+    terminal.values_file.write_text(yaml.safe_dump({"image": {key: text for key, text in agents.items() if text}}))
+    terminal.run(f"{APPLY} --create-namespace")
+    apply(mosquitto("without a password"))
+    wait_published(anonymous)
+
+    protected = mosquitto("with a password")
+    apply(protected)
+    wait_published(with_password)
+    assert "not authorised" in terminal.run(f"{anonymous} || true")
+    assert succeeds(large_message)
+
+    [configuration] = [each["data"] for each in protected["extraObjects"] if each["kind"] == "ConfigMap"]
+    configuration["mosquitto.conf"] += "max_packet_size 1000\n"
+    apply(protected)
+    wait_published(with_password)
+    assert not succeeds(large_message)
+
+    before = pod_ids(release)
+    exposed = documented_file("values.yaml, for a node port")
+    node_port = exposed["leaderPorts"][0]["nodePort"]
+    node = release.get("Pod", MEMBERS[1])["status"]["hostIP"]
+    through_node = with_password.replace("-h raftq-leader", f"-h {node} -p {node_port}")
+    apply(exposed)
+    assert f" 1883:{node_port}/TCP " in terminal.run(show_service)
+    wait_published(through_node)
+
+    del exposed["leaderPorts"][0]["nodePort"]
+    apply(exposed, without=["service"])
+    assert " ClusterIP " in terminal.run(show_service)
+    eventually(lambda: not succeeds(through_node), "the node port to close", every_s=0.5)
+    assert succeeds(with_password)
+    assert pod_ids(release) == before
 
 
 @pytest.mark.long
@@ -241,18 +332,15 @@ def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_prog
 def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(terminal: Terminal) -> None:
     release, command = terminal.release, f"make deploy IMAGE={REGISTRY}/raftq"
 
-    def pod_ids() -> set[str]:
-        return set(release.kubectl("get", "pods", "--output", "jsonpath={.items[*].metadata.uid}").split())
-
     # An earlier attempt has left pods whose image cannot be pulled.
     missing = ("--set", "image.tag=missing", "--set", "podLabels.kept=yes")
     helm("install", "raftq", CHART, "--namespace", release.namespace, "--create-namespace", *missing)
-    eventually(lambda: len(pod_ids()) == len(MEMBERS), "the pods of the failed attempt", every_s=0.5)
+    eventually(lambda: len(pod_ids(release)) == len(MEMBERS), "the pods of the failed attempt", every_s=0.5)
 
     assert roles(terminal.run(command)) == ONE_LEADER
-    first = pod_ids()
+    first = pod_ids(release)
     terminal.run(command)
-    assert pod_ids() == first, "unchanged code must not restart the pods"
+    assert pod_ids(release) == first, "unchanged code must not restart the pods"
 
     with (terminal.clone / "src/raftq_k8s/release.py").open("a") as module:
         module.write('EDITED = "not committed"\n')

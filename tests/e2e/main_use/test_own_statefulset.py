@@ -355,6 +355,13 @@ def test_component_adds_the_label_and_is_removed_without_a_trace(user: GuideRead
     assert [user.get("pod", name)["metadata"]["labels"].get("role") for name in PODS] == [None] * len(PODS)
 
 
+def add_guard(user: GuideReader) -> None:
+    """Save the values of the Helm release in the guide's file, and add the guard to them."""
+    user.follow("helm get values", FILTER_GUIDE)
+    with (user.folder / "store-values.yaml").open("a") as values:
+        values.write(from_guide("podLabels", FILTER_GUIDE))
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3 * timeouts.LONG_CLUSTER_TEST_S)  # the pods start seven times, one after the other
 def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a_trace(
@@ -363,8 +370,8 @@ def test_post_renderer_adds_the_label_to_a_helm_release_and_is_removed_without_a
     """The chart's only Service is headless and has clients, so unready pods have no DNS names."""
     policies = USERS_POLICIES.replace(", {port: 17000}", "")
     store_chart(user.folder, f"{TEMPLATE}---{policies}")
-    user.save("values.yaml", from_guide("podLabels", FILTER_GUIDE))
     user.shell("helm install store CHART --namespace shop --set image=IMAGE")
+    add_guard(user)
     user.shell("helm plugin install deploy/helm/raftq-plugin")
     fill_store(user)
     original = user.describe_workload()
@@ -424,11 +431,12 @@ def test_installation_of_the_component_switches_to_the_filter(user: GuideReader)
 def install_without_pods(user: GuideReader, helm: str) -> str:
     """Install the store's chart, add the agent with the guard, and return the guide's command for upgrades."""
     store_chart(user.folder, TEMPLATE.replace("replicas: 3", "replicas: 0"))
-    user.save("values.yaml", from_guide("podLabels", FILTER_GUIDE))
     if helm == "helm":
         user.shell("helm plugin install deploy/helm/raftq-plugin")
     upgrade = from_guide("--post-renderer", FILTER_GUIDE).replace("helm", helm, 1).replace(" --wait", "")
-    user.shell(f"{helm} install store CHART --namespace shop --set image=IMAGE; {upgrade}")
+    user.shell(f"{helm} install store CHART --namespace shop --set image=IMAGE")
+    add_guard(user)
+    user.shell(upgrade)
     user.kubectl("patch", "secret", "store-raftq-auth", '--patch={"stringData": {"token": "kept"}}')
     return upgrade
 
@@ -463,8 +471,8 @@ def test_guard_rejects_an_upgrade_without_the_post_renderer(plain_user: GuideRea
     plain_user.shell(upgrade)
     assert sidecar_state(plain_user) == before
 
-    plain_user.edit("values.yaml", '"this release needs the post-renderer raftq"', "null")
-    plain_user.shell(from_guide("--reset-then-reuse-values", FILTER_GUIDE).replace("helm", helm, 1))
+    plain_user.edit("store-values.yaml", from_guide("podLabels", FILTER_GUIDE), "")
+    plain_user.shell(from_guide("--reset-values", FILTER_GUIDE).replace("helm", helm, 1))
     services, spec, _ = sidecar_state(plain_user)
     assert (services, len(spec["template"]["spec"]["containers"])) == (["service/store"], 1)
 

@@ -9,7 +9,14 @@ import pytest
 from raftq_k8s.agent.features import METRICS
 from raftq_k8s.proxy.metrics import render_metrics
 from tests.support import processes
-from tests.support.documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
+from tests.support.documented_commands import (
+    APPLY,
+    EXCEPTIONS,
+    NEED_A_CLUSTER,
+    TESTED_ELSEWHERE,
+    blocks,
+    command_blocks,
+)
 
 ROOT = Path(__file__).parents[3]
 PAGES = [
@@ -94,6 +101,19 @@ def test_every_metric_that_a_page_names_exists(page: Path) -> None:
 
 def test_every_block_names_its_language() -> None:
     assert [(block.page, block.text) for block in blocks() if not block.language] == []
+
+
+def test_no_documented_command_reuses_the_values_of_a_helm_release() -> None:
+    """With such an option, a line that the user deletes from the values file keeps applying."""
+    commented = [*(ROOT / "examples").rglob("*.yaml"), ROOT / "deploy/helm/raftq/values-hardened.yaml"]
+    assert [block for block in command_blocks() if "reuse-values" in block.commands] == []
+    assert [path for path in commented if "reuse-values" in path.read_text()] == []
+
+
+def test_every_documented_helm_command_for_raftq_applies_the_values_file_and_no_other_values() -> None:
+    text = "\n".join(block.commands for block in command_blocks()).replace("\\\n", "")
+    commands = re.findall(r"^helm (?:install|upgrade) [^|\n]*deploy/helm/raftq [^|\n]*", text, re.MULTILINE)
+    assert {each.strip() for each in commands} == {APPLY, f"{APPLY} --create-namespace", f"{APPLY} --dry-run=server"}
 
 
 def test_every_exception_is_needed() -> None:
