@@ -111,14 +111,14 @@ def ports_of(chart: Objects, service: str) -> dict[int, int | str]:
 
 def older_values() -> dict[str, Any]:
     """Return the manual's values for a route without leaderPorts, together with a container."""
-    [container] = documented_file("web-values.yaml")["extraContainers"]
+    [container] = documented_file("values.yaml, for a web server")["extraContainers"]
     container["ports"] = [{"containerPort": 8080}]
     return documented_file("older-values.yaml") | {"extraContainers": [container]}
 
 
 @pytest.mark.parametrize(
     ("name", "port"),
-    [("values.yaml, for Redis", 6379), ("values.yaml, for Mosquitto", 1883), ("web-values.yaml", 8080)],
+    [("values.yaml, for Redis", 6379), ("values.yaml, for Mosquitto", 1883), ("values.yaml, for a web server", 8080)],
 )
 def test_first_values_of_the_manual_route_one_port_without_a_warning(
     deployment: Deployment, chart_with_notes: Path, name: str, port: int
