@@ -195,7 +195,7 @@ OPTIONAL = [
     *("externalScaling", "ordinalsStart", "leaseReads", "directRoute", "auth", "networkPolicy", "monitoring"),
     *("leaderServices", "releaseLeases", "enabled", "global", "drainSeconds", "followPodReadiness"),
     *("applicationHealthCheckToleranceSeconds", "extraVolumeClaimTemplates", "extraObjects", "tls", "limits"),
-    *("proxy", "minReadySeconds", "bridge", "labelHoldSeconds", "leaderPorts", "restartOnConfigChange"),
+    *("proxy", "minReadySeconds", "bridge", "labelHoldSeconds", "leaderPorts", "restartOnConfigChange", "service"),
 ]
 
 

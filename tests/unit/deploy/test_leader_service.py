@@ -105,3 +105,8 @@ def test_external_address_has_no_port_of_the_agents(deployment: Deployment, spec
     chart = render(deployment, leaderSpec=spec, directHttpApi=True)
     assert [each["port"] for each in leader(chart)["ports"]] == ports
     assert others(chart) == others(render(deployment, directHttpApi=True))
+
+
+def test_key_that_is_left_over_from_deleted_lines_restores_the_defaults(deployment: Deployment) -> None:
+    chart = deployment.template(leaderPorts=[1883], service=None, tests=True)
+    assert chart == deployment.template(leaderPorts=[1883], tests=True)

@@ -35,7 +35,10 @@ the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
 {{- end -}}
 {{- end -}}
 
-{{/* Return the defaults of the values that the templates need but that an earlier version of the chart lacked. */}}
+{{/*
+Return the defaults of the values that the templates need but may not get: those that an earlier version of the chart
+lacked, and those that Helm removes if a values file has an empty key such as `service:`.
+*/}}
 {{- define "raftq.laterValues" -}}
 externalScaling: false
 ordinalsStart: 0
@@ -45,7 +48,7 @@ bridge: {}
 labelHoldSeconds: 15
 leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
-service: {directType: ClusterIP, leaderSpec: {}}
+service: {port: 7480, type: ClusterIP, leaderType: ClusterIP, directType: ClusterIP, leaderSpec: {}}
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
 tls: {enabled: false, only: false}
 limits: {}
