@@ -95,9 +95,27 @@ def test_other_object_leaves_no_trace_on_the_pods(
 
 def test_labels_and_the_order_of_the_objects_restart_no_pod(deployment: Deployment) -> None:
     values = mounting(projected={"sources": [{"configMap": NAMED}, {"secret": NAMED}]})
-    before = [settings("ConfigMap", "a"), settings("Secret", "Yg==")]
+    before = [settings("ConfigMap", "a"), settings("Secret", "a:b\nc:d\n", "stringData")]
     after = [before[1], settings("ConfigMap", "a", labels={"revision": "2"})]
     assert not restarts(deployment, values, before, after)
+
+
+def test_removed_line_break_of_a_password_restarts_the_pods(deployment: Deployment) -> None:
+    before, after = ([settings("Secret", text, "stringData")] for text in ("password\n", "password"))
+    assert restarts(deployment, variable("secretKeyRef"), before, after)
+
+
+def test_value_defaults_to_true_if_helm_omits_it(deployment: Deployment) -> None:
+    """`helm upgrade --reuse-values` omits the defaults of values that an earlier chart lacked."""
+    chart = deployment.template(extraObjects=[settings("ConfigMap", "a")], restartOnConfigChange=None, **MOUNTED)
+    assert checksum(chart)
+
+
+@pytest.mark.parametrize(
+    "values", [mounting(configMap="settings"), {"extraContainers": [APP | {"envFrom": ["settings", None]}]}], ids=str
+)
+def test_malformed_reference_is_left_to_kubernetes(deployment: Deployment, values: Object) -> None:
+    assert checksum(deployment.template(extraObjects=[settings("ConfigMap", "a")], **values)) is None
 
 
 def test_checksum_describes_the_generated_data_that_helm_applies(deployment: Deployment) -> None:

@@ -41,7 +41,7 @@ spec:
         # This annotation makes the pods restart when the value nofailover changes.
         raftq.io/nofailover: {{ join "," . | quote }}
         {{- end }}
-        {{- with and .Values.restartOnConfigChange (include "raftq.configChecksum" .) }}
+        {{- with and .Values.restartOnConfigChange .Values.extraObjects (include "raftq.configChecksum" .) }}
         # This annotation makes the pods restart when the application's data in extraObjects changes.
         raftq.io/config-checksum: {{ quote . }}
         {{- end }}

@@ -25,7 +25,8 @@
 {{- $namespace := (index . 0).Release.Namespace -}}
 {{- $objects := list -}}
 {{- range regexSplit "(?m)^---" (index . 1) -1 -}}
-{{- $document := fromYaml . -}}
+{{- /* Helm ends each document with one line break, which belongs to a text block in its last line. */ -}}
+{{- $document := fromYaml (print (trim .) "\n") -}}
 {{- range eq "List" (toString $document.kind) | ternary $document.items (list $document) -}}
 {{- if and . (eq $namespace ((.metadata).namespace | default $namespace | toString)) -}}
 {{- $objects = append $objects . -}}
@@ -42,7 +43,7 @@ there are none.
 {{- define "raftq.configChecksum" -}}
 {{- $used := include "raftq.usedConfiguration" . | fromJsonArray -}}
 {{- $data := dict -}}
-{{- range include "raftq.objectsIn" (list . .Values.extraManifests) | fromJsonArray -}}
+{{- range include "raftq.objectsIn" (list . (.Values.extraManifests | default "")) | fromJsonArray -}}
 {{- $key := list .kind (.metadata).name -}}
 {{- if has $key $used }}{{ $_ := set $data (join "/" $key) (pick . "data" "binaryData" "stringData") }}{{ end -}}
 {{- end -}}
@@ -58,16 +59,24 @@ kind and a name.
 {{- $mounted := list -}}
 {{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
 {{- range .volumeMounts }}{{ $mounted = append $mounted .name }}{{ end -}}
-{{- range .env }}{{ with .valueFrom }}{{ $sources = append $sources . }}{{ end }}{{ end -}}
+{{- range .env }}{{ $sources = append $sources .valueFrom }}{{ end -}}
 {{- range .envFrom }}{{ $sources = append $sources . }}{{ end -}}
 {{- end -}}
 {{- range .Values.extraVolumes -}}
 {{- if has .name $mounted }}{{ $sources = concat $sources ((.projected).sources | default (list .)) }}{{ end -}}
 {{- end -}}
+{{- $kinds := dict
+  "configMap" "ConfigMap" "configMapRef" "ConfigMap" "configMapKeyRef" "ConfigMap"
+  "secret" "Secret" "secretRef" "Secret" "secretKeyRef" "Secret"
+-}}
 {{- $used := list -}}
 {{- range $sources -}}
-{{- with or .configMap .configMapRef .configMapKeyRef }}{{ $used = append $used (list "ConfigMap" .name) }}{{ end -}}
-{{- with or .secret .secretRef .secretKeyRef }}{{ $used = append $used (list "Secret" (or .secretName .name)) }}{{ end -}}
+{{- /* Kubernetes rejects a source or a reference that is not a map, with a clearer message than Helm's. */ -}}
+{{- range $field, $reference := kindIs "map" . | ternary . dict -}}
+{{- if and (hasKey $kinds $field) (kindIs "map" $reference) -}}
+{{- $used = append $used (list (get $kinds $field) (or $reference.secretName $reference.name)) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- toJson $used -}}
 {{- end -}}
