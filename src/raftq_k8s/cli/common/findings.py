@@ -54,7 +54,7 @@ _SYMBOLS = {
 
 _MIN_TEXT_WIDTH = 20
 _RIGHT_MARGIN = 3
-_VALUE_LINE = re.compile(r"  ( *\w+:(?: .*)?)")
+_VALUE_LINE = re.compile(r"  ( *[\w-]+:(?: .*)?)")
 """Matches a line of Helm values in an advice. It is shown without any margin, because indentation matters in YAML."""
 
 

@@ -66,7 +66,7 @@ def on_terminal(monkeypatch, capsys):
 @pytest.mark.parametrize("width", [1, 40, 120])
 def test_helm_values_can_be_pasted_into_a_values_file(on_terminal, width):
     repository = "registry.example.org/" + "r" * 120
-    values = [f"image.repository={repository}", "a.b.c=[{name: x}]", 'image.tag="1.10"', "replicaCount=3"]
+    values = [f"image.repository={repository}", "a.b-b.c=[{name: x}]", 'image.tag="1.10"', "replicaCount=3"]
     lines = on_terminal([Finding.error("image", "wrong", with_values("correct it", values))], width)
     expected = [
         "replicaCount: 3",
@@ -74,7 +74,7 @@ def test_helm_values_can_be_pasted_into_a_values_file(on_terminal, width):
         f"  repository: {repository}",
         '  tag: "1.10"',
         "a:",
-        "  b:",
+        "  b-b:",
         "    c: [{name: x}]",
     ]
     assert "\n".join(["", *expected, ""]) in "\n".join(lines)

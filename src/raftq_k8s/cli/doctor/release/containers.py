@@ -116,7 +116,7 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
     found = f"the {name} container exited with code {crash.exit_code}"
     if last:  # a line from the log is not always the cause
         found += f"; its log contains: {last}" if said else f": {last}"
-    if known := _explain(name, found, said.text if said else last):
+    if known := _explain(name, found, last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
         return Issue(
