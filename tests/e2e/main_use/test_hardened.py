@@ -264,7 +264,7 @@ def test_hardening_a_running_installation_stops_no_singleton(access: Access, ima
             assert reports.of(ELECTION).keys() == runs
 
         issue_certificate(tmp_path, release.namespace)
-        with pytest.raises(CommandFailed, match=r"tls: \{only: false\}"):
+        with pytest.raises(CommandFailed, match="`only: false` under `tls`"):
             release.upgrade(image, *HARDENED)
         upgrade_without_a_stop("--set", "tls.only=false")
 

@@ -835,8 +835,8 @@ def test_a_digest_pins_the_image(deployment: Deployment) -> None:
     ("values", "named"),
     [
         ({"fullnameOverride": "a.b"}, "a.b"),
-        ({"fullnameOverride": "a" * 53}, "directRoute: {enabled: false}"),
-        ({"release": "a" * 50}, "directRoute: {enabled: false}"),
+        ({"fullnameOverride": "a" * 53}, "`enabled: false` under `directRoute`"),
+        ({"release": "a" * 50}, "`enabled: false` under `directRoute`"),
         ({"podLabels": {"role": "database"}}, "role"),
         ({"podLabels": {"app.kubernetes.io/name": "x"}}, "app.kubernetes.io/name"),
         ({"podLabels": {"controller-revision-hash": "x"}}, "controller-revision-hash"),

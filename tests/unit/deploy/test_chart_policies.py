@@ -77,7 +77,7 @@ def test_policy_that_is_added_to_running_pods_neither_admits_nor_excludes_a_clie
 def test_user_must_choose_if_only_one_role_of_the_running_pods_is_isolated(deployment: Deployment) -> None:
     running = installed(deployment, "StatefulSet")
     leader, followers = (policy(role, matchLabels={"role": role}) for role in ("leader", "follower"))
-    with pytest.raises(Refused, match=r"role=leader.*networkPolicy: \{allowExternal: false\}"):
+    with pytest.raises(Refused, match=r"role=leader.*`allowExternal: false` under `networkPolicy`"):
         beside(deployment, running, leader)
     assert open_ports(beside(deployment, running, leader, networkPolicy={"allowExternal": False})) == set()
     assert open_ports(beside(deployment, running, leader, followers)) == set()
@@ -90,7 +90,7 @@ def test_notes_of_the_narrow_policy_name_the_egress_value_unless_it_is_on(
 ) -> None:
     values = {"allowExternal": False, "egress": {"enabled": is_on}}
     notes = deployment.template(chart=chart_with_notes, networkPolicy=values).notes()
-    assert ("networkPolicy: {egress: {enabled: true}}" in " ".join(notes.split())) != is_on
+    assert ("`enabled: true` under `networkPolicy.egress`" in " ".join(notes.split())) != is_on
 
 
 def test_user_who_may_not_list_policies_is_told_the_value_with_which_to_install(deployment: Deployment) -> None:
@@ -120,7 +120,7 @@ def test_notes_name_the_policies_that_restrict_the_agents_egress(
     ]
     notes = beside(deployment, *policies, chart=chart_with_notes, podLabels={"team": "shop"}).notes()
     assert (notes.count("hit-"), notes.count("miss-")) == (5, 0)
-    assert "networkPolicy: {egress: {enabled: true}}" in " ".join(notes.split())
+    assert "`enabled: true` under `networkPolicy.egress`" in " ".join(notes.split())
     repaired = beside(deployment, *policies, chart=chart_with_notes, networkPolicy={"egress": {"enabled": True}})
     assert "WARNING" not in repaired.notes()
 

@@ -261,9 +261,9 @@ def test_notes_name_the_new_values(deployment: Deployment, reusing: Callable[...
     [grace] = [each for each in text.split("\n\n") if "terminationGracePeriodSeconds" in each]
     assert {"45", "56"} <= set(re.findall(r"\d+", grace))
     for value in (
-        "auth: {secretName: mine, reads: true}",
+        "`secretName: mine` and `reads: true` under `auth`",
         "service.leaderAnnotations",
-        "peers: {secretName: raftq-peers}",
+        "`secretName: raftq-peers` under `peers`",
     ):
         assert value in " ".join(text.split())
     assert "kubectl --namespace here delete configmap raftq-birth" in text

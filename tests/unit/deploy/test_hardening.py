@@ -156,7 +156,7 @@ def test_running_agents_must_serve_tls_before_they_require_it(
         "meta.helm.sh/release-name": "raftq",
         "meta.helm.sh/release-namespace": "here",
     }
-    outcome = pytest.raises(Refused, match=r"tls: \{only: false\}") if is_refused else nullcontext()
+    outcome = pytest.raises(Refused, match="`only: false` under `tls`") if is_refused else nullcontext()
     with fake_cluster(running) as cluster, outcome:
         chart = deployment.template(cluster=cluster, tls=SECRET | {"only": True})
         assert environment(chart.agent())["RAFTQ_HTTP_TLS_ONLY"] == "on"

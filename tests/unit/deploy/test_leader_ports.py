@@ -337,4 +337,4 @@ def test_notes_give_the_leader_service_and_warn_only_of_a_probable_typo(
 
 def test_notes_warn_that_service_type_exposes_the_agents(deployment: Deployment, chart_with_notes: Path) -> None:
     notes = render(deployment, 8080, chart=chart_with_notes, service={"type": "NodePort"}).notes()
-    assert "service: {leaderType: NodePort}" in " ".join(notes.split())
+    assert "`leaderType: NodePort` under `service`" in " ".join(notes.split())

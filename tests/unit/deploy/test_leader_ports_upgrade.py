@@ -169,7 +169,7 @@ def test_notes_warn_only_of_a_later_policy_that_is_defeated(deployment: Deployme
     extra = [policy("bundled")]
     notes = upgrade(deployment, objects, leaderPorts=[SITE], extraObjects=extra, chart=chart_with_notes).notes()
     assert [each for each in ("database", "everyone", "nobody", "bundled") if each in notes] == ["nobody", "bundled"]
-    assert all(each in " ".join(notes.split()) for each in ("17080", "networkPolicy: {allowExternal: false}"))
+    assert all(each in " ".join(notes.split()) for each in ("17080", "`allowExternal: false` under `networkPolicy`"))
 
 
 def test_policy_in_extra_objects_is_not_defeated(deployment: Deployment) -> None:

@@ -51,6 +51,11 @@ def test_invalid_node_port_is_rejected(deployment: Deployment, node_port: object
         render(deployment, {"port": 1883, "nodePort": node_port}, leaderType="NodePort")
 
 
+def test_second_entry_for_a_port_cannot_add_a_node_port_unnoticed(deployment: Deployment) -> None:
+    with pytest.raises(Refused, match="both define"):
+        deployment.template(leaderPorts=[1883, {"port": 1883, "nodePort": 31883}], service={"leaderType": "NodePort"})
+
+
 def test_node_port_of_a_service_that_is_not_exposed_is_rejected(deployment: Deployment) -> None:
     """Kubernetes would accept the upgrade that changes the type, and reject every later one."""
     with pytest.raises(Refused, match="leaderType"):

@@ -80,7 +80,7 @@ def test_equal_sizes_in_other_units_pass(deployment: Deployment, created: str, s
 @pytest.mark.parametrize("size", ["1Mi", "1G", "1023Mi", 1e9])
 def test_smaller_volumes_are_refused(deployment: Deployment, size: str | float) -> None:
     said = refusal(deployment, installed(deployment), persistence={"size": size})
-    assert "persistence: {size: 1Gi}" in said
+    assert "`size: 1Gi` under `persistence`" in said
     assert "kubectl patch" not in said
 
 
@@ -167,7 +167,7 @@ def test_unready_agent_blocks_an_upgrade_unless_the_rollout_begins_with_it(
     deployment: Deployment, version: str, is_refused: bool
 ) -> None:
     said = refusal(deployment, installed(deployment, ready="nyy"), version=version)
-    assert "updateStrategy: {type: OnDelete}" in said if is_refused else said == ""
+    assert "`type: OnDelete` under `updateStrategy`" in said if is_refused else said == ""
 
 
 @pytest.mark.parametrize(("ready", "deleted"), [("yaa", "12"), ("any", "10"), ("gyl", "20"), ("yasay", "123")])
@@ -319,5 +319,5 @@ def test_upgrade_passes_if_a_person_stops_the_pods(deployment: Deployment) -> No
 def test_upgrade_that_would_take_the_secret_from_running_members_is_refused(deployment: Deployment) -> None:
     """The first 0.1.0 release created the Secret NAME-peers."""
     earlier = installed(deployment, peers={"secretName": "raftq-peers"})
-    assert "peers: {secretName: raftq-peers}" in refusal(deployment, earlier, peers={"secretName": "mine"})
+    assert "`secretName: raftq-peers` under `peers`" in refusal(deployment, earlier, peers={"secretName": "mine"})
     assert refusal(deployment, earlier, peers={"secretName": "raftq-peers"}) == ""

@@ -26,7 +26,7 @@ objects. Arguments: context, running StatefulSet.
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
-{{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set `persistence: {size: %[2]s}`. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set `size: %[2]s` under `persistence`. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $wanted -}}
 {{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. Change the existing PVCs with kubectl, then %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}

@@ -43,7 +43,7 @@ rollout would stop one of them. Arguments: context, pods.
 {{- end -}}
 {{- end -}}
 {{- if and $stopped (eq $ready (add1 (div (len $pods) 2))) -}}
-{{- fail (printf "the agent in the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set `updateStrategy: {type: OnDelete}`, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped (index . 0).Release.Namespace) -}}
+{{- fail (printf "the agent in the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set `type: OnDelete` under `updateStrategy`, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 
@@ -79,7 +79,7 @@ unavailable, which any rollout has to replace. Arguments: context, pods, partiti
 {{- $deleted := concat $deletedOthers $deletedVoters -}}
 {{- if and $serves (gt (len $deleted) 1) (ge $voters $quorum) (lt (sub $voters (len $deletedVoters)) $quorum) -}}
 {{- $state := $minReady | empty | ternary "are not Ready" (printf "have not been Ready for %d seconds (minReadySeconds)" $minReady) -}}
-{{- fail (printf "the pods %s %s, and if this upgrade changes the pods, Kubernetes would delete them all at once, so the members would lose their quorum. Wait for these pods, or repair them (`kubectl describe pod %s --namespace %s` shows the state of the first). If this upgrade is the repair, set `updateStrategy: {type: OnDelete}`, upgrade, and then delete the pods one at a time, beginning with %[3]s" (join ", " $deleted) $state (first $deleted) $root.Release.Namespace) -}}
+{{- fail (printf "the pods %s %s, and if this upgrade changes the pods, Kubernetes would delete them all at once, so the members would lose their quorum. Wait for these pods, or repair them (`kubectl describe pod %s --namespace %s` shows the state of the first). If this upgrade is the repair, set `type: OnDelete` under `updateStrategy`, upgrade, and then delete the pods one at a time, beginning with %[3]s" (join ", " $deleted) $state (first $deleted) $root.Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 

@@ -10,7 +10,7 @@
 {{- fail (printf (print
   "with leaderPorts, these containers should run as the user of their image: %s. But they would get the pod's user "
   "65532, which these containers still need for their files: %s. Set runAsUser: 65532 and runAsGroup: 65532 in the "
-  "securityContext of the latter, or set `podSecurityContext: {runAsUser: null}` to give all containers their image's user"
+  "securityContext of the latter, or set `runAsUser: null` under `podSecurityContext` to give all containers their image's user"
 ) (join ", " $others) (join ", " $kept)) -}}
 {{- end -}}
 {{- end -}}

@@ -41,7 +41,7 @@ Kubernetes, it therefore creates no policy, and the members' authentication prot
 {{- if and $applies (has "Egress" .spec.policyTypes) }}{{ $egress = append $egress .metadata.name }}{{ end -}}
 {{- end -}}
 {{- if and $running.statefulSet (eq 1 (len $isolated)) -}}
-{{- fail (printf "this upgrade adds the chart's NetworkPolicy, but your policies restrict only the pods with the label %s=%s, so the new policy would either weaken yours or lock out the clients of the other pods. Allow those clients in a policy of your own and set `networkPolicy: {allowExternal: false}`, or set `networkPolicy: {enabled: false}` to add no policy (docs/network-policies.md)" .Values.roleLabel (first $isolated)) -}}
+{{- fail (printf "this upgrade adds the chart's NetworkPolicy, but your policies restrict only the pods with the label %s=%s, so the new policy would either weaken yours or lock out the clients of the other pods. Allow those clients in a policy of your own and set `allowExternal: false` under `networkPolicy`, or set `enabled: false` under `networkPolicy` to add no policy (docs/network-policies.md)" .Values.roleLabel (first $isolated)) -}}
 {{- end -}}
 {{- $_ := set $running "egressPolicies" (uniq $egress) -}}
 {{- end -}}

@@ -7,7 +7,7 @@
 
 WARNING: The eviction policy is AlwaysAllow, so node drains can evict the quorum while the application is unready in
 some pods. To protect the quorum, set
-`podDisruptionBudget: {unhealthyPodEvictionPolicy: IfHealthyBudget}` (docs/operations.md#maintain-nodes).
+`unhealthyPodEvictionPolicy: IfHealthyBudget` under `podDisruptionBudget` (docs/operations.md#maintain-nodes).
 {{- end }}
 {{- $declared := list -}}
 {{- range include "raftq.applicationPorts" . | fromJsonArray -}}
@@ -88,7 +88,7 @@ non-root user: {{ join ", " . }}.
 NOTE: These containers keep the user 65532, which may own their files:
 {{ join ", " . }}.
 A new installation would use the user of their image. To keep 65532 there too, set runAsUser and runAsGroup in each
-container's securityContext. To use the image's user now, set `podSecurityContext: {runAsUser: null}`.
+container's securityContext. To use the image's user now, set `runAsUser: null` under `podSecurityContext`.
 {{- end }}
 {{- end -}}
 

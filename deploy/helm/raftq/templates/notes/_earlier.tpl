@@ -12,13 +12,13 @@ To remove this warning, delete that value from your values file.
 This Helm release still uses values or defaults from version 0.1.0 of the chart. They keep working, but you should
 migrate as follows (CHANGELOG.md#upgrade-from-the-first-010-release):
 {{- if .Values.auth.secretName }}
-  - Set `auth: {secretName: {{ .Values.auth.secretName }}, reads: {{ .Values.auth.reads }}}`, which replaces the value `token`.
+  - Set `secretName: {{ .Values.auth.secretName }}` and `reads: {{ .Values.auth.reads }}` under `auth`. They replace the value `token`.
 {{- else if not .Values.auth.enabled }}
-  - Set `auth: {enabled: true}` to require the API token for writes. Until then, anyone who can reach port 7480 can change
+  - Set `enabled: true` under `auth` to require the API token for writes. Until then, anyone who can reach port 7480 can change
     the data.
 {{- end }}
 {{- if not .Values.networkPolicy.enabled }}
-  - Set `networkPolicy: {enabled: true}` to let only members connect to port 7400. If you have your own NetworkPolicies for
+  - Set `enabled: true` under `networkPolicy` to let only members connect to port 7400. If you have your own NetworkPolicies for
     these pods, read docs/network-policies.md first.
 {{- end }}
 {{- if .Values.extraContainers }}
@@ -30,7 +30,7 @@ migrate as follows (CHANGELOG.md#upgrade-from-the-first-010-release):
     service.annotations applies only to the Service {{ $name }}.
 {{- end }}
 {{- if eq .Values.peers.secretName (printf "%s-peers" $name) }}
-  - Set `peers: {secretName: {{ .Values.peers.secretName }}}` to keep the members' shared secret.
+  - Set `secretName: {{ .Values.peers.secretName }}` under `peers` to keep the members' shared secret.
 {{- end }}
   - Delete the deprecated values `token` and `birth` from your values file. The ConfigMap {{ $name }}-bootstrap replaces `birth`.
 When you have set these values and all pods have been replaced, finish the migration with this command:

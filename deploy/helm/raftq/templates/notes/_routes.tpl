@@ -56,7 +56,7 @@ For an Ingress or Gateway, use the Service {{ $name }}-leader-direct instead.
 {{- if and .Values.routes (ne .Values.service.type "ClusterIP") }}
 
 WARNING: service.type is {{ .Values.service.type }}, which exposes the agents' HTTP API outside the cluster, and not the ports of
-leaderPorts. To expose only your application, set `service: {leaderType: {{ .Values.service.type }}}` instead.
+leaderPorts. To expose only your application, set `leaderType: {{ .Values.service.type }}` under `service` instead.
 {{- end }}
 {{- end -}}
 
@@ -100,33 +100,33 @@ Allow the other connections to these pods in a policy of your own (docs/network-
 {{- range include "raftq.meshes" . | fromJsonArray }}
   - port {{ int .tunnel }} from those clients, if both they and these pods are in the service mesh that uses this port
 {{- end }}
-To admit every client on all ports except 7400 instead, set `networkPolicy: {allowExternal: true}`.
+To admit every client on all ports except 7400 instead, set `allowExternal: true` under `networkPolicy`.
 {{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}
-If the namespace also restricts egress, set `networkPolicy: {egress: {enabled: true}}`, so that the agents can elect a leader.
+If the namespace also restricts egress, set `enabled: true` under `networkPolicy.egress`, so that the agents can elect a leader.
 {{- end }}
 {{- else if .Values.running.defeated }}
 
 WARNING: The chart's NetworkPolicy admits every client, which defeats your policies for the same pods:
 {{ join ", " .Values.running.defeated }}.
 Allow your clients on the pods' ports {{ include "raftq.podPorts" . }} in your policies, and set
-`networkPolicy: {allowExternal: false}`. To keep admitting every client, set it to true (docs/network-policies.md).
+`allowExternal: false` under `networkPolicy`. To keep admitting every client, set it to true (docs/network-policies.md).
 {{- else if .Values.running.isPolicyOmitted }}
 
 NOTE: The chart was rendered without access to the cluster, so it creates no ingress NetworkPolicy, and only the
 members' {{ eq .Values.peers.authentication "tls" | ternary "certificates guard" "shared secret guards" }} the Raft port
-7400. To close that port, set `networkPolicy: {allowExternal: true}`. If you have policies of your own, set it to false
+7400. To close that port, set `allowExternal: true` under `networkPolicy`. If you have policies of your own, set it to false
 instead, and allow your clients on the pods' ports {{ include "raftq.podPorts" . }} (docs/network-policies.md).
 {{- else if .Values.routes }}
 {{- $ports := include "raftq.podPorts" . }}
 
-Before you restrict these pods with NetworkPolicies of your own, set `networkPolicy: {allowExternal: false}`, and allow your
+Before you restrict these pods with NetworkPolicies of your own, set `allowExternal: false` under `networkPolicy`, and allow your
 clients on the pods' port{{ if contains "," $ports }}s{{ end }} {{ $ports }} (docs/network-policies.md).
 {{- end }}
 {{- if and .Values.running.egressPolicies (not $values.egress.enabled) }}
 
 WARNING: These NetworkPolicies restrict the egress of the agents' pods: {{ join ", " .Values.running.egressPolicies }}.
 The agents elect no leader unless they reach each other, DNS and the Kubernetes API. To allow these connections, set
-`networkPolicy: {egress: {enabled: true}}` (docs/network-policies.md).
+`enabled: true` under `networkPolicy.egress` (docs/network-policies.md).
 {{- end }}
 {{- end -}}
 

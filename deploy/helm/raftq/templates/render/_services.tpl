@@ -61,7 +61,7 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
 {{- fail (printf (print
   "the Service %s-leader-direct would have no port, because service.directHttpApi is false and service.extraPorts is "
   "empty; add your application's port to leaderPorts, or set "
-  "`service: {directHttpApi: true, directType: ClusterIP}`"
+  "`directHttpApi: true` and `directType: ClusterIP` under `service`"
 ) (include "raftq.name" $root)) -}}
 {{- end -}}
 {{- with $ports }}{{ toYaml . }}{{ end -}}
