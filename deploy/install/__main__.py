@@ -72,7 +72,7 @@ def _values_reminder(options: Options, plan: Plan, image: ImageName) -> str:
     values = [f"image.repository={image.repository}", f'image.tag="{image.tag}"', *plan.chosen_values]
     if plan.upgrade.replaces_digest():  # a digest that stays in the file would override the tag
         values.append('image.digest=""')
-    text = [f"{MERGE}.", "Otherwise, your next helm upgrade returns to the earlier image."]
+    text = [f"{MERGE}.", "A helm upgrade without them can return to another image."]
     if options.helm_options:
         text.append("The file also needs any values that you passed in ARGS.")
     return "\n".join([*text, "", *value_lines(values)])

@@ -106,7 +106,7 @@ def _advise(record: HelmRecord) -> str:
     """Return the remedy for a failed revision. It disables a feature only if that feature's Role was refused."""
     roles = _REFUSED_ROLE.findall(record.info.description)
     if not roles:
-        return "fix that error, and repeat the Helm command that failed"
+        return "fix that error if it persists, and repeat the Helm command that failed"
     advice = (
         "the account that ran Helm is not allowed to grant these RBAC permissions, so ask a cluster administrator to "
         "run the Helm command (see docs/rbac.md)"
