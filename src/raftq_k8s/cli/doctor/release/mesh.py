@@ -1,7 +1,7 @@
 """Reads from a pod's manifest which connections its service mesh adds or changes.
 
 Linkerd and Istio's ambient mode send all connections between two meshed pods to one port, the tunnel, and a
-NetworkPolicy sees only that port. Istio's sidecars keep the original ports. The chart's `_network.tpl` allows the same
+NetworkPolicy sees only that port. Istio's sidecars keep the original ports. The chart's `raftq.meshes` allows the same
 connections.
 """
 
