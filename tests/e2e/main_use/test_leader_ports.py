@@ -205,17 +205,14 @@ def test_port_is_added_without_a_failed_request(application: Application, figure
 def test_rendered_manifests_move_the_proxys_port_without_a_failed_request(
     application: Application, release: Release, figures: list[str]
 ) -> None:
-    """Without access to the cluster, the lower port takes the proxy's port 17080 from 9080, and then returns it.
-
-    The control bypasses the label and the proxy. Its figure shows what the same rollout costs a plain Service.
-    """
+    """Without access to the cluster, the lower port takes the proxy's port 17080 from 9080, and then returns it."""
     application.apply(is_rendered=True, leaderPorts=[9080])
     application.add_service("control", 9080, port=9080)
     for entries, number in (([9080, 8080], 17081), ([9080], 17080)):
         with application.visited(BY_LABEL, DIRECT, "control", port=9080) as failures:
             application.apply(is_rendered=True, leaderPorts=entries)
         figures.append(f"failures in {application.requests} requests each, rendered with {entries}: {failures}")
-        assert (failures[BY_LABEL], failures[DIRECT]) == (0, 0)
+        assert not any(failures.values())
         assert release.get("service", DIRECT)["spec"]["ports"][0]["targetPort"] == number
         for service, port in product((BY_LABEL, DIRECT), entries):
             application.wait_served(service, port)
