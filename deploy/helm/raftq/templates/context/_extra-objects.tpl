@@ -43,6 +43,7 @@ there are none.
 {{- define "raftq.configChecksum" -}}
 {{- $used := include "raftq.usedConfiguration" . | fromJsonArray -}}
 {{- $data := dict -}}
+{{- /* The text is still missing if an item of extraObjects includes the StatefulSet's template. */ -}}
 {{- range include "raftq.objectsIn" (list . (.Values.extraManifests | default "")) | fromJsonArray -}}
 {{- $key := list .kind (.metadata).name -}}
 {{- if has $key $used }}{{ $_ := set $data (join "/" $key) (pick . "data" "binaryData" "stringData") }}{{ end -}}

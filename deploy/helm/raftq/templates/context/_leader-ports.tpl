@@ -1,6 +1,6 @@
 {{/*
-The value leaderPorts. Its rules are those of `raftq sidecar` (cli/sidecar/routing), and a test compares the two.
-Each entry becomes a route, which is a map with these keys:
+The value leaderPorts. Its rules are those of `raftq sidecar` (cli/sidecar/routing), except that the filter numbers the
+proxy's ports in the given order. A test compares the two. Each entry becomes a route, which is a map with these keys:
 
 - name, port, protocol, appProtocol: the port of the Services NAME-leader and NAME-leader-direct
 - nodePort: the port of NAME-leader on the nodes, or 0 if Kubernetes chooses it
