@@ -13,9 +13,10 @@ import msgspec
 from benchmarks.cluster_failover import events, installation
 from benchmarks.cluster_failover.client import BenchmarkFailed
 from benchmarks.cluster_failover.contender import Contender
-from benchmarks.cluster_failover.events import EVENTS, Event, LeftOut
+from benchmarks.cluster_failover.events import EVENTS, Event
 from benchmarks.cluster_failover.installation import CONTENDERS, LEASE_TIMINGS
 from benchmarks.cluster_failover.report import EventResult, Report, table
+from benchmarks.cluster_failover.rounds import LeftOut, side_by_side
 from benchmarks.progress import say
 from tests.support.cluster import cluster_access, cluster_faults, images
 from tests.support.cluster.cluster_access import Image
@@ -69,10 +70,10 @@ def _run(options: argparse.Namespace, report: Report) -> None:
     faults = found if isinstance(found, Faults) else None
     with cluster_access.open_access() as access, installation.installed(access, image, options.contenders) as installed:
         report.image, report.kubernetes = image.name, access.get("/version")["gitVersion"]
-        events.side_by_side(Contender.wait_settled, installed)
+        side_by_side(Contender.wait_settled, installed)
         if _IDLE in options.events:
             say("Idle (about a minute)")
-            report.add_idle(events.side_by_side(events.measure_idle, installed))
+            report.add_idle(side_by_side(events.measure_idle, installed))
         for name in (each for each in EVENTS if each in options.events):
             event = EVENTS[name]
             result = EventResult(event.title, event.first_figure)

@@ -14,6 +14,7 @@ from benchmarks.cluster_failover.contender import RAFTQ_ROUTES
 from benchmarks.cluster_failover.events import EVENTS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Crash, Departure, Outcome, Round, Usage
 from benchmarks.cluster_failover.report import EventResult, Report, table
+from benchmarks.cluster_failover.rounds import change_leader
 from tests.support import processes, timeouts
 from tests.support.cluster import images
 
@@ -171,7 +172,7 @@ def test_call_fails_if_the_connection_to_the_client_pod_stalls(monkeypatch: pyte
 def test_preparation_of_a_round_gives_up_if_no_suitable_pod_ever_leads() -> None:
     contender: Any = SimpleNamespace(name="lease", wait_settled=lambda other_than=None: ("lease-0", None))
     with pytest.raises(BenchmarkFailed, match="no pod that suits"):
-        events._change_leader(contender, lambda *_: None, until=lambda pod: False)
+        change_leader(contender, lambda *_: None, until=lambda pod: False)
 
 
 def test_pod_that_remembers_a_handover_is_replaced_before_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,7 +180,7 @@ def test_pod_that_remembers_a_handover_is_replaced_before_a_crash(monkeypatch: p
     remembering = {"raftq-1", "raftq-2"}
     client = SimpleNamespace(call=lambda method, address: address in remembering)
     contender: Any = SimpleNamespace(name="raftq", wait_settled=lambda: None, pods=lambda: pods, client=client)
-    monkeypatch.setattr(events, "_replace", lambda _, pod: remembering.remove(pod.name))
+    monkeypatch.setattr(events, "replace", lambda _, pod: remembering.remove(pod.name))
     events._wait_without_back_off(contender)
     assert not remembering
 
