@@ -70,7 +70,7 @@ def measure_idle(contender: Contender) -> Cost:
     after, seconds = read(), contender.client.call("now") - start
     if contender.name == NAME:
         proxies = [_proxy_memory_mib(contender, pod) for pod in contender.pods()]
-        after = [usage.replace(proxy_memory_mib=mib) for usage, mib in zip(after, proxies, strict=True)]
+        after = [usage._replace(proxy_memory_mib=mib) for usage, mib in zip(after, proxies, strict=True)]
     return outcomes.cost(before, after, seconds)
 
 
