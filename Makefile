@@ -113,7 +113,7 @@ soak-leases: .venv/dev.stamp ## test Kubernetes Lease failover under 1,000 fault
 bench: .venv/dev.stamp ## measure throughput (compared with etcd), failover, handover, memory and restarts (25 minutes)
 	.venv/bin/python -m benchmarks $(ARGS)
 
-bench-failover: .venv/dev.stamp ## measure failover as a client sees it, beside a Lease, on the cluster of KUBECONFIG (10 minutes)
+bench-failover: .venv/dev.stamp ## compare failover with one replica and a Lease, on the cluster of KUBECONFIG (25 minutes)
 	@PATH="$$PATH:$(CURDIR)/.venv/bin" .venv/bin/python -m benchmarks.cluster_failover $(ARGS)
 
 image: ## build the container image IMAGE with docker, podman or buildah, whichever works here

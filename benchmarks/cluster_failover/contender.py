@@ -1,4 +1,4 @@
-"""One StatefulSet with its Services, as the Kubernetes API and the client pod see it."""
+"""One StatefulSet or Deployment with its Services, as the Kubernetes API and the client pod see it."""
 
 import base64
 import time
@@ -19,10 +19,12 @@ from tests.support.cluster.raftq_release import NAME
 from tests.support.waiting import Unanswered
 
 REPLICAS = 3
+ONE_REPLICA = "one-replica"
+"""The contender without an election: a Deployment with one pod."""
 ELECTOR = "agent"
 """The name of the container that takes part in the election."""
 MAIN_ROUTE = "main"
-"""The route on which the contenders are compared: through the proxy for raftq, and the only Service of a Lease."""
+"""The route on which the contenders are compared: through the proxy for raftq, and the others' only Service."""
 RAFTQ_ROUTES = {MAIN_ROUTE: "Proxy", "direct": "Direct alone", "label": "Label alone"}
 """The heading of each route to raftq's pods."""
 _STEADY_S = 1.5
@@ -68,14 +70,29 @@ class PodState(NamedTuple):
 class Records(msgspec.Struct):
     answers: list[Answer]
     departures: list[Departure]
+    disconnections: int
+    connected_to: str | None
+    """The instance that has the connection of the long-lived client."""
 
 
 class Contender(NamedTuple):
     name: str
-    """Also the name of the StatefulSet."""
+    """Also the name of the StatefulSet or the Deployment."""
     namespace: str
     access: Access
     client: Client
+
+    @property
+    def has_election(self) -> bool:
+        return self.name != ONE_REPLICA
+
+    @property
+    def replicas(self) -> int:
+        return REPLICAS if self.has_election else 1
+
+    @property
+    def workload(self) -> str:
+        return f"{'statefulset' if self.has_election else 'deployment'}/{self.name}"
 
     @property
     def routes(self) -> list[str]:
@@ -103,14 +120,27 @@ class Contender(NamedTuple):
         leaders = {(each.pod, each.term) if each else None for each in latest}
         return latest[0] if len(leaders) == 1 else None
 
-    def wait_successor(self, former: Answer) -> Answer:
-        """Wait until another pod is the leader and gets all traffic. The former leader's pod may still be broken."""
+    def wait_successor(self, former: Answer, expected_s: float = 0.0) -> Answer:
+        """Wait until another instance leads and gets all traffic. The former leader's pod may still be broken."""
 
         def successor() -> Answer | None:
             answer = self.steady_leader()
-            return answer if answer and answer.pod != former.pod else None
+            return answer if answer and answer.instance != former.instance else None
 
-        return self.wait(successor, f"a successor of {former.pod}")
+        return self.wait(successor, f"a successor of {former.pod}", expected_s)
+
+    def wait_connected(self) -> None:
+        """Wait until the long-lived client of each route is connected to the leader."""
+
+        def are_connected() -> bool:
+            leader, now = self.steady_leader(), self.client.call("now")
+            servers = {self.records(now, route).connected_to for route in self.routes}
+            return leader is not None and servers == {leader.instance}
+
+        self.wait(are_connected, "the long-lived clients to connect to the leader")
+
+    def wait_gone(self, pod: PodState) -> None:
+        self.wait(lambda: pod.uid not in {each.uid for each in self.pods().values()}, f"the removal of {pod.name}")
 
     def wait_settled(self, since: float = 0.0, other_than: Answer | None = None) -> tuple[PodState, Answer]:
         """Wait until all pods are Ready and all traffic reaches the leader. Return its pod and its latest answer."""
@@ -119,15 +149,18 @@ class Contender(NamedTuple):
             answer, pods = self.steady_leader(since), self.pods().values()
             if answer is None or (other_than and answer.term == other_than.term):
                 return None
-            labelled = [pod for pod in pods if pod.is_labelled]
-            is_whole = sum(pod.is_ready for pod in pods) == REPLICAS
+            labelled = [pod for pod in pods if pod.is_labelled or not self.has_election]
+            is_whole = sum(pod.is_ready for pod in pods) == self.replicas
             return (labelled[0], answer) if is_whole and [pod.name for pod in labelled] == [answer.pod] else None
 
-        return self.wait(settled, f"{REPLICAS} Ready pods and a leader that gets all traffic")
+        return self.wait(settled, "all pods to be Ready, and a leader that gets all traffic")
 
-    def wait(self, condition: Callable[[], Found | None], what: str) -> Found:
-        """Return the first true value of the condition. Raises `BenchmarkFailed`, also once the client is closed."""
-        start, has_warned = self.client.call("now"), False
+    def wait(self, condition: Callable[[], Found | None], what: str, expected_s: float = 0.0) -> Found:
+        """Return the first true value of the condition. Raises `BenchmarkFailed`, also once the client is closed.
+
+        The timeout starts only after `expected_s`.
+        """
+        start, has_warned = self.client.call("now") + expected_s, False
         while (waited_s := self.client.call("now") - start) < 2 * timeouts.RECOVERY_S:
             with suppress(Unanswered):
                 if found := condition():

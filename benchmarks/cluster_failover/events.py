@@ -1,4 +1,4 @@
-"""The events of the benchmark. Each one measures some rounds, for all contenders."""
+"""The list of all events, and the rounds of those events that hit one contender at a time."""
 
 import random
 import signal
@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from benchmarks.cluster_failover import outcomes
 from benchmarks.cluster_failover.client import PYTHON, BenchmarkFailed
-from benchmarks.cluster_failover.contender import ELECTOR, REPLICAS, Contender, PodState
+from benchmarks.cluster_failover.contender import ELECTOR, Contender, PodState
 from benchmarks.cluster_failover.installation import IN_PODS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Round
 from benchmarks.cluster_failover.rounds import (
@@ -16,7 +16,8 @@ from benchmarks.cluster_failover.rounds import (
     SCATTER_S,
     ByRoute,
     Rounds,
-    announce,
+    Tally,
+    begin,
     change_leader,
     evaluate_routes,
     pause,
@@ -24,7 +25,7 @@ from benchmarks.cluster_failover.rounds import (
     side_by_side,
     transfer,
 )
-from benchmarks.cluster_failover.shared_events import API_PAUSE_S, all_at_once, lose_node, pause_api_server
+from benchmarks.cluster_failover.shared_events import API_PAUSE_S, busy_day, drain_node, lose_node, pause_api_server
 from benchmarks.progress import say
 from raftq_k8s.controllers.object_names import PROXY_CONTAINER
 from raftq_k8s.handover.listeners import NEW_LEADER_S
@@ -53,9 +54,14 @@ class Event(NamedTuple):
     first_figure: str = "all traffic at new leader"
     """The meaning of `Outcome.moved_s`."""
     is_crash: bool = False
+    needs_election: bool = False
+    """Whether one replica has no such event."""
+    runs_once: bool = False
+    disturbs_others: bool = False
+    """Whether the event affects other workloads, although it needs no faults and so is possible on any cluster."""
 
 
-def raftq_and_leases(contenders: Sequence[Contender]) -> tuple[list[Contender], list[Contender]]:
+def raftq_and_others(contenders: Sequence[Contender]) -> tuple[list[Contender], list[Contender]]:
     return [each for each in contenders if each.name == NAME], [each for each in contenders if each.name != NAME]
 
 
@@ -63,6 +69,8 @@ def measure_idle(contender: Contender) -> Cost:
     def read() -> list[outcomes.Usage]:
         return [outcomes.usage(contender.client.call("metrics", pod.address)) for pod in contender.pods().values()]
 
+    if not contender.has_election:
+        return Cost(0, 0, 0)
     contender.wait_settled()
     pause(contender, 5)  # until the writes that follow an election are over
     before, start = read(), contender.client.call("now")
@@ -87,22 +95,18 @@ def _proxy_memory_mib(contender: Contender, pod: str) -> float:
 def _each_on_its_own(
     run_round: Callable[[Contender], ByRoute], contenders: Sequence[Contender], faults: Faults | None, rounds: int
 ) -> Rounds:
-    def measure(contender: Contender) -> list[ByRoute]:
-        found = []
-        for number in range(rounds):
-            found.append(run_round(contender))
-            announce(contender.name, number, rounds, found[-1])
-        return found
-
+    tally = Tally()
     # raftq's release has several Services that change in each round, and kube-proxy would delay or hasten the changes
-    # of the others. A Lease's only Service changes rarely, so the Leases can share their long waits.
-    groups = raftq_and_leases(contenders)
-    return {name: found for group in groups if group for name, found in side_by_side(measure, group).items()}
+    # of the others. Their only Service changes rarely, so they can share their long waits.
+    for group in raftq_and_others(contenders):
+        side_by_side(partial(tally.measure, run_round, rounds), group)
+    return tally.result()
 
 
 def _round(cause: Callable[[Contender, PodState], None], contender: Contender) -> ByRoute:
     # Kubernetes would delay a second restart.
-    leader, former = change_leader(contender, _delete, until=lambda pod: cause is not _kill or not pod.restarts)
+    change_leader(contender, _delete, until=lambda pod: cause is not _kill or not pod.restarts)
+    leader, former = begin(contender)
     pause(contender, random.uniform(0, SCATTER_S))
     start = contender.client.call("now")
     cause(contender, leader)
@@ -117,9 +121,9 @@ def _crash_round(victim: str, contender: Contender) -> ByRoute:
     established_at = contender.client.call("now") + NEW_LEADER_S  # until then, a new leader tolerates a closed port
     _wait_without_back_off(contender)
     pause(contender, established_at - _CALM_S - contender.client.call("now"))
-    lease_scatter_s = _PROBE_PERIOD_S if victim == "process" else SCATTER_S
-    pause(contender, _CALM_S + random.uniform(0, _KUBELET_PERIOD_S if contender.name == NAME else lease_scatter_s))
-    leader, former = contender.wait_settled()
+    scatter_s = _PROBE_PERIOD_S if victim == "process" else SCATTER_S
+    pause(contender, _CALM_S + random.uniform(0, _KUBELET_PERIOD_S if contender.name == NAME else scatter_s))
+    leader, former = begin(contender)
     start = contender.client.call("now")
     exited_at = contender.client.call("crash", leader.name, leader.address, victim)
     contender.wait_successor(former)
@@ -167,22 +171,30 @@ def _kill(contender: Contender, leader: PodState) -> None:
 
 def _roll_out(contender: Contender, leader: PodState) -> None:
     before = {pod.uid for pod in contender.pods().values()}
-    kubectl("--namespace", contender.namespace, "rollout", "restart", f"statefulset/{contender.name}")
-    contender.wait(lambda: len({pod.uid for pod in contender.pods().values()} - before) == REPLICAS, "the rollout")
+    kubectl("--namespace", contender.namespace, "rollout", "restart", contender.workload)
+    contender.wait(
+        lambda: len({pod.uid for pod in contender.pods().values()} - before) == contender.replicas, "the rollout"
+    )
 
 
 EVENTS = {
-    "transfer": Event("Transfer", partial(_each_on_its_own, partial(_round, transfer))),
+    "transfer": Event("Transfer", partial(_each_on_its_own, partial(_round, transfer)), needs_election=True),
     "delete": Event("Leader's pod deleted", partial(_each_on_its_own, partial(_round, _delete))),
     "kill": Event(
-        "Leader's elector killed", partial(_each_on_its_own, partial(_round, _kill)), 1, "all traffic at a leader"
+        "Leader's elector killed",
+        partial(_each_on_its_own, partial(_round, _kill)),
+        1,
+        "all traffic at a leader",
+        needs_election=True,
     ),
     "crash": Event("Container crashes", partial(_each_on_its_own, partial(_crash_round, "container")), is_crash=True),
     "process": Event(
         "Only the server dies", partial(_each_on_its_own, partial(_crash_round, "process")), 2, is_crash=True
     ),
     "rollout": Event("Rollout", partial(_each_on_its_own, partial(_round, _roll_out)), 2),
-    "api": Event(f"API paused for {API_PAUSE_S} s", partial(all_at_once, pause_api_server), 4, "no leader answers for"),
-    "node": Event("Leader's node lost", partial(all_at_once, lose_node), 2),
+    "drain": Event("Leader's node drained", drain_node, 2, disturbs_others=True),
+    "api": Event(f"API paused for {API_PAUSE_S} s", pause_api_server, 4, "no leader answers for"),
+    "busy": Event("Busy day", busy_day, 1, "no leader answers for", runs_once=True, disturbs_others=True),
+    "node": Event("Leader's node lost", lose_node, 2),
 }
 """In the order in which they run. A lost node comes last, because Kubernetes needs time to recover from it."""

@@ -11,7 +11,7 @@ import yaml
 
 from benchmarks.cluster_failover import client
 from benchmarks.cluster_failover.client import PYTHON, BenchmarkFailed
-from benchmarks.cluster_failover.contender import ELECTOR, MAIN_ROUTE, REPLICAS, Contender, PodState
+from benchmarks.cluster_failover.contender import ELECTOR, MAIN_ROUTE, ONE_REPLICA, REPLICAS, Contender, PodState
 from benchmarks.cluster_failover.in_pods import supervisor
 from benchmarks.progress import say
 from tests.support import timeouts
@@ -22,7 +22,7 @@ from tests.support.waiting import eventually
 
 LEASE_TIMINGS = {"lease": (15, 10, 2), "short-lease": (4, 3, 1)}
 """The lease duration, the renew deadline and the retry period, in seconds."""
-CONTENDERS = (NAME, *LEASE_TIMINGS)
+CONTENDERS = (NAME, ONE_REPLICA, *LEASE_TIMINGS)
 IN_PODS = Path(__file__).parent / "in_pods"
 
 _ACCOUNT = "benchmark"
@@ -34,6 +34,8 @@ _PLAIN = 81
 _PLAIN_PORT = {"name": "plain", "port": _PLAIN, "targetPort": PORT}
 """A Service port that leads straight to the application."""
 _LABEL_ALONE = "label-alone"
+_ONE_REPLICA_DRAIN_S = 7
+"""The `preStop` sleep of one replica. It covers the start of a replacement, and equals that of the Lease 15/10/2."""
 
 
 class _Route(NamedTuple):
@@ -49,12 +51,17 @@ _RAFTQ_ROUTES = {
 
 
 @contextmanager
-def installed(access: Access, image: Image, names: Sequence[str]) -> Iterator[list[Contender]]:
-    """Yield the contenders while the client pod sends requests to them. Afterwards, delete the namespace."""
+def installed(
+    access: Access, image: Image, names: Sequence[str], toleration_s: int | None = None
+) -> Iterator[list[Contender]]:
+    """Yield the contenders while the client pod sends requests to them. Afterwards, delete the namespace.
+
+    `toleration_s` is the time for which one replica stays on a lost node. `None` leaves it to the cluster.
+    """
     with namespace("failover") as space:
         try:
             say(f"installing {', '.join(names)} with the image {image.name} in the namespace {space}")
-            _create(space, image, names)
+            _create(space, image, names, toleration_s)
             _wait_for_client_pod(access, space)
             with client.connected(space) as recorder:
                 recorder.call("watch_deletions")
@@ -68,7 +75,7 @@ def installed(access: Access, image: Image, names: Sequence[str]) -> Iterator[li
             say(f"deleting the namespace {space}")
 
 
-def _create(space: str, image: Image, names: Sequence[str]) -> None:
+def _create(space: str, image: Image, names: Sequence[str], toleration_s: int | None) -> None:
     create = partial(kubectl, "--namespace", space, "create")
     create("configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
     create("configmap", "programs", f"--from-file={IN_PODS}")
@@ -78,7 +85,12 @@ def _create(space: str, image: Image, names: Sequence[str]) -> None:
     pod = chart["spec"]["template"]["spec"]
     objects = [*_permissions(), _client_pod(pod)]
     for name in names:
-        objects += [_label_service(_LABEL_ALONE, NAME)] if name == NAME else _lease_objects(name, pod)
+        if name == NAME:
+            objects.append(_label_service(_LABEL_ALONE, NAME))
+        elif name == ONE_REPLICA:
+            objects += _one_replica_objects(pod, toleration_s)
+        else:
+            objects += _lease_objects(name, pod)
     create("--filename", "-", feed=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
     if NAME in names:
         helm("install", *release)
@@ -88,7 +100,7 @@ def _create(space: str, image: Image, names: Sequence[str]) -> None:
 
 
 def _chart_values(image: Image) -> Object:
-    """Return the example's values, with a server that can be killed and a readiness probe with the default timings."""
+    """Return the example's values, with a server that can be killed and probes with the default timings."""
     values = yaml.safe_load((EXAMPLE / "values.yaml").read_text())
     (web,) = values["extraContainers"]
     check = {"httpGet": web["readinessProbe"]["httpGet"]}
@@ -101,6 +113,8 @@ def _chart_values(image: Image) -> Object:
         "image": image.name,
         "command": [PYTHON, "/programs/supervisor.py", *web["command"]],
         "readinessProbe": check,
+        # Without this probe, one replica would never recover if only its server dies.
+        "livenessProbe": check,
         # This only shortens the benchmark: a new pod would otherwise wait for the next period of its readiness probe.
         "startupProbe": {**check, "periodSeconds": 1, "failureThreshold": 120},
         "volumeMounts": [*web["volumeMounts"], *mounts],
@@ -178,9 +192,63 @@ def _client_pod(chart_pod: Object) -> Object:
     return _object("v1", "Pod", client.POD, spec=spec)
 
 
+def neighbour_pod(client_pod: Object, node: str, seconds: int) -> Object:
+    """Return a pod that uses all processors of a node for a time. It has the requests of an agent, and no CPU limit."""
+    (container,) = client_pod["containers"]
+    mounts = [each for each in container["volumeMounts"] if each["name"] == _PROGRAMS["name"]]
+    command = [PYTHON, "-m", "in_pods.neighbour", str(seconds)]
+    spec = {
+        "nodeName": node,
+        "restartPolicy": "Never",
+        "activeDeadlineSeconds": seconds + 60,
+        "terminationGracePeriodSeconds": 1,
+        "automountServiceAccountToken": False,
+        "securityContext": client_pod["securityContext"],
+        "containers": [{**container, "name": "neighbour", "command": command, "volumeMounts": mounts}],
+        "volumes": [_PROGRAMS],
+    }
+    return _object("v1", "Pod", "neighbour", spec=spec)
+
+
 def _label_service(name: str, contender: str) -> Object:
     spec = {"selector": {_INSTANCE: contender, "role": "leader"}, "ports": [_PLAIN_PORT]}
     return _object("v1", "Service", name, spec=spec)
+
+
+def _application_volumes(chart_pod: Object) -> list[Object]:
+    return [_PROGRAMS, _CRASHES, *(each for each in chart_pod["volumes"] if each["name"] == "web")]
+
+
+def _one_replica_objects(chart_pod: Object, toleration_s: int | None) -> list[Object]:
+    """Return a Deployment with one pod and a plain Service. The application and its probes are the chart's."""
+    labels, web = {_INSTANCE: ONE_REPLICA}, _container(chart_pod, CONTAINER)
+    python, program, *server = web["command"]
+    alone = {
+        **web,
+        "command": [python, program, supervisor.ALONE, *server],
+        "lifecycle": {"preStop": {"sleep": {"seconds": _ONE_REPLICA_DRAIN_S}}},
+    }
+    pod = {
+        "automountServiceAccountToken": False,
+        "securityContext": chart_pod["securityContext"],
+        "containers": [alone],
+        "volumes": _application_volumes(chart_pod),
+    }
+    if toleration_s is not None:
+        toleration = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": toleration_s}
+        pod["tolerations"] = [
+            {"key": f"node.kubernetes.io/{key}", **toleration} for key in ("unreachable", "not-ready")
+        ]
+    deployment = {
+        "replicas": 1,
+        "strategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}},
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+    }
+    return [
+        _object("v1", "Service", ONE_REPLICA, spec={"selector": labels, "ports": [_PLAIN_PORT]}),
+        _object("apps/v1", "Deployment", ONE_REPLICA, spec=deployment),
+    ]
 
 
 def _lease_objects(name: str, chart_pod: Object) -> list[Object]:
@@ -197,7 +265,7 @@ def _lease_objects(name: str, chart_pod: Object) -> list[Object]:
         "securityContext": chart_pod["securityContext"],
         "topologySpreadConstraints": spread,
         "containers": [_like_the_agent(chart_pod, ELECTOR, "-m", "in_pods.lease_elector", *arguments), web],
-        "volumes": [_PROGRAMS, _CRASHES, *(each for each in chart_pod["volumes"] if each["name"] == "web")],
+        "volumes": _application_volumes(chart_pod),
     }
     stateful_set = {
         "replicas": REPLICAS,

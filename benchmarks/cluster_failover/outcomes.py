@@ -7,6 +7,9 @@ from typing import NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.models.node import Failover
+
 _NOTICE_S = 0.5
 """An elector can react to the deletion of its pod this much earlier than the client learns of it."""
 
@@ -18,8 +21,10 @@ class Answer(NamedTuple):
     pod: str | None
     """`None` if the request failed."""
     term: int | None
-    """`None` unless the pod answered as the leader."""
+    """`None` unless the pod answered as the leader. Each process of one replica has its own term."""
     took_s: float = 0.0
+    instance: str | None = None
+    """Identifies the server's process, and so the application's state."""
 
 
 class Departure(NamedTuple):
@@ -44,7 +49,7 @@ class Crash(NamedTuple):
     """The additional figures of a round in which the leader's server was killed."""
 
     successor_s: float
-    """From the kill until the first answer of another pod."""
+    """From the kill until the first answer of another pod, or of the restarted server."""
     failed_later: int
     """The failed requests that began after the server had exited. The server may have accepted the others."""
 
@@ -54,6 +59,11 @@ class Round(NamedTuple):
 
     outcome: Outcome
     crash: Crash | None = None
+    disconnections: int = 0
+    """How often the long-lived client lost its connection."""
+    instance_changes: int = 0
+    leader_changes: Sequence[str] | None = None
+    """The cause of each change of raftq's leader. Only the busy day has this figure."""
 
 
 class Usage(NamedTuple):
@@ -101,7 +111,7 @@ def after_departures(answers: Sequence[Answer], departures: Iterable[Departure])
 
 def after_crash(answers: Sequence[Answer], kill: Departure, exited_at: float) -> Crash:
     """Evaluate the kill of a server. `answers` must include one from its successor."""
-    by_others = (each for each in answers if each.pod not in (None, kill.pod))
+    by_others = (each for each in answers if each.pod and (each.pod != kill.pod or each.opened_at > exited_at))
     answered_at = min(at for each in by_others if (at := each.opened_at + each.took_s) > kill.at)
     return Crash(answered_at - kill.at, sum(each.pod is None and each.opened_at > exited_at for each in answers))
 
@@ -115,6 +125,21 @@ def after_silence(answers: Sequence[Answer], former: Answer) -> Outcome:
 def without_departure(answers: Sequence[Answer]) -> Outcome:
     """Evaluate a round in which the leader may stay. `moved_s` is the total time in which no leader answered."""
     return _with_failures(sum(b.opened_at - a.opened_at for a, b in pairwise(answers) if a.term is None), answers)
+
+
+def instance_changes(answers: Sequence[Answer]) -> int:
+    """Return how often another process began to answer as the leader.
+
+    While a route changes, the former leader and its successor can answer in turns. That is one change.
+    """
+    reigns = dict.fromkeys((each.instance, each.term) for each in answers if each.term is not None)
+    return sum(former != successor for (former, _), (successor, _) in pairwise(reigns))
+
+
+def leader_changes(history: Iterable[Failover], former: Answer) -> list[str]:
+    """Return the cause of each election that raftq has held since an answer of its leader."""
+    changes = (each for each in history if each.term > (former.term or 0))
+    return [describe_change(each) + (" (same leader)" if each.from_ == each.to else "") for each in changes]
 
 
 def _leading(answers: Sequence[Answer], departure: Departure) -> Answer | None:

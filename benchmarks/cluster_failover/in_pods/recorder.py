@@ -20,6 +20,7 @@ import aiohttp
 from raftq_k8s.handover.peer_health import HANDOVERS_HEADER
 
 from . import service_account, supervisor
+from .long_lived_client import LongLivedClient
 
 _INTERVAL_S = 0.04
 _CONNECT_S = 0.9
@@ -28,8 +29,8 @@ _ANSWER_S = 5.0
 _AGENT_PORT = 7480
 _AGENT_TIMEOUT = aiohttp.ClientTimeout(total=15)
 
-Answer = tuple[float, str | None, int | None, float]
-"""When the connection was opened, the pod that answered, its term if it answered as the leader, and the duration."""
+Answer = tuple[float, str | None, int | None, float, str | None]
+"""The fields of `outcomes.Answer`."""
 
 
 class Recorder:
@@ -40,9 +41,11 @@ class Recorder:
         # Connection tracking remembers an unanswered connection for two minutes, and would send a new connection from
         # the same port to the same pod. The kernel reuses a port sooner than this cycle does.
         self._ports = itertools.cycle(range(1024, 32768))
+        self._long_lived_ports = itertools.cycle(range(32768, 65536))
+        self._long_lived: dict[tuple[str, str], LongLivedClient] = {}
 
     async def visit(self, contender: str, route: str, address: str, port: int) -> None:
-        """Start to send requests on one route of a contender."""
+        """Start to send requests and to keep a connection on one route of a contender."""
         visits = asyncio.Queue[asyncio.Task[Answer]]()
 
         async def send() -> None:
@@ -56,12 +59,27 @@ class Recorder:
 
         self._start(send())
         self._start(collect_in_order())
+        self._long_lived[contender, route] = LongLivedClient(
+            lambda: _connect(address, port, next(self._long_lived_ports))
+        )
+
+    async def reconnect(self, contender: str) -> None:
+        """Give the long-lived clients of a contender new connections."""
+        for (name, _), client in self._long_lived.items():
+            if name == contender:
+                await client.reconnect()
 
     async def read(self, contender: str, route: str, since: float) -> dict[str, object]:
-        """Return the answers on one route of a contender, and the contender's departures, from a time on."""
+        """Return the records of one route of a contender, and the contender's departures, from a time on."""
         newest_first = itertools.takewhile(lambda each: each[0] >= since, reversed(self._answers[contender, route]))
-        departures = [(at, pod) for at, pod in self._departures if at >= since and pod.rpartition("-")[0] == contender]
-        return {"answers": list(newest_first)[::-1], "departures": departures}
+        departures = [(at, pod) for at, pod in self._departures if at >= since and pod.startswith(f"{contender}-")]
+        long_lived = self._long_lived[contender, route]
+        return {
+            "answers": list(newest_first)[::-1],
+            "departures": departures,
+            "disconnections": sum(at >= since for at in long_lived.disconnections),
+            "connected_to": long_lived.server,
+        }
 
     async def now(self) -> float:
         return time.monotonic()
@@ -108,6 +126,9 @@ class Recorder:
     async def metrics(self, address: str) -> str:
         return await _ask("GET", address, "/metrics")
 
+    async def cluster_view(self, address: str) -> str:
+        return await _ask("GET", address, "/v1/cluster")
+
     async def _watch_deletions(self) -> None:
         seen = set()
         path = f"/api/v1/namespaces/{service_account.namespace()}/pods?watch=1"
@@ -125,23 +146,34 @@ class Recorder:
         self._tasks.add(asyncio.create_task(work))
 
 
-async def _request(address: str, port: int, source_port: int) -> Answer:
-    loop, opened_at = asyncio.get_running_loop(), time.monotonic()
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as connection:
+async def _connect(address: str, port: int, source_port: int) -> socket.socket:
+    connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
         connection.setblocking(False)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            connection.bind(("", source_port))
-            await asyncio.wait_for(loop.sock_connect(connection, (address, port)), _CONNECT_S)
+        connection.bind(("", source_port))
+        async with asyncio.timeout(_CONNECT_S):
+            await asyncio.get_running_loop().sock_connect(connection, (address, port))
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+async def _request(address: str, port: int, source_port: int) -> Answer:
+    loop, opened_at = asyncio.get_running_loop(), time.monotonic()
+    try:
+        with await _connect(address, port, source_port) as connection:
             async with asyncio.timeout(_ANSWER_S):
                 await loop.sock_sendall(connection, b"GET / HTTP/1.0\r\n\r\n")
                 response = b""
                 while chunk := await loop.sock_recv(connection, 4096):
                     response += chunk
-            body = json.loads(response.partition(b"\r\n\r\n")[2])
-        except (OSError, ValueError):
-            return opened_at, None, None, time.monotonic() - opened_at
-    return opened_at, body["pod"], body["term"] if body["role"] == "leader" else None, time.monotonic() - opened_at
+        body = json.loads(response.partition(b"\r\n\r\n")[2])
+    except (OSError, ValueError):
+        return opened_at, None, None, time.monotonic() - opened_at, None
+    instance, term = body["pod"], body["term"] if body["role"] == "leader" else None
+    return opened_at, instance.partition("@")[0], term, time.monotonic() - opened_at, instance
 
 
 def _agent_url(address: str, path: str) -> str:

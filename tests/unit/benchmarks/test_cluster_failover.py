@@ -15,14 +15,20 @@ from benchmarks.cluster_failover.events import EVENTS
 from benchmarks.cluster_failover.outcomes import Answer, Cost, Crash, Departure, Outcome, Round, Usage
 from benchmarks.cluster_failover.report import EventResult, Report, table
 from benchmarks.cluster_failover.rounds import change_leader
+from raftq_k8s.models.node import Failover
 from tests.support import processes, timeouts
 from tests.support.cluster import images
 
 
 def answers(text: str) -> list[Answer]:
-    """Return one answer a second. `a1` is pod a as the leader of term 1, `a` is a follower, and `-` is a failure."""
+    """Return one answer a second. `a1` is pod a as the leader of term 1, `a` is a follower, and `-` is a failure.
+
+    `A` is a restarted server in pod a.
+    """
     return [
-        Answer(second, None if word == "-" else word[0], int(word[1:]) if word[1:] else None)
+        Answer(second, None, None)
+        if word == "-"
+        else Answer(second, word[0].lower(), int(word[1:]) if word[1:] else None, instance=word[0])
         for second, word in enumerate(text.split())
     ]
 
@@ -69,6 +75,35 @@ def test_failures_and_the_longest_wait_count_once_where_they_overlap(waited_s: f
 
 def test_request_that_the_dying_server_may_have_accepted_is_counted_apart() -> None:
     assert outcomes.after_crash(answers("a1 - - - b2"), Departure(0.75, "a"), exited_at=1.25) == Crash(3.25, 2)
+
+
+def test_restarted_server_of_the_same_pod_is_a_successor() -> None:
+    seen = answers("a1 a1 - - A2")
+    assert outcomes.after_crash(seen, Departure(0.5, "a"), exited_at=1.5) == Crash(3.5, 2)
+
+
+@pytest.mark.parametrize(
+    ("seen", "expected"),
+    [
+        pytest.param("a1 - a1 a2", 0, id="same process is elected again"),
+        pytest.param("a1 b a1", 0, id="follower answers"),
+        pytest.param("a1 b2 a1 b2", 1, id="both answer while the route changes"),
+        pytest.param("a1 - A1", 1, id="server restarts"),
+        pytest.param("a1 b2 a3", 2, id="leadership returns"),
+    ],
+)
+def test_instance_changes_when_another_process_begins_to_lead(seen: str, expected: int) -> None:
+    assert outcomes.instance_changes(answers(seen)) == expected
+
+
+def test_leader_changes_are_the_elections_after_the_first_answer() -> None:
+    history = [
+        Failover(0, None, "a", 1, "first", 0),
+        Failover(1, "a", "b", 2, "transfer", 0, cause="pod-not-ready"),
+        Failover(2, "b", "b", 3, "quorum-lost", 0),
+    ]
+    causes = outcomes.leader_changes(history, Answer(0, "a", 1))
+    assert causes == ["handover: pod not ready", "leader lost the quorum (same leader)"]
 
 
 def test_round_in_which_no_leader_departed_has_no_figure() -> None:
@@ -120,8 +155,21 @@ def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
     lines = table(report).splitlines()
     assert max(map(len, lines)) <= 80
     assert [cell.strip() for cell in lines[3].split("|")[2:5]] == ["20.0, 120.0 s"] * 3
+    assert sum("Lease 4/3/1" in line for line in lines) == 1
     assert sum("successor answers in" in line for line in lines) == 2
     assert lines[-1] == "Node lost: left out (no faults)"
+
+
+def test_table_tells_an_impossible_event_from_a_failed_one() -> None:
+    result = EventResult("Transfer", "moved", no_such_event=["one-replica"], error="timed out")
+    found = Round(Outcome(1, 0, 0), disconnections=2, instance_changes=1, leader_changes=["silent", "silent"])
+    result.add({"raftq": [dict.fromkeys(RAFTQ_ROUTES, found)]})
+    text = table(Report("", "", {name: name for name in ("raftq", "one-replica", "lease")}, {"transfer": result}))
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines()]
+    assert ["Transfer", "1x", "no such event", "not measured"] in rows
+    assert ["- disconnections", "2, 2", "", ""] in rows
+    assert ["- changes of instance", "1, 1", "", ""] in rows
+    assert text.endswith("Transfer: raftq's leader changes: 2x silent\nTransfer: incomplete (timed out)")
 
 
 @pytest.mark.parametrize(
@@ -131,6 +179,8 @@ def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
         (["--contenders", ""], "unknown name: '' (choose from raftq,"),
         (["--rounds", "0"], "at least 1"),
         (["--raftq-crashes", "0"], "at least 1"),
+        (["--busy-seconds", "0"], "at least 1"),
+        (["--toleration-seconds", "-1"], "not be negative"),
         (["--output", "."], "--output must"),
         (["--output", f"{__file__}/result.json"], "--output must"),
     ],
@@ -191,6 +241,7 @@ def test_only_raftq_runs_more_crashes_on_request() -> None:
     options = command._parse(["--rounds", "4", "--raftq-crashes", "20"])
     assert command._plan(EVENTS["crash"], both, options) == [([raftq], 20), ([lease], 4)]
     assert command._plan(EVENTS["node"], both, options) == [(both, 2)]
+    assert command._plan(EVENTS["busy"], both, options) == [(both, 1)]
 
 
 def test_image_that_cannot_be_pulled_ends_the_wait_with_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
