@@ -33,7 +33,7 @@ from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.cluster.reader_history import Gap, gaps
 from tests.support.cluster.route_history import two_addresses, two_endpoints, two_leaders
 from tests.support.cluster.small_volumes import small_volumes
-from tests.support.cluster.web_example import WebExample
+from tests.support.cluster.web_example import PORT, WebExample
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import RELEASED, source_of
 from tests.support.slice_readers import READERS
@@ -293,7 +293,9 @@ def _run(options: argparse.Namespace, faults: Faults) -> int:
         namespace("routing") as name,
         Release(access, name) as release,
     ):
-        example = WebExample(release, image, *volumes.values, chart=chart)
+        has_leader_ports = "leaderPorts:" in (chart / "values.yaml").read_text()
+        ports = ("--set", f"leaderPorts={{{PORT}}}") if has_leader_ports else ()
+        example = WebExample(release, image, *volumes.values, *ports, chart=chart)
         release.wait_settled()
         example.wait_routed()
         with RoutingObserver(example) as observer:

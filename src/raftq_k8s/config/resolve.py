@@ -59,7 +59,7 @@ class ResolvedConfig(NamedTuple):
     bridge: OwnRoute | None
     """This pod's addresses for the bridge, without ports. It is `None` if the settings leave the bridge off."""
     bridged_ports: tuple[OwnEndpoint, ...]
-    """This pod's endpoints for the Service `NAME-leader`, with the ports in the setting `bridge_ports`."""
+    """This pod's endpoints for the Service `NAME-leader`, with the ports in the setting `bridge_ports`, if any."""
     leader_services: tuple[str, ...]
     """Namespaces in which the agents manage leader Services."""
     released_leases: tuple[ReleasedLease, ...]
@@ -263,10 +263,8 @@ def _bridge(config: AgentConfig, name: MemberId, statefulset: str) -> OwnRoute |
 
 
 def _bridged_ports(config: AgentConfig, direct_route: OwnRoute, statefulset: str) -> tuple[OwnEndpoint, ...]:
-    if not config.bridge_ports:
-        return ()
     known = {str(each.port): each for each in direct_route.endpoints[0].ports if each.protocol == "TCP"}
-    numbers = [each.strip() for each in config.bridge_ports.split(",")]
+    numbers = [each.strip() for each in config.bridge_ports.split(",")] if config.bridge_ports else []
     if unknown := [each for each in numbers if each not in known]:
         raise ConfigError(
             f"invalid entry {unknown[0]!r} in the bridge_ports setting: use the number of a TCP port in "

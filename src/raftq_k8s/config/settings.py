@@ -479,8 +479,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "comma-separated numbers from direct_route_ports that the leader also publishes in the Service NAME-leader "
-            "for its whole term, so that they keep working if an upgrade changes that Service's targetPort. List only "
-            "ports of the proxy. Ignored unless the direct route and the bridge are on"
+            "for its whole term, so that they do not depend on the label. List only ports of the proxy. The default is "
+            "all ports of the proxy if the direct_route Service has the annotation raftq.io/bridge-ports=true, and "
+            "otherwise none. Ignored unless the direct route and the bridge are on"
         ),
     ] = ""
 

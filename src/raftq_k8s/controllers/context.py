@@ -45,7 +45,7 @@ class OperatorSettings:
     bridge: OwnRoute | None
     """This pod's addresses for the bridge, or `None` if the bridge is off."""
     bridged_ports: tuple[OwnEndpoint, ...]
-    """The endpoints that the direct route also publishes in the Service `NAME-leader`."""
+    """This pod's endpoints for the Service `NAME-leader`, with the ports in the setting `bridge_ports`, if any."""
     label_hold_s: float
     """How long a leader that has lost its quorum may keep its label. It can be infinite."""
     auth_secret: Path | None

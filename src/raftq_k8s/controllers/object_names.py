@@ -6,6 +6,8 @@ In each function, `release` is the name of the agents' StatefulSet, such as `raf
 from typing import Final
 
 PROXY_CONTAINER: Final = "raftq-proxy"
+BRIDGE_PORTS_ANNOTATION: Final = "raftq.io/bridge-ports"
+"""Is `true` on the direct route's Service if the leader should also publish its proxy's ports in `NAME-leader`."""
 
 
 def leader_service(release: str) -> str:

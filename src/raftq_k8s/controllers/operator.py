@@ -66,7 +66,7 @@ CORE_CONTROLLERS: Final = (
     ControllerInfo(
         direct_route.setup,
         watches="The Raft role, the Service, and a timer: 12 seconds on the leader, and 10 minutes on other members",
-        writes="The EndpointSlices of the Service `NAME-leader-direct`, and those for the setting `bridge_ports`",
+        writes="The EndpointSlices of the Service `NAME-leader-direct`, and the leader's own slices of `NAME-leader`",
         permissions="list, create, patch, delete endpointslices; get pods; list, watch services",
     ),
     ControllerInfo(

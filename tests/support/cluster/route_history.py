@@ -79,6 +79,11 @@ class EndpointSlice(NamedTuple):
         """Whether this slice keeps the former leader in a Service until Kubernetes has published the new one."""
         return self.by_agents and re.search(r"-bridge-\d+-ipv[46]$", self.name) is not None
 
+    @property
+    def has_bridged_ports(self) -> bool:
+        """Whether this is the slice in which the leader publishes its proxy's ports for its whole term."""
+        return self.is_bridge and self.name.startswith(f"{self.service.removesuffix('-leader')}-bridge-15-")
+
     @classmethod
     def of(cls, shown: Mapping[str, Any]) -> "EndpointSlice":
         labels = shown["metadata"].get("labels", {})
@@ -172,6 +177,7 @@ def is_bridge_settled(history: Sequence[Event[EndpointSlice]], leader: str, now:
 
     After a quick return to a former leader, that pod's address stays in the bridge for the whole term. It counts as
     retained only after `RETAINED_S` without a change, so that a test does not end just before a harmful withdrawal.
+    The slice of the bridged ports is meant to have the leader.
     """
     state: State[EndpointSlice] = {}
     changed_at = 0.0
@@ -180,7 +186,8 @@ def is_bridge_settled(history: Sequence[Event[EndpointSlice]], leader: str, now:
         if isinstance(event, Listed) or event.item.is_bridge:
             changed_at = event.at
     pods = bridged_pods(state)
-    return not pods or (pods == {leader} and now - changed_at >= RETAINED_S)
+    has_copy = not all(part.has_bridged_ports for part in bridging(state))
+    return pods <= {leader} and (not has_copy or now - changed_at >= RETAINED_S)
 
 
 def two_leaders(history: Sequence[Event[Pod]]) -> list[str]:

@@ -59,6 +59,7 @@ def routing(objects: Objects, name: str) -> Object:
         targets = [declared.get(each["targetPort"], {}).get("containerPort", each["targetPort"]) for each in ports]
         resolved = [each | {"targetPort": target} for each, target in zip(ports, targets, strict=True)]
         found[suffix] = (resolved, spec.get("publishNotReadyAddresses", False))
+    found["bridged"] = objects.one("Service", f"{name}-leader-direct")["metadata"].get("annotations")
     return found
 
 
@@ -132,6 +133,13 @@ def test_pinned_number_stays_when_a_lower_port_is_added(deployment: Deployment) 
     assert proxy_numbers(render(deployment, 1883, 8883, proxy=pinned)) == {1883: 17884, 8883: 17883}
 
 
+BRIDGED = {"raftq.io/bridge-ports": "true"}
+
+
+def direct_annotations(chart: Objects) -> Object | None:
+    return chart.one("Service", "raftq-leader-direct")["metadata"].get("annotations")
+
+
 @pytest.mark.parametrize(
     ("entries", "extra", "is_published"),
     [
@@ -147,8 +155,23 @@ def test_unready_leader_is_published_only_if_every_port_passes_the_proxy(
 ) -> None:
     chart = render(deployment, *entries, service={"extraPorts": extra})
     assert chart.one("Service", "raftq-leader")["spec"]["publishNotReadyAddresses"] is is_published
+    assert direct_annotations(chart) == (BRIDGED if is_published else None)
     for each in chart:
         kubernetes_validate.validate(each, "1.30", strict=True)
+
+
+@pytest.mark.parametrize(
+    ("values", "annotations"),
+    [
+        ({"bridge": {"enabled": False}}, None),
+        ({"service": {"directAnnotations": {"team": "a"}}}, BRIDGED | {"team": "a"}),
+        ({"service": {"directAnnotations": {"raftq.io/bridge-ports": "false"}}}, {"raftq.io/bridge-ports": "false"}),
+    ],
+)
+def test_bridged_ports_need_the_bridge_and_leave_the_users_annotations(
+    deployment: Deployment, values: Object, annotations: Object | None
+) -> None:
+    assert direct_annotations(render(deployment, 8080, **values)) == annotations
 
 
 @pytest.mark.parametrize(

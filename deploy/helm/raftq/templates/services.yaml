@@ -82,6 +82,11 @@ spec:
   ports:
     {{- include "raftq.ports" (list . "followers") | nindent 4 }}
 {{- if .Values.directRoute.enabled }}
+{{- $annotations := deepCopy ($service.directAnnotations | default dict) }}
+{{- if and (include "raftq.proxiesEveryPort" .) (include "raftq.hasBridge" .) }}
+{{- /* The leader then publishes its proxy's ports in NAME-leader too. Unlike a setting, this restarts no pod. */}}
+{{- $annotations = merge $annotations (dict "raftq.io/bridge-ports" "true") }}
+{{- end }}
 ---
 # The direct route to the leader's pod. The selector deliberately matches no pod, because the leader writes its own
 # address into an EndpointSlice of this Service. It also has the pods' labels, which the NetworkPolicies of Amazon EKS
@@ -90,7 +95,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ printf "%s-leader-direct" $name | quote }}
-  {{- include "raftq.serviceMetadata" (list . "direct" $service.directLabels $service.directAnnotations) | nindent 2 }}
+  {{- include "raftq.serviceMetadata" (list . "direct" $service.directLabels $annotations) | nindent 2 }}
 spec:
   type: {{ $service.directType | quote }}
   publishNotReadyAddresses: false

@@ -147,7 +147,7 @@ async def read_selecting_services(
 
 
 def _bridge_capacity(statefulset: str, slices: Sequence[EndpointSlice]) -> int:
-    """Return how many Services the bridge covers. The agents' setting `bridge_ports` takes one slice of its pool."""
+    """Return how many Services the bridge covers. The leader's own slice of `NAME-leader` is one of its pool."""
     filled = (each for each in slices if each.endpoints and each.service == object_names.leader_service(statefulset))
     has_bridged_ports = any(each.metadata.name == reserved_slice(statefulset, each.address_type) for each in filled)
     return MAX_SERVICES - 1 if has_bridged_ports else MAX_SERVICES

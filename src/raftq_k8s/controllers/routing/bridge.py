@@ -18,6 +18,8 @@ from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.bridge_rules import Situation, Target
+from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
+from raftq_k8s.controllers.routing.direct_route import DirectRouteController
 from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.services import RECENT_S, LabelServices
 from raftq_k8s.controllers.routing.slice_rules import RouteDecision
@@ -77,8 +79,8 @@ class BridgeController(Reconciler):
         self.services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
         families = [each.address_type for each in own.endpoints]
         pool = {name for family in families for name in bridge_rules.slice_names(settings.pods.statefulset, family)}
-        self._reserved = {each.slice_name for each in settings.bridged_ports}
-        pool -= self._reserved
+        direct_route = context.manager.find(DirectRouteController)
+        self._bridged = direct_route.bridged if direct_route else BridgedPorts()
         self._slices = OwnSlices(context.client, context.node, own.pod, pool, managed_by(MANAGER), self._loop)
         self._period = _Period()
         self._returned_to: frozenset[Target] = frozenset()
@@ -156,7 +158,11 @@ class BridgeController(Reconciler):
         await self.services.list()
 
     async def _list_slices(self) -> None:
-        self._returned_to |= bridge_rules.targets_with(self._own.pod, await self._slices.read())
+        self._returned_to |= bridge_rules.targets_with(self._own.pod, self._unreserved(await self._slices.read()))
+
+    def _unreserved(self, slices: Slices) -> Slices:
+        reserved = self._bridged.slice_names
+        return {name: each for name, each in slices.items() if name not in reserved}
 
     async def _clean_up(self, period: _Period) -> Result:
         if period.age_s < bridge_rules.LIMIT_S:
@@ -173,7 +179,7 @@ class BridgeController(Reconciler):
 
     async def _watch_copies(self, period: _Period) -> float | None:
         """Return the seconds until the next poll, or `None` if there is no copy to look after."""
-        slices = await self._slices.read()
+        slices = self._unreserved(await self._slices.read())
         self._is_watching_copies = self._concerns_copies(slices)
         if not self._is_watching_copies:
             return None
@@ -183,11 +189,12 @@ class BridgeController(Reconciler):
         left_s = bridge_rules.LIMIT_S - period.age_s
         return min(poll_s, left_s) if left_s > 0 else poll_s
 
-    async def _decide(self, period: _Period, slices: Slices) -> list[RouteDecision]:
+    async def _decide(self, period: _Period, pool: Slices) -> list[RouteDecision]:
         # The round after a successful write only confirms it, and must not delay the label with another request.
-        if period.situation is None or period.situation[0] is not slices or self._returned_to:
-            period.situation = slices, await self._read_situation(period, slices)
+        if period.situation is None or period.situation[0] is not pool or self._returned_to:
+            period.situation = pool, await self._read_situation(period, self._unreserved(pool))
         _, situation = period.situation
+        slices = self._unreserved(pool)
         self.look_for_changes()
         if period is not self._period:
             return []  # the next reconciliation is already queued
@@ -204,7 +211,7 @@ class BridgeController(Reconciler):
                 period.own_term,
                 situation,
                 self._returned_to,
-                self._reserved,
+                self._bridged.slice_names,
             )
         )
         if not self._returned_to and all(map(_only_fences, decisions)):

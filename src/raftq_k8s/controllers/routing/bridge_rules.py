@@ -118,7 +118,7 @@ def slice_names(statefulset: str, address_type: str) -> list[str]:
 
 
 def reserved_slice(statefulset: str, address_type: str) -> str:
-    """Return the slice of the pool that the bridge leaves to `direct_route.py` if the setting `bridge_ports` is set."""
+    """Return the slice of the pool that the bridge leaves alone while there are bridged ports (`bridged_ports.py`)."""
     return slice_names(statefulset, address_type)[-1]
 
 

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from raftq_k8s.controllers.object_names import BRIDGE_PORTS_ANNOTATION
 from raftq_k8s.controllers.routing.port_rules import ClientPort, PodPorts, keep_names, match_service
 from raftq_k8s.controllers.routing.slices import REPAIR_S
 from raftq_k8s.kube.client import KubeClient
@@ -41,6 +42,8 @@ class DirectPorts(Reconciler):
         self._listeners: list[Callable[[], object]] = []
         self._exists = False
         """Whether the latest list or watch event has shown the Service."""
+        self.requests_bridged_ports = False
+        """Whether the Service had the annotation for `bridged_ports.py` when it was last seen."""
 
     @property
     def is_service_deleted(self) -> bool:
@@ -53,7 +56,7 @@ class DirectPorts(Reconciler):
         return self._watch.is_open or self._is_fresh
 
     def subscribe(self, listener: Callable[[], object]) -> None:
-        """Call `listener` whenever the result of `for_slice` may have changed."""
+        """Call `listener` whenever the result of `for_slice`, or `requests_bridged_ports`, may have changed."""
         self._listeners.append(listener)
 
     def for_slice(self, published: tuple[EndpointPort, ...]) -> tuple[EndpointPort, ...]:
@@ -78,6 +81,7 @@ class DirectPorts(Reconciler):
         if declared != self._pod.declared:
             self._pod = self._pod._replace(declared=declared)
             self._match()
+            self._notify()  # the first sight of the pod also shows its proxy's ports
 
     async def run(self) -> None:
         """Follow the Service until cancelled."""
@@ -107,8 +111,7 @@ class DirectPorts(Reconciler):
             return
         self._exists = bool(services)
         if services:
-            self._wanted = services[0].spec.ports or ()
-            self._match()
+            self._record(services[0])
 
     def describe_failure(self, error: KubeError) -> str:
         return f"cannot read the Service {self._name} (will retry), so the direct route keeps its port names"
@@ -117,8 +120,15 @@ class DirectPorts(Reconciler):
         self._events += 1
         self._exists = not is_deleted
         if not is_deleted:  # the ports stay, so that a recreated Service works immediately
-            self._wanted = service.spec.ports or ()
-            self._match()
+            self._record(service)
+
+    def _record(self, service: Service) -> None:
+        self._wanted = service.spec.ports or ()
+        self._match()
+        is_requested = service.metadata.annotations.get(BRIDGE_PORTS_ANNOTATION, "").strip().lower() == "true"
+        if is_requested != self.requests_bridged_ports:
+            self.requests_bridged_ports = is_requested
+            self._notify()
 
     def _match(self) -> None:
         matched = match_service(self._wanted or (), self._pod, self._matched)

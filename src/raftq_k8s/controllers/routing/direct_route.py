@@ -15,28 +15,21 @@ known for 5 seconds and it no longer holds the label (see `hold.py`), if it shut
 pod has an application that must no longer receive traffic. Without a leader, members also remove the address of a pod
 that no longer exists.
 
-*Bridged ports.* If an upgrade changes a named `targetPort` of `NAME-leader`, Kubernetes drops that port until an
-updated pod leads. A write in response to the change would come too late for kube-proxy. The leader therefore always
-publishes the ports in the setting `bridge_ports` in `NAME-leader` too, by the same rules:
-
- 1. These are ports of the proxy, which forwards to the real leader. A stale address never reaches a second application.
- 2. The slice is one of the bridge's pool. A leader without the setting, even of version 0.5.0, therefore empties it,
-    and every version of the bridge's Role and of the admission policies covers it.
- 3. The address goes only when the direct route loses it, so a reader that drops an address as soon as any slice loses
-    it (see `bridge_rules.py`) never loses a pod that leads.
- 4. The slice is written after the direct route's, because kube-proxy applies only the first of two changes at once.
+*Bridged ports.* The leader publishes its proxy's ports in `NAME-leader` too, by the same rules (`bridged_ports.py`).
+That slice is written after the direct route's, because kube-proxy applies only the first of two changes at once.
 """
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
+from raftq_k8s.controllers.own_address import OwnRoute
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import PodReadiness
+from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
 from raftq_k8s.controllers.routing.direct_ports import DirectPorts
 from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.port_rules import PodPorts
@@ -90,22 +83,18 @@ def setup(context: Context) -> None:
         return
     client, manager = context.client, context.manager
     ports = DirectPorts(client, route.service, PodPorts(route.endpoints[0].ports, context.settings.http_port))
+    bridged = BridgedPorts(context.settings.bridged_ports)
     readiness = manager.get(PodReadiness)
 
     def pods_changed() -> None:
         if (pod := readiness.pod(route.pod.name)) is not None:
+            bridged.set_proxy(pod.proxy_arguments)
             ports.set_declared(pod.ports)
 
     readiness.subscribe(pods_changed)
     hold = manager.get(LabelHold)
     controller = DirectRouteController(
-        client,
-        context.node,
-        route,
-        hold,
-        ports,
-        bridged=context.settings.bridged_ports,
-        application=context.application,
+        client, context.node, route, hold, ports, bridged=bridged, application=context.application
     )
     ports.subscribe(controller.ports_changed)
     manager.add("direct-route", controller)
@@ -123,7 +112,7 @@ class DirectRouteController(Reconciler):
         hold: LabelHold,
         ports: DirectPorts,
         *,
-        bridged: Sequence[OwnEndpoint] = (),
+        bridged: BridgedPorts | None = None,
         application: PromotedApplication | None = None,
         timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
@@ -131,7 +120,7 @@ class DirectRouteController(Reconciler):
         self._client = client
         self._node = node
         self._own = own
-        self._bridged = bridged
+        self.bridged = bridged or BridgedPorts()
         self._hold = hold
         self._ports = ports
         self._application = application
@@ -142,7 +131,7 @@ class DirectRouteController(Reconciler):
         """The same when the last reconciliation began."""
         self._releasing = False
         self._lock = asyncio.Lock()
-        services = {each.slice_name: each.service for each in (*own.endpoints, *bridged)}
+        services = {each.slice_name: each.service for each in (*own.endpoints, *self.bridged.slots)}
         selector = of_services(*dict.fromkeys(services.values()))
         self._slices = OwnSlices(client, node, own.pod, services.keys(), selector, self._loop)
         self._addresses: int | None = None
@@ -199,8 +188,13 @@ class DirectRouteController(Reconciler):
 
     def ports_changed(self) -> None:
         """Update the EndpointSlices if this member leads, because they may need other ports."""
+        self._follow_annotation()
         if not isinstance(self._role(), Following):
             self.enqueue()
+
+    def _follow_annotation(self) -> None:
+        is_leading = not isinstance(self._role(), Following)
+        self.bridged.set_requested(self._ports.requests_bridged_ports, is_leading=is_leading)
 
     def _leadership_changed(self) -> None:
         leadership = (self._role(), self._node.leadership().leader)
@@ -208,6 +202,7 @@ class DirectRouteController(Reconciler):
             self._leadership = leadership
             self.pending = True
             self._addresses = None
+            self._follow_annotation()
             self._ports.expire()
             self._client.time_limits.start_again()
             self._loop.enqueue()
@@ -251,10 +246,10 @@ class DirectRouteController(Reconciler):
 
     def describe_failure(self, error: KubeError) -> str:
         match error:
-            case KubeForbidden() | KubeInvalid() if self._bridged:
+            case KubeForbidden() | KubeInvalid() if self.bridged.slice_names:
                 return (
-                    "the Kubernetes API rejected a request for the direct route or for the setting bridge_ports, so a "
-                    "Service may keep a former leader. Check that this pod's ServiceAccount has the Roles "
+                    "the Kubernetes API rejected a request for an EndpointSlice of NAME-leader-direct or NAME-leader, "
+                    "so a Service may keep a former leader. Check that this pod's ServiceAccount has the Roles "
                     "NAME-leader-direct and NAME-bridge, and that the Service NAME-leader selects the leader label"
                 )
             case KubeForbidden():
@@ -282,7 +277,7 @@ class DirectRouteController(Reconciler):
         return await self._update_bridged() and is_current
 
     async def _update_bridged(self) -> bool:
-        return not self._bridged or await self._slices.update(self._decide_bridged)
+        return not self.bridged.slice_names or await self._slices.update(self._decide_bridged)
 
     async def _decide(self, slices: Slices) -> list[RouteDecision]:
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
@@ -295,12 +290,9 @@ class DirectRouteController(Reconciler):
         ]
 
     async def _decide_bridged(self, slices: Slices) -> list[RouteDecision]:
-        observed = [slices.get(own.slice_name) for own in self._bridged]
-        role, ports = await self._role_for(observed), self._direct_ports(slices)
-        return [
-            decide_route_write(each, replace(own, ports=_among(ports, own.ports)), role)
-            for each, own in zip(observed, self._bridged, strict=True)
-        ]
+        role = await self._role_for(slices.get(name) for name in self.bridged.slice_names)
+        endpoints = self.bridged.endpoints(self._direct_ports(slices))
+        return [decide_route_write(slices.get(own.slice_name), own, role) for own in endpoints]
 
     def _direct_ports(self, slices: Slices) -> tuple[EndpointPort, ...]:
         observed = (slices.get(own.slice_name) for own in self._own.endpoints)
@@ -319,9 +311,3 @@ class DirectRouteController(Reconciler):
             return (await self._client.get(POD_METADATA, pod.name)).uid != pod.uid
         except KubeNotFound:
             return True
-
-
-def _among(ports: Iterable[EndpointPort], allowed: Iterable[EndpointPort]) -> tuple[EndpointPort, ...]:
-    """Return the `ports` that have the number and the protocol of an `allowed` port, whatever their names are."""
-    numbers = {(each.port, each.protocol) for each in allowed}
-    return tuple(each for each in ports if (each.port, each.protocol) in numbers)

@@ -107,16 +107,21 @@ def test_named_target_is_followed_by_the_proxy_and_bridged_by_the_leader():
 
 
 @pytest.mark.parametrize(
-    ("objects", "options"),
+    ("objects", "options", "is_bridged"),
     [
-        (store(), {}),
-        (store(headless=[WEB]), {"proxy": False}),
-        (store(service("store-leader", WEB, selector=SELECTOR | {"role": "leader"}), headless=[WEB]), {}),
+        (store(), {}, True),
+        (store(headless=[WEB]), {}, True),
+        (store(headless=[METRICS, {"name": "udp", "port": 53, "protocol": "UDP"}]), {}, False),
+        (store(headless=[WEB]), {"proxy": False}, False),
+        (store(service("store-leader", WEB, selector=SELECTOR | {"role": "leader"}), headless=[WEB]), {}, False),
     ],
-    ids=["a number as the target", "no proxy", "the user's own leader Service"],
+    ids=["a number as the target", "a name as the target", "mixed ports", "no proxy", "the user's own leader Service"],
 )
-def test_no_other_port_is_bridged(objects, options):
-    assert agent_settings(filtered(objects, **options)).bridged_ports == ()
+def test_ports_are_bridged_by_default_if_all_pass_the_proxy(objects, options, is_bridged):
+    result = filtered(objects, **options)
+    annotations = result.one("Service", "store-leader-direct")["metadata"].get("annotations")
+    assert annotations == ({"raftq.io/bridge-ports": "true"} if is_bridged else None)
+    assert not agent_settings(result).config.bridge_ports
 
 
 def test_limit_of_a_moved_port_is_noted_only_without_the_direct_route():

@@ -1,8 +1,12 @@
-"""The setting `bridge_ports`: the leader keeps its proxy's ports in `NAME-leader`, on a fake Kubernetes API."""
+"""The leader keeps its proxy's ports in `NAME-leader`, on a fake Kubernetes API."""
 
 import pytest
 
+from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.routing import bridge, bridge_rules
+from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
+from raftq_k8s.controllers.routing.direct_ports import DirectPorts
+from raftq_k8s.kube.objects import EndpointPort, PodReference
 from tests.support.kube.routing_members import DIRECT, published
 
 LEADER = "raftq-leader"
@@ -108,3 +112,113 @@ async def test_setting_is_ignored_without_the_bridge_which_would_clean_up(api, m
     await member.lead(5)
     await api.until(lambda: published(api, DIRECT) and not member.operator.direct_route.pending)
     assert SLICE not in api.slices
+
+
+BY_DEFAULT = {"direct_route_ports": OLD["direct_route_ports"]}
+
+
+def annotate(api, value):
+    api.services[DIRECT]["metadata"]["annotations"] = {} if value is None else {"raftq.io/bridge-ports": value}
+    api.announce("services", api.services[DIRECT])
+
+
+@pytest.fixture
+def proxied(api, members):
+    """Like `members`, but each pod has a proxy on port 17080, and no member has the setting."""
+    for name, pod in api.pods.items():
+        pod["spec"]["containers"].append({"name": "raftq-proxy", "args": ["proxy", "--listen=:17080", "--port=8080"]})
+        api.set_ready(name, True)
+    return lambda ordinal, **settings: members(ordinal, **BY_DEFAULT | settings)
+
+
+async def has_reconciled(api, member):
+    """Wait until the direct route and the bridge have each looked at the slices again."""
+    for controller in (member.operator.direct_route, member.operator.bridge) * 2:
+        count = controller.metrics.count
+        controller.enqueue()
+        await api.until(lambda: controller.metrics.count > count)  # noqa: B023
+
+
+async def wait_seen(api, member, is_requested):
+    await api.until(lambda: member.operator.manager.get(DirectPorts).requests_bridged_ports == is_requested)
+
+
+@pytest.mark.parametrize("value", ["true", " True "])
+async def test_annotation_bridges_only_the_ports_of_the_proxy(api, proxied, value):
+    annotate(api, value)
+    await (await proxied(0)).lead(5)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+
+
+@pytest.mark.parametrize("value", [None, "false"])
+async def test_no_port_is_bridged_until_the_service_gets_the_annotation(api, proxied, value):
+    annotate(api, value)
+    member = await proxied(0)
+    await member.take_the_label(5)
+    await has_reconciled(api, member)
+    assert SLICE not in api.slices
+    annotate(api, "true")
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+
+
+async def test_pod_that_has_no_proxy_yet_ignores_the_annotation(api, members):
+    annotate(api, "true")
+    member = await members(0, **BY_DEFAULT)
+    await wait_seen(api, member, True)
+    await member.take_the_label(5)
+    await has_reconciled(api, member)
+    assert SLICE not in api.slices
+
+
+async def test_setting_takes_precedence_over_the_annotation(api, proxied):
+    annotate(api, "true")
+    member = await proxied(0, bridge_ports="6000")
+    await wait_seen(api, member, True)
+    await member.lead(5)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"raw": 6000}))
+
+
+async def test_former_leader_stays_while_its_successor_cannot_write(api, proxied):
+    annotate(api, "true")
+    old = await proxied(0)
+    await old.take_the_label(5)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+    await old.node.follow(6, "raftq-1")
+    await api.until(lambda: not old.operator.readiness.ready_leaders())
+    await has_reconciled(api, old)
+    assert published(api, LEADER) == {"10.0.0.0", "fd00::0"}
+
+
+async def test_leader_keeps_the_slice_without_the_annotation_and_its_successor_empties_it(api, proxied):
+    """Cilium and Linkerd would drop the leader if its address left the slice during its term."""
+    annotate(api, "true")
+    old, new = await proxied(0), await proxied(1)
+    await old.take_the_label(5)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+    annotate(api, None)
+    for member in (old, new):
+        await wait_seen(api, member, False)
+    api.set_ready(old.name, False)  # the bridge would now withdraw this address from a slice of its own
+    await api.until(lambda: not old.operator.readiness.ready_leaders())
+    await has_reconciled(api, old)
+    assert route(api) == ("10.0.0.0", {"web": 17080})
+    await old.node.follow(6, new.name)
+    await new.take_the_label(6)
+    api.publish(LEADER, new.name)
+    await api.until(lambda: not api.slices[SLICE]["endpoints"])
+    assert not old.operator.direct_route.bridged.slice_names
+
+
+@pytest.mark.parametrize(
+    ("arguments", "ports"),
+    [
+        (["--listen=:17080", "--port=8080", "--metrics-listen=:7481"], [17080]),
+        (["--listen", "[::]:17080", "--port", "8080", "--listen=0.0.0.0:17081", "--port=7481"], [17080, 17081]),
+    ],
+)
+def test_default_has_the_ports_on_which_the_proxy_listens(arguments, ports):
+    bridged = BridgedPorts(own_route(LEADER, PodReference("raftq-0", "uid", "test"), "", ["10.0.0.0"], ()).endpoints)
+    bridged.set_proxy(arguments)
+    bridged.set_requested(True, is_leading=False)
+    [endpoint] = bridged.endpoints(EndpointPort(f"p{each}", each) for each in (7481, 8080, 17080, 17081))
+    assert [each.port for each in endpoint.ports] == ports

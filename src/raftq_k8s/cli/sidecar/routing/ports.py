@@ -248,6 +248,11 @@ def proxy_arguments(routes: Sequence[Route]) -> list[str]:
     ]
 
 
+def proxies_every_port(routes: Sequence[Route]) -> bool:
+    """Return whether every route passes the proxy. A guess does not count, because it never changes another route."""
+    return all(each.has_proxy for each in routes if not each.is_guess)
+
+
 def direct_route_settings(workload: Workload, routes: Sequence[Route]) -> dict[str, str]:
     ports = (f"{each.fields['name']}={each.entry}/{each.target.protocol}" for each in routes)
     settings = {
@@ -256,6 +261,6 @@ def direct_route_settings(workload: Workload, routes: Sequence[Route]) -> dict[s
     }
     movable = dict.fromkeys(str(each.entry) for each in routes if each.has_proxy and each.is_by_name)
     has_own_service = workload.find("Service", object_names.leader_service(workload.name)) is not None
-    if movable and not has_own_service:
+    if movable and not has_own_service and not proxies_every_port(routes):  # otherwise, the agent's default covers them
         settings["bridge_ports"] = ",".join(movable)
     return settings

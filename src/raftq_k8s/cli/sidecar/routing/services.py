@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing.existing import is_headless, selector_of, services_of, target_of
-from raftq_k8s.cli.sidecar.routing.ports import RAFT_PORT, Route, exclusive_ports
+from raftq_k8s.cli.sidecar.routing.ports import RAFT_PORT, Route, exclusive_ports, proxies_every_port
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import LEADER
@@ -60,7 +60,7 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
         ports = [each.fields | {"targetPort": _target_port(each, routes)} for each in routes]
         selector = _pod_selector(workload) | {label_key: LEADER}
         spec: Manifest = {"selector": selector, "ports": ports}
-        if all(each.has_proxy for each in routes if not each.is_guess):
+        if proxies_every_port(routes):
             # The proxy of an unready leader holds new connections until an application accepts them.
             spec["publishNotReadyAddresses"] = True
         services.append(workload.new("v1", "Service", name, spec=spec))
@@ -69,7 +69,10 @@ def leader_services(workload: Workload, routes: Sequence[Route], label_key: str,
                 f"Without the direct route, {name} fails during a rollout that changes the number of a container port."
             )
     if direct:
-        services.append(_direct_service(workload, routes))
+        route = _direct_service(workload, routes)
+        if not own and proxies_every_port(routes):
+            route["metadata"]["annotations"] = {object_names.BRIDGE_PORTS_ANNOTATION: "true"}
+        services.append(route)
     yield from services
     if services:
         numbers = ", ".join(dict.fromkeys(str(each.fields["port"]) for each in routes))
