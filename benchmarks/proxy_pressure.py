@@ -1,7 +1,7 @@
 """The parts of `proxy_speed` in which the proxy runs short of memory or of CPU time.
 
-Each situation gets a new proxy, so that its memory and its metrics do not depend on an earlier one. The proxy runs
-without a memory limit, so a peak above the chart's limit is measured instead of killing it.
+Each situation gets a new proxy, so that its memory and its metrics do not depend on an earlier one. The proxy reads
+a memory limit that is not enforced, so a peak above that limit is measured instead of killing it.
 """
 
 import os
@@ -18,26 +18,25 @@ from benchmarks import proxy_crowd
 from benchmarks.progress import say
 from benchmarks.proxy_crowd import Crowd, Flow
 from benchmarks.proxy_network import ClientHost, client_host
-from benchmarks.proxy_setup import Greeting, serving, sidecar_command
+from benchmarks.proxy_setup import PROXY_READY, serving, sidecar_command, with_memory_limit
 from benchmarks.proxy_usage import Memory, ObservedProxy, cpu_s
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.proxy.server import MAX_CONNECTIONS
+from raftq_k8s.proxy.memory_rules import connection_limit
 
 MEMORY_LIMIT_MIB = 512
-CLIENT_COUNTS = MAX_CONNECTIONS - 1, 500, 50
-"""The largest count leaves room for the one client that makes progress."""
 PHASES = BEFORE, PAUSED, STALLED = "before", "paused", "stalled"
 STARVED_CLIENTS = 200
 
 _DISTANT_MS = 50
+_EARLY_CLIENTS = 2000
 _DOWNLOAD_BYTES = 256 << 10
 _FULL_SPEED_S = 4.0
+_EARLY_SPEED_S = 10.0
 _PROGRESS_S = 1.5
 _OWN_BUFFERS_BYTES = 512 << 20
 """Divided among the benchmark's own sockets. If the machine ran short, Linux would shrink the proxy's buffers too."""
 _PERIOD_S, _QUOTA_S = 0.1, 0.01
 """The period and the quota of a container with a CPU limit of 100m."""
-_READY = Greeting(b"GET /readyz HTTP/1.0\r\n\r\n", b"HTTP/1.1 200")
 
 
 class Stall(NamedTuple):
@@ -46,17 +45,24 @@ class Stall(NamedTuple):
     rtt_ms: int = 0
     pauses_proxy: bool = True
     """If so, all clients first run at full speed together. Otherwise, one after the other downloads a little."""
+    early_clients: int = 0
+    """So many of the clients enlarge their buffers and stall before the others connect."""
 
     def __str__(self) -> str:
-        start = "full speed" if self.pauses_proxy else "in turns"
+        start = "two waves" if self.early_clients else "full speed" if self.pauses_proxy else "in turns"
         return f"{self.clients:,} {start}, {self.flow}, {self.rtt_ms} ms"
 
 
-STALLS = (
-    *(Stall(CLIENT_COUNTS[0], flow, pauses_proxy=False) for flow in (Flow.DOWNLOAD, Flow.BOTH)),
-    *(Stall(clients, flow) for clients in CLIENT_COUNTS for flow in Flow),
-    *(Stall(clients, Flow.BOTH, _DISTANT_MS) for clients in CLIENT_COUNTS),
-)
+def stalls_within(limit_mib: int) -> list[Stall]:
+    """Return the situations for a memory limit. The largest crowd leaves room for one client that makes progress."""
+    most = connection_limit(limit_mib << 20) - 1
+    counts = most, 500, 50
+    return [
+        *(Stall(most, flow, pauses_proxy=False) for flow in (Flow.DOWNLOAD, Flow.BOTH)),
+        *(Stall(clients, flow) for clients in counts for flow in Flow),
+        *(Stall(clients, Flow.BOTH, _DISTANT_MS) for clients in counts),
+        Stall(most, Flow.BOTH, _DISTANT_MS, early_clients=_EARLY_CLIENTS),
+    ]
 
 
 class StalledMemory(msgspec.Struct):
@@ -67,6 +73,7 @@ class StalledMemory(msgspec.Struct):
     further_mb_per_second: dict[Flow, float]
     """The rates of one further client, while the others are stalled. They are 0 if the proxy did not serve it."""
     metrics: list[str]
+    limit_mib: int = MEMORY_LIMIT_MIB
 
     @property
     def peak(self) -> Memory:
@@ -74,7 +81,7 @@ class StalledMemory(msgspec.Struct):
 
     @property
     def meets_goal(self) -> bool:
-        return self.peak.total_mib < MEMORY_LIMIT_MIB and all(self.further_mb_per_second.values())
+        return self.peak.total_mib < self.limit_mib and all(self.further_mb_per_second.values())
 
 
 class StarvedProxy(msgspec.Struct):
@@ -88,13 +95,13 @@ class StarvedProxy(msgspec.Struct):
     metrics: list[str]
 
 
-def stall_clients(agent_url: str, stalls: Sequence[Stall]) -> Iterator[StalledMemory]:
+def stall_clients(agent_url: str, stalls: Sequence[Stall], limit_mib: int) -> Iterator[StalledMemory]:
     with client_host(1, 0) as near, client_host(2, _DISTANT_MS) as distant:
         for stall in stalls:
             say(f"stalling clients: {stall}")
             host = distant if stall.rtt_ms else near
-            with _new_proxy(agent_url) as proxy, _crowd(proxy, host, stall.clients) as crowd:
-                yield _measure_stall(stall, proxy, host, crowd)
+            with _new_proxy(agent_url, limit_mib) as proxy, _arrivals(stall, proxy, host) as crowd:
+                yield _measure_stall(stall, proxy, host, crowd, limit_mib)
 
 
 def starve_proxy(agent_url: str, seconds: float) -> StarvedProxy:
@@ -112,11 +119,11 @@ def starve_proxy(agent_url: str, seconds: float) -> StarvedProxy:
             mb_per_second=round(sum(received) / seconds / 1e6, 1),
             least_mb=round(min(received) / 1e6, 2),
             closed=STARVED_CLIENTS - proxy.open_connections(),
-            metrics=proxy.memory_metrics(),
+            metrics=proxy.metrics("memory"),
         )
 
 
-def _measure_stall(stall: Stall, proxy: ObservedProxy, host: ClientHost, crowd: Crowd) -> StalledMemory:
+def _measure_stall(stall: Stall, proxy: ObservedProxy, host: ClientHost, crowd: Crowd, limit_mib: int) -> StalledMemory:
     peaks: dict[str, Memory] = {}
     with proxy.recording_peak(peaks, BEFORE):  # Linux enlarges the buffers of a busy socket, if it may
         if stall.pauses_proxy:
@@ -130,7 +137,7 @@ def _measure_stall(stall: Stall, proxy: ObservedProxy, host: ClientHost, crowd: 
         crowd.fill(stall.flow)
         further = _further_rates(proxy, host)
     closed = stall.clients - proxy.open_connections()
-    return StalledMemory(str(stall), peaks, closed, further, proxy.memory_metrics())
+    return StalledMemory(str(stall), peaks, closed, further, proxy.metrics("memory"), limit_mib)
 
 
 def _further_rates(proxy: ObservedProxy, host: ClientHost) -> dict[Flow, float]:
@@ -143,10 +150,25 @@ def _further_rates(proxy: ObservedProxy, host: ClientHost) -> dict[Flow, float]:
 
 
 @contextmanager
-def _new_proxy(agent_url: str) -> Iterator[ObservedProxy]:
+def _new_proxy(agent_url: str, limit_mib: int = MEMORY_LIMIT_MIB) -> Iterator[ObservedProxy]:
     entry, application, metrics = free_ports(3)
-    with serving(sidecar_command(agent_url, {entry: application}, metrics), metrics, _READY) as listener:
+    command = with_memory_limit(sidecar_command(agent_url, {entry: application}, metrics), limit_mib)
+    with serving(command, metrics, PROXY_READY) as listener:
         yield ObservedProxy(listener.pid, entry, application, metrics)
+
+
+@contextmanager
+def _arrivals(stall: Stall, proxy: ObservedProxy, host: ClientHost) -> Iterator[Crowd]:
+    """Connect all clients of a situation."""
+    if not stall.early_clients:
+        with _crowd(proxy, host, stall.clients) as crowd:
+            yield crowd
+        return
+    with _crowd(proxy, host, stall.early_clients) as early:
+        early.transfer(stall.flow, _EARLY_SPEED_S)
+        early.fill(stall.flow)
+        with _crowd(proxy, host, stall.clients - stall.early_clients) as late:
+            yield Crowd([*early.clients, *late.clients], [*early.servers, *late.servers])
 
 
 def _crowd(proxy: ObservedProxy, host: ClientHost, count: int) -> AbstractContextManager[Crowd]:

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from raftq_k8s.cli.demo.local_cluster import LocalCluster
-from raftq_k8s.proxy.server import MAX_CONNECTIONS
-from raftq_k8s.util.open_files import raise_open_file_limit
+from raftq_k8s.proxy.memory_rules import RESERVED_CONNECTIONS
+from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
 from raftq_k8s.util.processes import die_with_parent
 
 HOST = "192.0.2.1"
@@ -30,12 +30,14 @@ DIRECT, HAPROXY, RAFTQ = ROUTES = "direct", "HAProxy", "raftq"
 TIMEOUT_S = 120
 
 _PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin"
+_SPARE_FILES = 128
 _IN_NAMESPACE = "RAFTQ_BENCHMARK_NAMESPACE"
 _PREPARE_NAMESPACE = f'ip link set lo up && ip address add {HOST}/24 dev lo && exec "$@"'
+_SHOW_MEMORY_LIMIT = 'mount -t tmpfs none /sys/fs/cgroup && echo "$0" > /sys/fs/cgroup/memory.max && exec "$@"'
 _HAPROXY_DEFAULTS = f"""\
 global
     nbthread 1
-    maxconn {MAX_CONNECTIONS}
+    maxconn {RESERVED_CONNECTIONS}
 defaults
     mode tcp
     timeout connect 10s
@@ -62,6 +64,7 @@ class Greeting(NamedTuple):
 
 
 REDIS_PING = Greeting(b"PING\r\n", b"+PONG\r\n")
+PROXY_READY = Greeting(b"GET /readyz HTTP/1.0\r\n\r\n", b"HTTP/1.1 200")
 
 
 def require_programs(parser: argparse.ArgumentParser, programs: Iterable[str], packages: str) -> None:
@@ -71,21 +74,35 @@ def require_programs(parser: argparse.ArgumentParser, programs: Iterable[str], p
             parser.error(f"{program} is missing: run apt-get install {packages}")
 
 
+def require_open_files(parser: argparse.ArgumentParser, connections: int) -> None:
+    """Exit with a usage error if the limit on open files would keep the proxy from holding so many connections."""
+    raise_open_file_limit()
+    if open_file_limit() < (needed := 2 * connections + _SPARE_FILES):
+        parser.error(f"{connections} connections need {needed} open files: raise the hard limit (ulimit -Hn)")
+
+
 def run_in_pod(measure: Callable[[str], _Result]) -> _Result:
     """Restart this program in a new network namespace, start three agents, and call `measure` with an agent's URL."""
+    with agents_in_pod([HOST] * 3) as (cluster, _):
+        return measure(cluster.agents[0].url)
+
+
+@contextmanager
+def agents_in_pod(hosts: Sequence[str]) -> Iterator[tuple[LocalCluster, asyncio.Runner]]:
+    """Restart this program in a new network namespace, and run one agent for each of the advertised `hosts`."""
     if _IN_NAMESPACE not in os.environ:
         command = ["unshare", "--map-root-user", "--net", "sh", "-c", _PREPARE_NAMESPACE, "sh", sys.executable]
         os.execvpe(command[0], command + sys.orig_argv[1:], {**os.environ, "PATH": _PATH, _IN_NAMESPACE: "1"})
     raise_open_file_limit()
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder, asyncio.Runner() as runner:
-        cluster = LocalCluster(Path(folder), arguments=("--profile", "steady", "--http-host", "0.0.0.0"))
-        for agent in cluster.agents:
-            agent.arguments += ["--advertise-http", f"{HOST}:{agent.http_port}"]
-        # `measure` runs outside of the event loop and in the main thread, so that Ctrl-C interrupts it.
+        cluster = LocalCluster(Path(folder), len(hosts), arguments=("--profile", "steady", "--http-host", "0.0.0.0"))
+        for agent, host in zip(cluster.agents, hosts, strict=True):
+            agent.arguments += ["--advertise-http", f"{host}:{agent.http_port}"]
+        # The caller runs outside of the event loop and in the main thread, so that Ctrl-C interrupts it.
         runner.run(cluster.__aenter__())
         try:
             runner.run(cluster.all_ready())
-            return measure(cluster.agents[0].url)
+            yield cluster, runner
         finally:
             runner.run(cluster.__aexit__())
 
@@ -113,6 +130,11 @@ def sidecar_command(agent_url: str, targets: Mapping[int, int], metrics_port: in
     return [*command, f"--metrics-listen=:{metrics_port}"]
 
 
+def with_memory_limit(command: Sequence[str], limit_mib: int) -> list[str]:
+    """Return a command whose program reads `limit_mib` as its container's memory limit. Nothing enforces the limit."""
+    return ["unshare", "--mount", "sh", "-c", _SHOW_MEMORY_LIMIT, str(limit_mib << 20), *command]
+
+
 @contextmanager
 def running(command: Sequence[str], pass_fds: Sequence[int] = ()) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program until the context ends. It inherits only the search paths, so it imports the same `raftq_k8s`."""
@@ -127,11 +149,11 @@ def running(command: Sequence[str], pass_fds: Sequence[int] = ()) -> Iterator[su
 
 
 @contextmanager
-def serving(command: Sequence[str], port: int, greeting: Greeting) -> Iterator[Listener]:
+def serving(command: Sequence[str], port: int, greeting: Greeting, host: str = HOST) -> Iterator[Listener]:
     """Run a program, and yield when the greeting succeeds on its port. Raises `RuntimeError` if it never does."""
     with running(command) as process:
         deadline = time.monotonic() + TIMEOUT_S
-        while not _responds(port, greeting):
+        while not _responds(host, port, greeting):
             if process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"this command did not start to serve: {' '.join(command)}")
             time.sleep(0.1)
@@ -159,8 +181,8 @@ def output(*command: object) -> str:
     return subprocess.run([*map(str, command)], stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S).stdout
 
 
-def _responds(port: int, greeting: Greeting) -> bool:
-    with suppress(ConnectionError), socket.create_connection((HOST, port), TIMEOUT_S) as client:
+def _responds(host: str, port: int, greeting: Greeting) -> bool:
+    with suppress(ConnectionError), socket.create_connection((host, port), TIMEOUT_S) as client:
         greet(client, greeting)
         return True
     return False

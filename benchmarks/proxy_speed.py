@@ -5,7 +5,7 @@ Debian's packages haproxy, iproute2, redis-server and redis-tools. The proxy has
 three agents. Everything runs in new network namespaces.
 
 Goals: 60% of the rate of HAProxy on one thread with a new connection for each request, and 85% otherwise. No failure
-among 1,500 new connections a second. At most 45 MiB when idle. With stalled clients, less than the chart's 512 MiB at
+among 1,500 new connections a second. At most 45 MiB when idle. With stalled clients, less than the memory limit at
 any time, and a further client is still served. No connection is closed while the proxy has only 10% of a core.
 """
 
@@ -65,7 +65,9 @@ class ProxyResults(msgspec.Struct):
     starved: StarvedProxy | None = None
 
 
-def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float, stalls: Sequence[Stall]) -> ProxyResults:
+def measure(
+    agent_url: str, parts: Sequence[str], rounds: int, scale: float, stalls: Sequence[Stall], limit_mib: int
+) -> ProxyResults:
     redis, haproxy, proxy, metrics = free_ports(4)
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder, ExitStack() as stack:
         commands = {
@@ -88,7 +90,7 @@ def measure(agent_url: str, parts: Sequence[str], rounds: int, scale: float, sta
             results.short = uvloop.run(open_short_connections(ENTRY_HOSTS, proxy, SHORT_PER_SECOND, seconds))
             results.short.cpu_us = round(1e6 * (cpu_s(pid) - before) / (SHORT_PER_SECOND * seconds), 1)
     if "stalled" in parts:
-        results.stalled = list(proxy_pressure.stall_clients(agent_url, stalls))
+        results.stalled = list(proxy_pressure.stall_clients(agent_url, stalls, limit_mib))
     if "starved" in parts:
         results.starved = proxy_pressure.starve_proxy(agent_url, STARVED_SECONDS * scale)
     return results
@@ -158,8 +160,12 @@ def main() -> None:
     parser.add_argument("--only", choices=PARTS, action="append", help="run only this part (repeatable)")
     parser.add_argument("--rounds", type=int, default=5, help="rounds of each workload on each route (default: 5)")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for requests and durations (default: 1)")
+    parser.add_argument("--stalled", type=int, help="stall only this number of clients")
     parser.add_argument(
-        "--stalled", type=int, choices=proxy_pressure.CLIENT_COUNTS, help="stall only this number of clients"
+        "--memory",
+        type=int,
+        default=proxy_pressure.MEMORY_LIMIT_MIB,
+        help="the proxy's memory limit with stalled clients, in MiB (default: %(default)s)",
     )
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     options = parser.parse_args()
@@ -167,9 +173,16 @@ def main() -> None:
         parser.error("--rounds must be at least 1, and --scale must be from 0.01 to 10")
     programs = "haproxy", "ip", "ss", "redis-server", "redis-benchmark", "redis-cli"
     proxy_setup.require_programs(parser, programs, "haproxy iproute2 redis-server redis-tools")
-    stalls = [each for each in proxy_pressure.STALLS if options.stalled in (None, each.clients)]
+    known = proxy_pressure.stalls_within(options.memory)
+    stalls = [each for each in known if options.stalled in (None, each.clients)]
+    if not stalls:
+        parser.error(f"with this memory limit, --stalled must be one of {sorted({each.clients for each in known})}")
     parts = options.only or PARTS
-    results = proxy_setup.run_in_pod(lambda url: measure(url, parts, options.rounds, options.scale, stalls))
+    if "stalled" in parts:
+        proxy_setup.require_open_files(parser, max(each.clients for each in stalls) + 1)
+    results = proxy_setup.run_in_pod(
+        lambda url: measure(url, parts, options.rounds, options.scale, stalls, options.memory)
+    )
     if options.json:
         print(msgspec.json.encode(results).decode())
     else:

@@ -66,11 +66,11 @@ class ObservedProxy(NamedTuple):
         sides = f"sport = :{self.entry_port}", f"dport = :{self.application_port}"
         return min(_list_sockets("established", side).count("skmem:") for side in sides)
 
-    def memory_metrics(self) -> list[str]:
-        """Return the samples of /metrics that mention memory."""
+    def metrics(self, word: str) -> list[str]:
+        """Return the samples of /metrics that contain `word`."""
         with socket.create_connection((HOST, self.metrics_port), TIMEOUT_S) as client, client.makefile() as response:
             client.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
-            return [line.strip() for line in response if "memory" in line and not line.startswith("#")]
+            return [line.strip() for line in response if word in line and not line.startswith("#")]
 
 
 def charged_bytes(listing: str) -> int:

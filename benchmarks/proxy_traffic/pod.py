@@ -47,7 +47,7 @@ http {{
 }}
 """
 _MOSQUITTO_CONFIG = """\
-listener {port}
+listener {port} {host}
 user root
 allow_anonymous true
 max_queued_messages 0
@@ -71,7 +71,7 @@ def applications(agent_url: str) -> Iterator[dict[str, Ports]]:
         for command, port, greeting in (
             (_nginx_command(folder, nginx[DIRECT]), nginx[DIRECT], _NGINX_GREETING),
             (proxy_setup.redis_command(folder, redis[DIRECT]), redis[DIRECT], REDIS_PING),
-            (_mosquitto_command(folder, mosquitto[DIRECT]), mosquitto[DIRECT], MQTT_CONNECT),
+            (mosquitto_command(folder, mosquitto[DIRECT]), mosquitto[DIRECT], MQTT_CONNECT),
             (proxy_setup.haproxy_command(folder, targets(HAPROXY)), redis[HAPROXY], REDIS_PING),
             (proxy_setup.sidecar_command(agent_url, targets(RAFTQ), metrics), redis[RAFTQ], REDIS_PING),
         ):
@@ -88,7 +88,8 @@ def _nginx_command(folder: Path, port: int) -> list[str]:
     return ["nginx", "-p", str(folder), "-c", str(config), "-e", "stderr"]
 
 
-def _mosquitto_command(folder: Path, port: int) -> list[str]:
-    config = folder / "mosquitto.conf"
-    config.write_text(_MOSQUITTO_CONFIG.format(port=port))
+def mosquitto_command(folder: Path, port: int, host: str = "") -> list[str]:
+    """Write Mosquitto's configuration, and return its command. Without `host`, it listens on all addresses."""
+    config = folder / f"mosquitto{host}.conf"
+    config.write_text(_MOSQUITTO_CONFIG.format(port=port, host=host))
     return ["mosquitto", "-c", str(config)]

@@ -10,9 +10,8 @@ import pytest
 
 from raftq_k8s.proxy.forwarder import Destination, Forwarder
 from raftq_k8s.proxy.memory import SharedMemory
-from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, Budget
+from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, RESERVED_CONNECTIONS, Budget
 from raftq_k8s.proxy.poller import GroupedSelector, LoopPoller, SystemPoller, new_event_loop
-from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from raftq_k8s.proxy.slots import ConnectionSlots
 from raftq_k8s.transport.dialer import HostPort
 from tests.support import timeouts
@@ -20,7 +19,7 @@ from tests.support.waiting import until
 
 A, B, DOWN = (Destination(name, (f"127.0.0.{number}",)) for number, name in enumerate("abc", start=11))
 NEVER_S = 3600
-BUDGET = Budget.within(DEFAULT_LIMIT_BYTES, MAX_CONNECTIONS)
+BUDGET = Budget.within(DEFAULT_LIMIT_BYTES, RESERVED_CONNECTIONS)
 SYSTEMS = {
     "linux": (new_event_loop, SystemPoller),
     "other": (lambda: asyncio.SelectorEventLoop(GroupedSelector()), LoopPoller),

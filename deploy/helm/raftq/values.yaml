@@ -65,7 +65,7 @@ proxy:
   # leader 2 s to finish, instead of 1 s. That time must not exceed `drainSeconds`.
   extraArgs: []
   # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply. A CPU limit below 1
-  # slows down all clients.
+  # slows down all clients. The proxy holds 8 connections for each MiB of its memory limit, from 4,096 to 16,384.
   resources: {}
 
 service:

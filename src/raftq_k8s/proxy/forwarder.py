@@ -17,6 +17,7 @@ from raftq_k8s.proxy import sockets
 from raftq_k8s.proxy.dialer import NoLocalPort, dial, is_connected
 from raftq_k8s.proxy.events import ClientConnected, ClientDisconnected, LeaderChanged, Report
 from raftq_k8s.proxy.memory import SharedMemory
+from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, MAX_CONNECTIONS, connection_limit
 from raftq_k8s.proxy.poller import READABLE, Poller
 from raftq_k8s.proxy.relay import Relay
 from raftq_k8s.proxy.slots import ConnectionSlots
@@ -58,13 +59,23 @@ _ADVICE = {
     DropReason.NO_LEADER: "no leader is known; run {doctor}",
     DropReason.UNREACHABLE: "the leader did not accept it in time; check that the application listens on the leader's "
     "address, and that no firewall or NetworkPolicy blocks the port",
-    DropReason.LIMIT: "the proxy has reached its limit of {limit} connections; make the clients open fewer connections",
+    DropReason.LIMIT: "the proxy has reached its limit of {limit} connections; {more_connections}",
     DropReason.NO_PORTS: "the proxy has run out of local ports; make the clients reuse their connections, or check the "
     "sysctls net.ipv4.ip_local_port_range and net.ipv4.tcp_timestamps",
     DropReason.LOOP: "the leader's address and port are those on which this proxy listens; give --listen another port",
     DropReason.MEMORY: "the proxy is short of memory, and the client or the application did not read its data; make "
     "the application close stalled connections, or " + _MORE_MEMORY,
 }
+
+
+def _limit_remedy(limit: int, memory_bytes: int) -> str:
+    """Return the advice for a proxy that has reached `limit`, which depends on what has set that limit."""
+    fewer = "make the clients open fewer connections"
+    if limit >= MAX_CONNECTIONS:
+        return fewer
+    if limit < connection_limit(memory_bytes):
+        return f"{fewer}, or raise the hard limit on open files"
+    return f"{fewer}, or " + _MORE_MEMORY.format(memory=max(memory_bytes, DEFAULT_LIMIT_BYTES) >> 20)
 
 
 class _WaitingClient:
@@ -352,6 +363,8 @@ class Forwarder:
     def _warn(self, action: str, count: int, advice: str) -> None:
         if self._loop.time() >= self._next_warning.get(advice, -math.inf):
             self._next_warning[advice] = self._loop.time() + _WARNING_INTERVAL_S
-            memory_mib = self._memory.budget.limit_bytes >> 20
-            advice = advice.format(limit=self._slots.limit, doctor=self._doctor, memory=memory_mib)
+            limit = self._slots.limit
+            memory_bytes = self._memory.budget.limit_bytes
+            remedy = _limit_remedy(limit, memory_bytes)
+            advice = advice.format(limit=limit, more_connections=remedy, doctor=self._doctor, memory=memory_bytes >> 20)
             log.warning("%s a connection for port %d (%d so far): %s", action, self.port, count, advice)

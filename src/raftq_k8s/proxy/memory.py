@@ -65,7 +65,9 @@ class SharedMemory:
         self.chunk_bytes = budget.chunk_bytes(0)
         self.locks_all = False
         self._connections = connections
-        self._max_connections = max_connections
+        self._reserved_connections = min(max_connections, memory_rules.RESERVED_CONNECTIONS)
+        self._extra_connections = 0
+        """The number of extra connections that `budget` allows for."""
         self._active: dict[ReceiveBuffer, int] = {}
         """What each buffer has taken from the supply."""
         self._idle: dict[ReceiveBuffer, int] = {}
@@ -110,6 +112,7 @@ class SharedMemory:
 
     def check(self, now: float) -> None:
         """Apply the rules that depend on all connections together."""
+        self._book_extra_connections()
         blocked = {each: Holding(each.held_bytes(), each.silent_s or 0.0) for each in {*self._blocked.values()}}
         for connection in memory_rules.connections_to_close(blocked, self.budget):
             connection.close_for_memory()
@@ -117,11 +120,13 @@ class SharedMemory:
             if buffer.connection not in blocked and not buffers.usage(buffer.socket).received_bytes:
                 self.release(buffer)
                 self._idle[buffer] = buffer.size_bytes
-        free_slots = self._max_connections - len(self._connections)
+        free_slots = max(0, self._reserved_connections - len(self._connections))
         for buffer in memory_rules.windows_to_revoke(self._idle, self.available_bytes, free_slots):
             self._revoke_window(buffer)
         stalled = (each for each in self._active if each.connection in blocked and each.has_stalled)
         self._stalled = sorted(stalled, key=lambda each: each.size_bytes)
+        if self._extra_connections and self.available_bytes < 0:
+            self._end_overdraft()
         is_crowded = len(self._connections) > free_slots
         locks_all = is_crowded and self.budget.is_used_up(self.available_bytes, was_used_up=self.locks_all)
         if locks_all != self.locks_all:
@@ -133,6 +138,23 @@ class SharedMemory:
         while True:
             await asyncio.sleep(_CHECK_INTERVAL_S)
             self.check(time.monotonic())
+
+    def _book_extra_connections(self) -> None:
+        extra_connections = max(0, len(self._connections) - self._reserved_connections)
+        budget = self.budget.after_opening(extra_connections - self._extra_connections)
+        self.available_bytes += budget.supply_bytes - self.budget.supply_bytes
+        self.budget = budget
+        self._extra_connections = extra_connections
+
+    def _end_overdraft(self) -> None:
+        """Take back memory that buffers got before the extra connections needed it."""
+        while self._stalled and self.available_bytes < 0:
+            if (buffer := self._stalled.pop()) in self._active:
+                buffer.connection.close_for_memory()
+        for buffer in sorted(self._active, key=lambda each: each.size_bytes, reverse=True):
+            if self.available_bytes >= 0:
+                break
+            self._revoke_window(buffer)
 
     def _may_grow(self, buffer: ReceiveBuffer) -> bool:
         return memory_rules.may_grow(buffer.size_bytes, buffer.round_trip_us, self.available_bytes)
@@ -178,7 +200,7 @@ class SharedMemory:
             self.available_bytes -= growth_bytes
 
     def _revoke_window(self, buffer: ReceiveBuffer) -> None:
-        """Shrink and lock an idle buffer. If its next burst uses the former window, the sender must retransmit."""
+        """Shrink and lock a buffer if it is empty. A sender that then uses the former window must retransmit."""
         if buffers.usage(buffer.socket).received_bytes:
             self._book(buffer)
             return

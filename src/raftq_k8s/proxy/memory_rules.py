@@ -13,9 +13,13 @@ retract a window, so a receive buffer counts with its size and not with its cont
 4. A direction whose receiver does not keep up is *blocked*, and holds one more chunk. Chunks are smaller while many
    directions are blocked.
 5. Small segments can take twice the memory of their window, and Linux then enlarges the buffer. While the supply is
-   used up and more than half of all connections are open, there is no room for that, so all buffers are locked.
+   used up and more than half of the reserved connections are open, there is no room for that, so all buffers are
+   locked.
 6. If the blocked connections still hold more than the budget, as they can in a small container, some are closed,
    beginning with the stalled ones.
+7. The budget reserves memory for `RESERVED_CONNECTIONS`. A larger container allows *extra* connections, which take
+   their memory from the supply, and only while they are open. If that overdraws the supply, stalled connections are
+   closed, and then the largest windows are revoked.
 """
 
 import math
@@ -24,6 +28,10 @@ from typing import NamedTuple, Self, TypeVar
 
 DEFAULT_LIMIT_BYTES = 512 << 20
 """The chart's memory limit, which also applies to a proxy without one."""
+RESERVED_CONNECTIONS = 4096
+"""The connection limit up to `DEFAULT_LIMIT_BYTES`."""
+MAX_CONNECTIONS = 16384
+"""The highest connection limit. Each connection takes one of the pod's local ports, of which Linux has 28,232."""
 BASE_BYTES = 30 << 10
 """Half of a new buffer is its window, which must hold the 10 segments with which a sender starts."""
 ACTIVE_BYTES = 8 << 10
@@ -36,9 +44,13 @@ IDLE_S = 1.0
 STALLED_S = 10.0
 
 _PROCESS_BYTES = 96 << 20
-"""The process, and the kernel's own structures for all its sockets."""
+"""The process, and the kernel's own structures for the sockets of the reserved connections."""
+_STRUCTURES_BYTES = 8 << 10
+"""What an extra connection adds to `_PROCESS_BYTES`."""
 _DIRECTION_BYTES = BASE_BYTES + MIN_CHUNK_BYTES + (2 << 10)
 """The last term allows for the kernel's headers and for a small message behind the chunk."""
+_LIMIT_BYTES_PER_CONNECTION = DEFAULT_LIMIT_BYTES // RESERVED_CONNECTIONS
+"""The supply gets 5/8 of this, which is what an extra connection takes from it."""
 _USABLE_BYTES_PER_US = 2048
 """Twice the rate at which one core can forward."""
 _TRICKLE_BYTES_PER_S = 12 << 10
@@ -49,6 +61,11 @@ _WAKE_UP_US = 1000
 _EFFICIENT_CHUNK_BYTES = 16 << 10
 
 _Key = TypeVar("_Key")
+
+
+def connection_limit(limit_bytes: int) -> int:
+    """Return how many connections a container with this memory limit may hold."""
+    return max(RESERVED_CONNECTIONS, min(limit_bytes // _LIMIT_BYTES_PER_CONNECTION, MAX_CONNECTIONS))
 
 
 class Budget(NamedTuple):
@@ -62,9 +79,18 @@ class Budget(NamedTuple):
 
     @classmethod
     def within(cls, limit_bytes: int, max_connections: int) -> Self:
+        """Return the budget while no extra connection is open."""
         total = max(limit_bytes - _PROCESS_BYTES, limit_bytes // 4)
-        shared = max(total - 2 * max_connections * _DIRECTION_BYTES, total * 3 // 10)
+        reserved = 2 * min(max_connections, RESERVED_CONNECTIONS) * _DIRECTION_BYTES
+        shared = max(total - reserved, total * 3 // 10)
         return cls(limit_bytes, total, supply_bytes=shared * 5 // 8, chunks_bytes=shared // 10)
+
+    def after_opening(self, extra_connections: int) -> Self:
+        """Return the budget after more extra connections have opened. A negative number means that they have closed."""
+        return self._replace(
+            total_bytes=self.total_bytes - extra_connections * _STRUCTURES_BYTES,
+            supply_bytes=self.supply_bytes - extra_connections * (2 * _DIRECTION_BYTES + _STRUCTURES_BYTES),
+        )
 
     def is_used_up(self, available_bytes: int, *, was_used_up: bool) -> bool:
         """Return whether the supply is nearly empty, or has not recovered since it was."""

@@ -21,7 +21,7 @@ from raftq_k8s.proxy.events import Listening, log_event, print_event
 from raftq_k8s.proxy.forwarder import Destination, Forwarder
 from raftq_k8s.proxy.leader_watch import LastValidToken, LeaderWatch, run_until_first_ends
 from raftq_k8s.proxy.memory import SharedMemory, container_limit_bytes
-from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, Budget
+from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, Budget, connection_limit
 from raftq_k8s.proxy.poller import SystemPoller
 from raftq_k8s.proxy.slots import ConnectionSlots
 from raftq_k8s.transport.dialer import HostPort
@@ -29,7 +29,6 @@ from raftq_k8s.util import nonblocking_output
 from raftq_k8s.util.agent_address import current_token
 from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
 
-MAX_CONNECTIONS = 4096
 _SPARE_FILES = 128
 """Number of file descriptors that are reserved for the agents, the listeners and the probes."""
 _DRAIN_CHECK_S = 0.05
@@ -81,10 +80,12 @@ async def serve(
 
     nonblocking_output.install_stdout(end_unread)
     raise_open_file_limit()
-    limit = max(1, min(MAX_CONNECTIONS, (open_file_limit() - _SPARE_FILES) // 2))  # each connection has two sockets
+    memory_bytes = container_limit_bytes() or DEFAULT_LIMIT_BYTES
+    limit_by_files = (open_file_limit() - _SPARE_FILES) // 2  # each connection has two sockets
+    limit = max(1, min(connection_limit(memory_bytes), limit_by_files))
     slots = ConnectionSlots(limit)
     close_after_s = options.close_after_s or 0.0
-    memory = SharedMemory(Budget.within(container_limit_bytes() or DEFAULT_LIMIT_BYTES, limit), slots.relays, limit)
+    memory = SharedMemory(Budget.within(memory_bytes, limit), slots.relays, limit)
     report = print_event if options.json else log_event
     token = Path(options.token_file) if options.token_file else current_token(os.environ.get("RAFTQ_TOKEN", ""))
     trust = ServerTrust(

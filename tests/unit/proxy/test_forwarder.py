@@ -219,6 +219,22 @@ def test_limit_drops_further_clients_and_is_logged_once(caplog):
     assert [each.levelname for each in caplog.records] == ["WARNING"]
 
 
+@pytest.mark.parametrize(
+    ("limit", "memory_mib", "remedy"),
+    [(4096, 128, "above 512 MiB"), (8192, 1024, "above 1024 MiB"), (5000, 1024, "open files"), (16_384, 4096, None)],
+)
+def test_warning_at_the_limit_names_only_a_remedy_that_raises_the_limit(caplog, limit, memory_mib, remedy):
+    async def exceed(scene):
+        scene.memory.budget = scene.memory.budget._replace(limit_bytes=memory_mib << 20)
+        scene.slots.waiting += limit
+        await rest((await scene.connect())[0])
+        scene.slots.waiting -= limit
+
+    play(exceed, limit=limit)
+    (warning,) = caplog.messages
+    assert (remedy in warning) if remedy else ("raise" not in warning)
+
+
 @IPV6.mark
 def test_clients_and_leaders_may_use_ipv6():
     leader = Destination("a", ("::1",))

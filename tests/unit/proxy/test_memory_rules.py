@@ -8,22 +8,26 @@ from raftq_k8s.proxy.memory_rules import (
     BASE_BYTES,
     DEFAULT_LIMIT_BYTES,
     MAX_CHUNK_BYTES,
+    MIN_CHUNK_BYTES,
+    RESERVED_CONNECTIONS,
     USUAL_BYTES,
     Budget,
     Holding,
     Rate,
     affordable_size,
+    are_chunks_too_small,
     can_use_more,
+    connection_limit,
     connections_to_close,
     is_held_back,
     least_size,
     windows_to_revoke,
 )
-from raftq_k8s.proxy.server import MAX_CONNECTIONS
 from tests.support.paths import REPOSITORY
 
 MIB = 1 << 20
 HEADERS_BYTES = 2 << 10
+STRUCTURES_BYTES = 8 << 10
 SLOW = Rate(300_000, 0)
 
 
@@ -32,16 +36,36 @@ def test_proxy_without_a_limit_has_the_budget_of_the_chart():
     assert int(limit.removesuffix("Mi")) * MIB == DEFAULT_LIMIT_BYTES
 
 
-@pytest.mark.parametrize("limit_mib", [512, 600, 1024, 8192])
-def test_all_connections_can_stall_with_the_whole_supply_and_none_must_close(limit_mib):
-    budget = Budget.within(limit_mib * MIB, MAX_CONNECTIONS)
-    directions = range(2 * MAX_CONNECTIONS)
+@pytest.mark.parametrize(
+    ("limit_mib", "connections"), [(64, 4096), (512, 4096), (513, 4104), (1280, 10_240), (2048, 16_384), (8192, 16_384)]
+)
+def test_connection_limit_follows_the_memory_limit(limit_mib, connections):
+    assert connection_limit(limit_mib * MIB) == connections
+
+
+@pytest.mark.parametrize("limit_by_files", [448, 4096, 5000, 32_704])
+def test_higher_connection_limit_takes_nothing_from_the_budget_for_4096_connections(limit_by_files):
+    for limit in range(16 * MIB, 8193 * MIB, 16 * MIB):
+        total = max(limit - 96 * MIB, limit // 4)
+        shared = max(total - min(4096, limit_by_files) * (72 << 10), total * 3 // 10)
+        with_fixed_limit = Budget(limit, total, supply_bytes=shared * 5 // 8, chunks_bytes=shared // 10)
+        assert Budget.within(limit, min(connection_limit(limit), limit_by_files)) == with_fixed_limit
+
+
+@pytest.mark.parametrize("limit_mib", [512, 600, 1024, 1280, 2048, 8192])
+@pytest.mark.parametrize("share_of_extra", [0, 0.5, 1])
+def test_all_connections_can_stall_with_the_whole_supply_and_none_must_close(limit_mib, share_of_extra):
+    most = connection_limit(limit_mib * MIB)
+    extra = int(share_of_extra * (most - RESERVED_CONNECTIONS))
+    budget = Budget.within(limit_mib * MIB, most).after_opening(extra)
+    directions = range(2 * (RESERVED_CONNECTIONS + extra))
     held = budget.supply_bytes + sum(BASE_BYTES + budget.chunk_bytes(each) + HEADERS_BYTES for each in directions)
-    assert held <= budget.total_bytes <= (limit_mib - 96) * MIB
+    assert held <= budget.total_bytes <= (limit_mib - 96) * MIB - extra * STRUCTURES_BYTES
+    assert budget.supply_bytes >= 80 * MIB
 
 
 def test_small_container_still_has_a_supply_and_large_chunks():
-    budget = Budget.within(128 * MIB, MAX_CONNECTIONS)
+    budget = Budget.within(128 * MIB, RESERVED_CONNECTIONS)
     assert 4 * MIB < budget.supply_bytes < budget.total_bytes <= 32 * MIB
     assert budget.chunk_bytes(5) == MAX_CHUNK_BYTES
 
@@ -64,7 +88,7 @@ def test_trickle_of_messages_keeps_the_small_buffer_at_any_distance():
 
 @pytest.mark.parametrize(("count", "size"), [(2000, USUAL_BYTES), (1200, 6 * MIB)])
 def test_many_idle_connections_keep_their_windows(count, size):
-    assert windows_to_revoke(dict.fromkeys(range(count), size), 80 * MIB, MAX_CONNECTIONS - count) == []
+    assert windows_to_revoke(dict.fromkeys(range(count), size), 80 * MIB, RESERVED_CONNECTIONS - count) == []
 
 
 def test_oldest_idle_windows_are_revoked_at_the_connection_limit():
@@ -84,6 +108,14 @@ def test_buffer_holds_back_only_a_sender_that_uses_its_window():
     assert is_held_back(BASE_BYTES, SLOW, round_trip_us=50_000)
     assert not is_held_back(BASE_BYTES, SLOW, round_trip_us=1000)
     assert not is_held_back(MIB, SLOW, round_trip_us=50_000)
+
+
+@pytest.mark.parametrize(
+    ("chunk_bytes", "bytes_per_s", "are_too_small"),
+    [(MIN_CHUNK_BYTES, MIB, True), (MIN_CHUNK_BYTES, MIB - 1, False), (16 << 10, MIB, False)],
+)
+def test_small_chunks_slow_down_only_a_fast_direction(chunk_bytes, bytes_per_s, are_too_small):
+    assert are_chunks_too_small(chunk_bytes, Rate(bytes_per_s, 0)) == are_too_small
 
 
 def test_senders_that_want_everything_leave_room_for_the_next_ones():

@@ -74,3 +74,30 @@ async def test_followed_port_has_the_number_that_the_leaders_pod_declares(monkey
         ports = [(HostPort(HOST, entry), given)]
         options = server.ProxyOptions(ports, None, 60, None, False, False, [], None, None, None, None, {given: "web"})
         await run_until_first_ends(server.serve(options, "raftq doctor"), connect())
+
+
+@pytest.mark.parametrize(
+    ("memory_mib", "open_files", "limit"),
+    [(None, 65_536, 4096), (1024, 65_536, 8192), (4096, 65_536, 16_384), (4096, 20_000, 9936), (None, 1024, 448)],
+)
+async def test_connection_limit_follows_the_memory_limit_within_the_raised_limit_on_open_files(
+    monkeypatch, memory_mib, open_files, limit
+):
+    async def stop(*_):
+        pass
+
+    def record(limit):
+        limits.append(limit)
+        return slots.ConnectionSlots(limit)
+
+    limits, soft_limits = [], [256]
+    monkeypatch.setattr(LeaderWatch, "run", stop)
+    monkeypatch.setattr(server, "ConnectionSlots", record)
+    monkeypatch.setattr(server, "container_limit_bytes", lambda: memory_mib and memory_mib << 20)
+    monkeypatch.setattr(server, "raise_open_file_limit", lambda: soft_limits.append(open_files))
+    monkeypatch.setattr(server, "open_file_limit", soft_limits.pop)
+    monkeypatch.setattr(nonblocking_output, "install_stdout", lambda _: None)
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
+    options = server.ProxyOptions([], None, 60, None, False, False, [], None, None, None, None)
+    await server.serve(options, "raftq doctor")
+    assert limits == [limit]
