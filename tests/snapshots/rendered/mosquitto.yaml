@@ -505,6 +505,8 @@ metadata:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/version: VERSION
     helm.sh/chart: raftq-VERSION
+  annotations:
+    raftq.io/bridge-ports: 'true'
 spec:
   type: ClusterIP
   publishNotReadyAddresses: false
