@@ -24,6 +24,7 @@ from benchmarks.cluster_failover.rounds import (
     begin,
     evaluate_routes,
     explain,
+    pause,
     side_by_side,
 )
 from benchmarks.progress import say
@@ -164,7 +165,7 @@ def _busy_round(faults: Faults | None, seconds: int, contenders: Sequence[Conten
     formers = _begin_all(contenders)
     with _neighbour(contenders[0], node, seconds), faults.slow_api_server(SLOW_API_MS) if faults else nullcontext():
         say(f"  the neighbour runs on {node} for {seconds} s")
-        time.sleep(seconds)
+        pause(contenders[0], seconds)
     calm_at = contenders[0].client.call("now")
 
     def measure(contender: Contender) -> ByRoute:
@@ -197,6 +198,7 @@ def _neighbour(beside: Contender, node: str, seconds: int) -> Iterator[None]:
         kubectl("--namespace", beside.namespace, "create", "--filename", "-", feed=json.dumps(pod))
         beside.wait(has_started, "the neighbour pod")
         yield
+        beside.wait(has_started, "the status of the neighbour pod")  # the figures mean nothing if it has failed
     finally:
         kubectl("--namespace", beside.namespace, "delete", "pod", name, "--ignore-not-found")
 

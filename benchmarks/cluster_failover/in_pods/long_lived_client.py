@@ -1,8 +1,8 @@
 """A client that keeps one connection to the leader, like a subscriber of a broker, and reconnects at once.
 
-It sends one request on a new connection, and then only waits for the connection to end. The example's server keeps a
-connection open only while it leads. A connection that a follower answered is therefore a failed attempt to connect,
-and its end is not a disconnection.
+It sends a request on a new connection, and after that only a rare heartbeat. The example's server keeps a connection
+open only while it leads. A new connection that a follower answers is therefore a failed attempt to connect, and its
+end is not a disconnection.
 """
 
 import asyncio
@@ -14,8 +14,10 @@ from contextlib import closing, suppress
 
 _RETRY_S = 0.05
 _ANSWER_S = 5.0
+_HEARTBEAT_S = 30.0
+"""The example's server closes a connection that has had no request for 75 seconds."""
 _KEEPALIVE = {"TCP_KEEPIDLE": 1, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 4}
-"""The client notices a lost node within 5 seconds. Nothing else would end an idle connection to that node."""
+"""The client notices a lost node within 5 seconds. The heartbeat alone would take much longer."""
 
 
 class LongLivedClient:
@@ -51,13 +53,23 @@ class LongLivedClient:
         reader, writer = await asyncio.open_connection(sock=connection)
         with closing(writer):
             _keep_alive(connection)
-            writer.write(b"GET / HTTP/1.1\r\nHost: benchmark\r\n\r\n")
-            async with asyncio.timeout(_ANSWER_S):
-                await reader.readuntil(b"\r\n\r\n")
-                body = json.loads(await reader.readuntil(b"}"))
-            if body["role"] == "leader":
+            while True:
+                writer.write(b"GET / HTTP/1.1\r\nHost: benchmark\r\n\r\n")
+                async with asyncio.timeout(_ANSWER_S):
+                    await reader.readuntil(b"\r\n\r\n")
+                    body = json.loads(await reader.readuntil(b"}"))
+                if body["role"] != "leader":
+                    return
                 self.server = body["pod"]
-                await reader.read()
+                if await _closes_within(reader, _HEARTBEAT_S):
+                    return
+
+
+async def _closes_within(reader: asyncio.StreamReader, seconds: float) -> bool:
+    with suppress(OSError):  # this includes the timeouts of both asyncio and the TCP keep-alive
+        async with asyncio.timeout(seconds):
+            await reader.read()
+    return reader.at_eof() or reader.exception() is not None
 
 
 def _keep_alive(connection: socket.socket) -> None:

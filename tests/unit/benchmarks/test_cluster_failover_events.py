@@ -4,7 +4,7 @@ import asyncio
 import json
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,9 +17,11 @@ from benchmarks.cluster_failover import events, installation, placement, shared_
 from benchmarks.cluster_failover.client import BenchmarkFailed
 from benchmarks.cluster_failover.contender import RAFTQ_ROUTES, Contender, PodState
 from benchmarks.cluster_failover.events import EVENTS
+from benchmarks.cluster_failover.in_pods import long_lived_client
 from benchmarks.cluster_failover.in_pods.long_lived_client import LongLivedClient
 from benchmarks.cluster_failover.outcomes import Outcome, Round
 from benchmarks.cluster_failover.rounds import ByRoute, Incomplete, LeftOut, Tally
+from tests.support import timeouts
 from tests.support.waiting import until
 
 UNUSED: Any = None
@@ -154,3 +156,21 @@ async def test_long_lived_client_counts_only_connections_that_a_leader_had_accep
             for writer in writers:
                 writer.close()
     assert len(client.disconnections) == 1
+
+
+async def test_long_lived_client_sends_heartbeats_on_the_same_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_lived_client, "_HEARTBEAT_S", 0.001)
+    monkeypatch.setattr(long_lived_client, "_keep_alive", lambda _: None)
+    near, far = socket.socketpair()
+    reader, writer = await asyncio.open_connection(sock=far)
+
+    async def connect() -> socket.socket:
+        return near
+
+    client = LongLivedClient(connect)
+    with closing(writer):
+        for _ in range(3):
+            await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), timeouts.CONDITION_S)
+            writer.write(b'HTTP/1.1 200 OK\r\n\r\n{"pod": "a", "role": "leader"}')
+        await client.close()
+    assert not client.disconnections
