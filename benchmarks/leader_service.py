@@ -29,6 +29,8 @@ from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import RELEASED, source_of
 from tests.support.waiting import eventually
 
+_CONTROL = "3adc9378"
+"""The last release whose `NAME-leader` depends on the label alone, and the first with `leaderPorts`."""
 _INTERVAL_S = 0.1
 _CALM_S = 2.0
 """Longer than the second for which kube-proxy holds back a change."""
@@ -183,10 +185,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=list(EVENTS), help="default: all")
     parser.add_argument("--rounds", type=int, default=10, metavar="N", help="rounds of each event (default: 10)")
     parser.add_argument(
-        "--released",
-        choices=RELEASED[RELEASED.index("3adc9378") :],
-        default=RELEASED[-1],
-        help="default: the latest release",
+        "--released", choices=RELEASED[RELEASED.index(_CONTROL) :], default=_CONTROL, help=f"default: {_CONTROL}"
     )
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument("--output", type=Path, metavar="FILE", help="also save that JSON in FILE after each round")

@@ -166,8 +166,8 @@ groups:
       severity: warning
   - alert: RaftqLabelledLeadersNotOne
     annotations:
-      description: Exactly one pod should have the leader label. Services that select the label have no endpoint,
-        or may send some of their traffic to a follower.
+      description: Exactly one pod should have the leader label. Services that select the label may have no endpoint,
+        or send some of their traffic to a follower.
       runbook_url: docs/runbooks/RaftqLabelledLeadersNotOne.md
       summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/raftq have the leader label'
     expr: |

@@ -185,7 +185,8 @@ roleLabel: role
 directRoute:
   # Create the Service NAME-leader-direct. The agents then need the RBAC permission to write EndpointSlices, which by
   # default only a cluster administrator can grant. Set this to false to install without that permission. The Service
-  # NAME-leader works either way.
+  # NAME-leader then depends on the label alone. In a running installation, first read "The leader's own endpoint" in
+  # docs/routing.md, also before you turn off the bridge.
   enabled: true
 
 # The bridge keeps Services that select the leader label from becoming empty while the label moves. A new leader keeps

@@ -12,6 +12,6 @@ labels:
   severity: critical
 annotations:
   summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/$name have the leader label'
-  description: Exactly one pod should have the leader label. Services that select the label have no endpoint, or may
+  description: Exactly one pod should have the leader label. Services that select the label may have no endpoint, or
     send some of their traffic to a follower.
   runbook_url: docs/runbooks/RaftqLabelledLeadersNotOne.md

@@ -22,6 +22,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS, SERVICES
+from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.raft.types import MemberId
 
@@ -81,9 +82,20 @@ class ServiceEndpoints(NamedTuple):
         return {port.name for each in self.slices if each.endpoints for port in each.ports or ()}
 
     @property
+    def is_unpublished(self) -> bool:
+        """Whether the Service selects the label, but Kubernetes has given it no endpoint. The agents may have."""
+        return not self.is_direct and not _has_kubernetes_endpoint(self.slices)
+
+    @property
     def unresolved_ports(self) -> list[int | str]:
         """The Service's target ports that were not resolved to a port of the pod."""
+        if self.is_unpublished:
+            return []
         return [target for name, target in self.ports.items() if name not in self.published_ports]
+
+
+def _has_kubernetes_endpoint(slices: Sequence[EndpointSlice]) -> bool:
+    return any(each.endpoints and not is_managed_by_agents(each) for each in slices)
 
 
 async def read_in_pod(pod: str, label_key: str, direct_route: str) -> list[ServiceEndpoints]:
@@ -139,7 +151,7 @@ async def read_selecting_services(
                     name, own_slices, ports, is_beyond_pool=service in beyond_pool, ingresses=ingresses[name]
                 )
             )
-        elif SOURCE_LABEL not in service.metadata.labels and not any(each.endpoints for each in own_slices):
+        elif SOURCE_LABEL not in service.metadata.labels and not _has_kubernetes_endpoint(own_slices):
             mismatches = (_find_mismatch(selector, label_key, labels, in_use) for labels in pod_labels)
             if mismatch := next(filter(None, mismatches), None):
                 found.append(ServiceEndpoints(name, own_slices, mismatch=mismatch))
@@ -205,6 +217,10 @@ def check_endpoints(
         name, targets = service.name, service.targets
         describe = place.kubectl(f"describe service {name}")
         list_slices = place.kubectl(f"get endpointslices --selector {SERVICE_LABEL}={name}")
+        check_selector = (
+            f"compare the Service's selector with the labels of {leader} ({describe}); if they match and the "
+            "problem persists, check kube-controller-manager"
+        )
         if service.mismatch is not None:
             key, selected, actual = service.mismatch
             found = f"the Service {name} selects no pod: its selector has {key}={selected}"
@@ -220,11 +236,7 @@ def check_endpoints(
             yield Finding.error(CHECK, found, with_commands(advice, commands))
         elif not targets:
             if not is_outage_explained:
-                advice = (
-                    f"compare the Service's selector with the labels of {leader} ({describe}); if they match and the "
-                    "problem persists, check kube-controller-manager"
-                )
-                yield Finding.error(CHECK, f"the Service {name} has no ready endpoint", advice)
+                yield Finding.error(CHECK, f"the Service {name} has no ready endpoint", check_selector)
         elif leader is not None and (others := sorted(targets - {leader})):
             advice = (
                 "this is normal for a moment after a failover; if it persists, check that the selector matches only "
@@ -232,6 +244,10 @@ def check_endpoints(
             )
             found = f"the Service {name} routes to {', '.join(others)}, but the leader is {leader}"
             yield Finding.error(CHECK, found, with_commands(advice, [describe, list_slices]))
+        elif service.is_unpublished:
+            if not is_outage_explained:
+                found = f"Kubernetes has published no endpoint for the Service {name}, which has only the leader's own"
+                yield Finding.warning(CHECK, found, check_selector)
         elif service.is_direct and service.ports.keys() != service.published_ports:
             yield _describe_direct_ports(service, place)
         elif missing := service.unresolved_ports:

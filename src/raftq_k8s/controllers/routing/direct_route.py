@@ -246,12 +246,6 @@ class DirectRouteController(Reconciler):
 
     def describe_failure(self, error: KubeError) -> str:
         match error:
-            case KubeForbidden() | KubeInvalid() if self.bridged.slice_names:
-                return (
-                    "the Kubernetes API rejected a request for an EndpointSlice of NAME-leader-direct or NAME-leader, "
-                    "so a Service may keep a former leader. Check that this pod's ServiceAccount has the Roles "
-                    "NAME-leader-direct and NAME-bridge, and that the Service NAME-leader selects the leader label"
-                )
             case KubeForbidden():
                 return (
                     "cannot check or update the direct route, because the Kubernetes API refused a request (403). If "
@@ -277,7 +271,20 @@ class DirectRouteController(Reconciler):
         return await self._update_bridged() and is_current
 
     async def _update_bridged(self) -> bool:
-        return not self.bridged.slice_names or await self._slices.update(self._decide_bridged)
+        """Update the bridged ports. A rejection is only logged, so that it delays no repair of the direct route."""
+        try:
+            is_current = not self.bridged.slice_names or await self._slices.update(self._decide_bridged)
+        except KubeRejected as error:
+            self._loop.report(
+                "the Kubernetes API rejected a request for the leader's own endpoint in NAME-leader, so that Service "
+                "may be empty while the leader changes, or keep a former leader. Check that this pod's ServiceAccount "
+                "has the Role NAME-bridge, and that the Service selects the leader label",
+                error,
+                source="bridged",
+            )
+            return True
+        self._loop.resolved(source="bridged")
+        return is_current
 
     async def _decide(self, slices: Slices) -> list[RouteDecision]:
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]

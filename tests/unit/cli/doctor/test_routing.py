@@ -6,7 +6,7 @@ from raftq_k8s.api.cluster_view import LabelReport
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.endpoints import read_selecting_services
+from raftq_k8s.cli.doctor.endpoints import check_endpoints, read_selecting_services
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
@@ -187,3 +187,17 @@ async def test_slice_for_the_bridged_ports_leaves_the_bridge_one_service_less(se
     slices = [filled(0, "raftq-leader"), filled(MAX_SERVICES - 1, service_name)]
     services = await read_selecting_services(ListedRoutes(services=listed, endpointslices=slices), "role", [POD_LABELS])
     assert [each.name for each in services if each.is_beyond_pool] == beyond
+
+
+@pytest.mark.parametrize(("is_explained", "states"), [(False, [Severity.WARNING]), (True, [])])
+async def test_leaders_own_endpoint_does_not_hide_that_kubernetes_has_published_none(is_explained, states):
+    labels = {"kubernetes.io/service-name": "raftq-leader", "endpointslice.kubernetes.io/managed-by": "raftq"}
+    endpoint = {"addresses": ["a"], "targetRef": {"kind": "Pod", "name": "raftq-0", "uid": "0", "namespace": "n"}}
+    own = {"metadata": metadata("raftq-bridge-15-ipv4", labels=labels), "endpoints": [endpoint]}
+    listed = ListedRoutes(services=[service("raftq-leader")], endpointslices=[own])
+    [found] = await read_selecting_services(listed, "role", [POD_LABELS])
+    found = found._replace(ports={"http": "http"})  # the leader's own endpoint lacks the port of the HTTP API
+    findings = list(check_endpoints([found], "raftq-0", is_outage_explained=is_explained))
+    assert [each.state for each in findings] == states
+    assert all("selector" in each.advice for each in findings)
+    assert not found.unresolved_ports

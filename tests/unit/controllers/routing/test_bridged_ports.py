@@ -3,7 +3,7 @@
 import pytest
 
 from raftq_k8s.controllers.own_address import own_route
-from raftq_k8s.controllers.routing import bridge, bridge_rules
+from raftq_k8s.controllers.routing import bridge, bridge_rules, direct_route
 from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
 from raftq_k8s.controllers.routing.direct_ports import DirectPorts
 from raftq_k8s.kube.objects import EndpointPort, PodReference
@@ -178,7 +178,8 @@ async def test_setting_takes_precedence_over_the_annotation(api, proxied):
     await api.until(lambda: route(api) == ("10.0.0.0", {"raw": 6000}))
 
 
-async def test_former_leader_stays_while_its_successor_cannot_write(api, proxied):
+async def test_former_leader_stays_while_its_successor_cannot_write(api, proxied, monkeypatch):
+    monkeypatch.setattr(bridge_rules, "LIMIT_S", 0.0)  # after that time, the bridge would withdraw a copy
     annotate(api, "true")
     old = await proxied(0)
     await old.take_the_label(5)
@@ -222,3 +223,58 @@ def test_default_has_the_ports_on_which_the_proxy_listens(arguments, ports):
     bridged.set_requested(True, is_leading=False)
     [endpoint] = bridged.endpoints(EndpointPort(f"p{each}", each) for each in (7481, 8080, 17080, 17081))
     assert [each.port for each in endpoint.ports] == ports
+
+
+async def test_bridge_neither_polls_nor_copies_because_of_the_leaders_own_endpoint(api, proxied):
+    """A leader that has seen its address in the bridge keeps a copy, and a bridge with a copy polls the API."""
+    annotate(api, "true")
+    member = await proxied(0)
+    await member.take_the_label(5)
+    api.publish(LEADER, member.name)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+    await member.take_the_label(7)
+    await has_reconciled(api, member)
+    assert [name for name, each in api.slices.items() if "bridge" in name and each["endpoints"]] == [
+        SLICE,
+        SLICE.replace("ipv4", "ipv6"),
+    ]
+    assert not member.operator.bridge._is_watching_copies
+
+
+async def test_bridge_does_not_ask_for_the_slice_when_it_lacks_one(api, proxied):
+    annotate(api, "true")
+    for number in range(bridge_rules.MAX_SERVICES):
+        api.create_service(f"web-{number}")
+    member = await proxied(0)
+    await wait_seen(api, member, True)
+    await member.take_the_label(5)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}) and "raftq-bridge-14-ipv4" in api.slices)
+    requests = []
+    api.before = lambda request, _: requests.append(request.path)
+    await has_reconciled(api, member)
+    assert not [each for each in requests if each.endswith(SLICE)]
+
+
+async def test_leader_publishes_its_ports_when_it_learns_of_its_proxy(api, members, monkeypatch):
+    no_timers = direct_route.RouteTimings(recheck=600.0, repair=600.0)
+    monkeypatch.setitem(direct_route.DirectRouteController.__init__.__kwdefaults__, "timings", no_timers)
+    annotate(api, "true")
+    member = await members(0, **BY_DEFAULT)
+    await wait_seen(api, member, True)
+    await member.take_the_label(5)
+    await has_reconciled(api, member)
+    proxy = {"name": "raftq-proxy", "args": ["--listen=:17080"], "ports": [{"containerPort": 17080}]}
+    api.pods[member.name]["spec"]["containers"].append(proxy)
+    api.set_ready(member.name, True)
+    await api.until(lambda: route(api) == ("10.0.0.0", {"web": 17080}))
+
+
+async def test_missing_permission_for_the_slice_is_logged_and_does_not_slow_the_direct_route(api, proxied, caplog):
+    annotate(api, "true")
+    api.refuse = lambda request: 403 if "raftq-bridge" in request.path else None
+    member = await proxied(0)
+    await wait_seen(api, member, True)
+    await member.lead(5)
+    await api.until(lambda: "own endpoint" in caplog.text and not member.operator.direct_route.pending)
+    assert published(api, DIRECT)
+    assert not member.operator.direct_route.metrics.errors
