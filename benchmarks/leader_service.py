@@ -73,9 +73,9 @@ class Versions:
         }
 
     def _move_leaders_to_one_node(self) -> None:
-        leaders = self._each(_leader)
-        if len({pod.node for pod in leaders}) > 1:
-            self._each(lambda release: _lead_from(release, leaders[0].node))
+        nodes = self._each(_leaders_node)
+        if len(set(nodes)) > 1:
+            self._each(lambda release: _lead_from(release, nodes[0]))
             self._each(Release.wait_settled)
         time.sleep(_CALM_S)
 
@@ -114,7 +114,7 @@ class Versions:
         self._each(kill)
 
     def lost_node(self) -> None:
-        with self._faults.lost_node(self._each(_leader)[0].node):
+        with self._faults.lost_node(self._each(_leaders_node)[0]):
             time.sleep(_LOST_S)
 
 
@@ -137,6 +137,10 @@ def _clients(release: Release, service: str) -> ServiceClients:
 
 def _leader(release: Release) -> Pod:
     return release.pods[eventually(release.leading, "a leader", timeouts.RECOVERY_S).name]
+
+
+def _leaders_node(release: Release) -> str:
+    return str(_leader(release).node)
 
 
 def _successor(release: Release) -> str:

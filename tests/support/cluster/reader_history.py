@@ -14,8 +14,11 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tests.support.cluster.route_history import Deleted, EndpointSlice, Event, Listed
+from tests.support.cluster.route_history import Changed, Deleted, EndpointSlice, Event, Listed
 from tests.support.slice_readers import KUBERNETES_ONLY, READERS, Readers
+
+_HEAD_START_S = 2.0
+"""Allows for one back-off of the EndpointSlice controller, which lasts a second."""
 
 
 class Backend(NamedTuple):
@@ -88,18 +91,25 @@ def final_views(history: Sequence[Event[EndpointSlice]]) -> dict[Frontend, Views
 def gaps(history: Sequence[Event[EndpointSlice]], *, only_extra: bool = False) -> list[Gap]:
     """Return the periods in which a reader had no endpoint, in the order in which they began.
 
-    With `only_extra`, a reader counts as empty only while the reader that ignores the bridge has an endpoint.
+    With `only_extra`, a reader counts as empty only while the reader that ignores the bridge has an endpoint. A
+    leader without a successor removes its label and its own endpoint together, and Kubernetes follows the label a
+    moment later. That head start is no extra gap, if Kubernetes then does empty the Service.
     """
     ended: list[Gap] = []
     started: dict[tuple[Frontend, str], float] = {}
-    for at, changed in views_after_each(history):
+    withdrawn_at: set[float] = set()
+    for event, (at, changed) in zip(history, views_after_each(history), strict=True):
+        if isinstance(event, Changed) and event.item.has_bridged_ports and not event.item.endpoints:
+            withdrawn_at.add(at)
         for frontend, views in changed.items():
             counts = bool(views[KUBERNETES_ONLY]) or not only_extra
             for reader, backends in views.items():
                 if counts and not backends:
                     started.setdefault((frontend, reader), at)
                 elif (start := started.pop((frontend, reader), None)) is not None:
-                    ended.append(Gap(frontend.service, reader, start, at))
+                    is_head_start = not counts and start in withdrawn_at and at - start < _HEAD_START_S
+                    if not is_head_start:
+                        ended.append(Gap(frontend.service, reader, start, at))
     lasting = [Gap(frontend.service, reader, start, None) for (frontend, reader), start in started.items()]
     return sorted([*ended, *lasting], key=lambda gap: (gap.start, gap.service, gap.reader))
 

@@ -46,6 +46,19 @@ def test_extra_gap_is_found_although_a_later_write_ends_it() -> None:
     assert gaps(history, only_extra=True) == [Gap("web", PER_SLICE, 2.0, 3.0)]
 
 
+@pytest.mark.parametrize(
+    ("later", "extra"),
+    [([(2.1, ())], []), ([], [(2.0, None)]), ([(2.1, (A,))], [(2.0, 2.1)]), ([(9.0, ())], [(2.0, 9.0)])],
+    ids=["Kubernetes follows", "it does not", "it publishes the pod again", "it follows much later"],
+)
+def test_leader_may_withdraw_its_own_endpoint_only_just_before_kubernetes_does(later, extra) -> None:
+    published = EndpointSlice("raftq-leader-x7k2p", "raftq-leader", "IPv4", (A,))
+    own = published._replace(name="raftq-bridge-15-ipv4", by_agents=True)
+    history = changes(published, own, own._replace(endpoints=()))
+    history += [Changed(at, published._replace(endpoints=endpoints)) for at, endpoints in later]
+    assert [(each.start, each.end) for each in gaps(history, only_extra=True)] == extra
+
+
 def test_deletion_of_a_slice_withdraws_its_address() -> None:
     history = [*changes(kubernetes(A), bridge(A)), Deleted(2.0, bridge(A))]
     assert gaps(history, only_extra=True) == [Gap("web", PER_SLICE, 2.0, None)]
