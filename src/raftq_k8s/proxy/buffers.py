@@ -81,6 +81,12 @@ if sys.platform == "linux":
 
     def resize(connection: socket.SocketType, size_bytes: int) -> int:
         """Give the receive buffer about `size_bytes`, unlock it, and return its actual size."""
+        if usage(connection).size_bytes < size_bytes:
+            # SO_RCVBUF leaves the bound on the window as it is, but a low-water mark raises it. TCP_WINDOW_CLAMP would
+            # too, but on Linux 5.15 it keeps a window that is zero at that moment from ever opening again.
+            set_locked(connection, False)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes // 2)
         set_locked(connection, False)
         if usage(connection).size_bytes < size_bytes - 1:
@@ -91,9 +97,7 @@ if sys.platform == "linux":
             mark = mark * size_bytes // usage(connection).size_bytes
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, min(mark, size_bytes))
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-        size_bytes = usage(connection).size_bytes
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, size_bytes)
-        return size_bytes
+        return usage(connection).size_bytes
 
     def set_locked(connection: socket.SocketType, is_locked: bool) -> None:
         connection.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCK if is_locked else 0)

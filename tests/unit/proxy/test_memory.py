@@ -126,6 +126,13 @@ async def test_kernel_enlarges_the_buffer_of_a_distant_sender_until_it_closes(sc
     await until(lambda: scene.memory.available_bytes == BUDGET.supply_bytes)
 
 
+@scenario(["linux"])
+async def test_window_may_grow_with_the_buffer(scene):
+    _, _, relay = await connect(scene)
+    assert buffers.resize(relay._client.socket, USUAL_BYTES) == USUAL_BYTES
+    assert relay._client.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP) >= USUAL_BYTES // 2
+
+
 def test_buffer_gets_more_than_the_limit_of_the_socket_option():
     class Capped(socket.socket):
         def setsockopt(self, level, option, value):
