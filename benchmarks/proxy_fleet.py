@@ -1,6 +1,6 @@
 """Connects a fleet of MQTT subscribers to Mosquitto through one `raftq proxy`, and then kills the leader's agent.
 
-Run `python -m benchmarks.proxy_fleet`. It takes about five minutes, and needs user namespaces, a hard limit of 20,128
+Run `python -m benchmarks.proxy_fleet`. It takes about six minutes, and needs user namespaces, a hard limit of 20,128
 open files, and Debian's packages iproute2 and mosquitto. Each of three agents has its own address and its own
 Mosquitto. The fleet runs twice: with a raised memory limit, and with the chart's limit as a control.
 
@@ -63,14 +63,15 @@ class FleetResult(msgspec.Struct):
 
 
 class Fleet:
-    """Clients that all connect at once, and retry with an exponential back-off, as MQTT libraries do."""
+    """Clients that retry with an exponential back-off, as MQTT libraries do. Up to `at_once` log in together."""
 
-    def __init__(self, host: ClientHost, port: int, size: int) -> None:
+    def __init__(self, host: ClientHost, port: int, size: int, at_once: int) -> None:
         self.subscriptions: list[float] = []
         """The time of each successful subscription."""
         self.disconnected = 0
         self.received = [0] * size
         """The number of messages that each client has got."""
+        self._logins = asyncio.Semaphore(at_once)
         self._host = host
         self._port = port
 
@@ -92,7 +93,7 @@ class Fleet:
     async def _subscribe(self, client: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         client.setblocking(False)
-        async with asyncio.timeout(_LOGIN_TIMEOUT_S):
+        async with self._logins, asyncio.timeout(_LOGIN_TIMEOUT_S):
             await loop.sock_connect(client, (HOST, self._port))
             for greeting in MQTT_CONNECT, MOSQUITTO.subscription(_TOPIC):
                 await loop.sock_sendall(client, greeting.request)
@@ -172,7 +173,9 @@ async def _publish(cluster: LocalCluster, port: int) -> None:
         publisher.sendall(MOSQUITTO.publication(_TOPIC, _PAYLOAD))
 
 
-def _run_fleet(cluster: LocalCluster, runner: asyncio.Runner, number: int, size: int, limit_mib: int) -> FleetResult:
+def _run_fleet(
+    cluster: LocalCluster, runner: asyncio.Runner, number: int, size: int, at_once: int, limit_mib: int
+) -> FleetResult:
     """Measure with new brokers, a new proxy and a new host for the clients. Each run needs its own `number`."""
     say(f"{size:,} clients, with a memory limit of {limit_mib} MiB")
     entry, application, metrics = free_ports(3)
@@ -183,7 +186,7 @@ def _run_fleet(cluster: LocalCluster, runner: asyncio.Runner, number: int, size:
         sidecar = proxy_setup.sidecar_command(cluster.agents[0].url, {entry: application}, metrics)
         listener = stack.enter_context(serving(proxy_setup.with_memory_limit(sidecar, limit_mib), metrics, PROXY_READY))
         proxy = ObservedProxy(listener.pid, entry, application, metrics)
-        fleet = Fleet(stack.enter_context(client_host(number, 0)), entry, size)
+        fleet = Fleet(stack.enter_context(client_host(number, 0)), entry, size, at_once)
         return runner.run(measure(cluster, proxy, fleet, limit_mib))
 
 
@@ -191,14 +194,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.proxy_fleet", description=__doc__)
     parser.add_argument("--clients", type=int, default=10_000, help="number of clients (default: %(default)s)")
     parser.add_argument("--memory", type=int, default=1280, help="raised memory limit in MiB (default: %(default)s)")
+    parser.add_argument("--at-once", type=int, help="number of clients that log in together (default: all)")
     options = parser.parse_args()
-    if options.clients < 1 or options.memory < 1:
-        parser.error("--clients and --memory must be at least 1")
+    at_once = options.clients if options.at_once is None else options.at_once
+    if min(options.clients, options.memory, at_once) < 1:
+        parser.error("--clients, --memory and --at-once must be at least 1")
     proxy_setup.require_programs(parser, ("ip", "ss", "mosquitto"), "iproute2 mosquitto")
     proxy_setup.require_open_files(parser, options.clients)
     with proxy_setup.agents_in_pod(_BROKER_HOSTS) as (cluster, runner):
         for number, limit_mib in enumerate((options.memory, MEMORY_LIMIT_MIB), start=1):
-            result = _run_fleet(cluster, runner, number, options.clients, limit_mib)
+            result = _run_fleet(cluster, runner, number, options.clients, at_once, limit_mib)
             print(msgspec.json.format(msgspec.json.encode(result)).decode(), flush=True)
 
 

@@ -101,7 +101,9 @@ def stall_clients(agent_url: str, stalls: Sequence[Stall], limit_mib: int) -> It
             say(f"stalling clients: {stall}")
             host = distant if stall.rtt_ms else near
             with _new_proxy(agent_url, limit_mib) as proxy, _arrivals(stall, proxy, host) as crowd:
-                yield _measure_stall(stall, proxy, host, crowd, limit_mib)
+                found = _measure_stall(stall, proxy, host, crowd, limit_mib)
+            say(f"{found.peak}, {found.closed:,} closed")
+            yield found
 
 
 def starve_proxy(agent_url: str, seconds: float) -> StarvedProxy:

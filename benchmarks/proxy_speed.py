@@ -1,6 +1,6 @@
 """Measures the request rate of `raftq proxy` beside HAProxy, and how the proxy behaves at its limits.
 
-Run `python -m benchmarks.proxy_speed`. It takes about ten minutes, and needs user namespaces, /dev/net/tun, and
+Run `python -m benchmarks.proxy_speed`. It takes about fifteen minutes, and needs user namespaces, /dev/net/tun, and
 Debian's packages haproxy, iproute2, redis-server and redis-tools. The proxy has the options of the sidecar, and follows
 three agents. Everything runs in new network namespaces.
 

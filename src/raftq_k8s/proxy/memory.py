@@ -147,7 +147,7 @@ class SharedMemory:
         self._extra_connections = extra_connections
 
     def _end_overdraft(self) -> None:
-        """Take back memory that buffers got before the extra connections needed it."""
+        """Reclaim memory that buffers got before the extra connections needed it."""
         while self._stalled and self.available_bytes < 0:
             if (buffer := self._stalled.pop()) in self._active:
                 buffer.connection.close_for_memory()
