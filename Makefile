@@ -92,7 +92,7 @@ soak-cluster: ## run soak-routing (with ROUTING_ARGS), and then soak-agents (wit
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going soak-routing soak-agents ROUTING_ARGS='$(ROUTING_ARGS)'
 
 soak-routing: ROUTING_ARGS ?= $(ARGS)
-soak-routing: .venv/dev.stamp ## test the web example's Service under 200 faults on the fault-injecting cluster (18 minutes)
+soak-routing: .venv/dev.stamp ## test the web example's Service under 200 faults on the fault-injecting cluster (23 minutes)
 	.venv/bin/python -m tests.soak.soak_routing $(ROUTING_ARGS)
 
 soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault-injecting cluster (MINUTES=10)
