@@ -31,7 +31,7 @@ class BridgedPorts:
     def __init__(self, slots: Sequence[OwnEndpoint] = ()) -> None:
         """`slots` are this pod's endpoints for `NAME-leader`, with the ports in the setting `bridge_ports`, if any."""
         self.slots = slots
-        self._configured = frozenset(port.port for each in slots for port in each.ports)
+        self._configured = frozenset(port.port for each in slots for port in each.ports if port.port)
         self._of_proxy: frozenset[int] = frozenset()
         self._is_requested = False
 
