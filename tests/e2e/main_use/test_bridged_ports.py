@@ -12,7 +12,7 @@ from tests.support.cluster.cluster_access import CHART, Access, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, Release, namespace
 from tests.support.cluster.route_history import EndpointSlice
-from tests.support.cluster.web_example import AGENT, PORT, Visitors, WebExample
+from tests.support.cluster.web_example import AGENT, PORT, PatientVisitors, WebExample
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import source_of
 from tests.support.waiting import eventually
@@ -22,13 +22,6 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S
 LEADER_PORTS = ("--set", f"leaderPorts={{{PORT}}}")
 WITHOUT_THE_ENDPOINT = "3adc9378"
 NOT_BRIDGED = ("--set-string", r"service.directAnnotations.raftq\.io/bridge-ports=false")
-
-
-class PatientVisitors(Visitors):
-    """Waits for a slow answer, because a rollout loads a small machine."""
-
-    INTERVAL_S = 0.05
-    TIMEOUT_S = 5.0
 
 
 @pytest.fixture

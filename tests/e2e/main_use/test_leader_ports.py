@@ -18,7 +18,7 @@ from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import CHART, Access, CommandFailed, Image, Place, helm
 from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, Release, namespace
-from tests.support.cluster.web_example import Visitors
+from tests.support.cluster.web_example import PatientVisitors
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import eventually
 
@@ -61,13 +61,6 @@ OLDER_VALUES = {
     "proxy": {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]},
     "service": {"extraPorts": [{"name": "web", "port": 80, "targetPort": "web-proxy"}], "directHttpApi": False},
 }
-
-
-class PatientVisitors(Visitors):
-    """Waits for a slow answer, because a connection may wait in the proxy, and a rollout loads a small machine."""
-
-    INTERVAL_S = 0.05
-    TIMEOUT_S = 5.0
 
 
 class Application:

@@ -16,7 +16,7 @@ from tests.support.cluster import images
 from tests.support.cluster.admission import admission_policies
 from tests.support.cluster.cluster_access import Access, Image, Object, Place, run
 from tests.support.cluster.raftq_release import Release, namespace
-from tests.support.cluster.web_example import Visitors
+from tests.support.cluster.web_example import PatientVisitors
 from tests.support.deploy.own_statefulset import STORE, store_chart
 from tests.support.deploy.rendered_chart import parse
 from tests.support.paths import REPOSITORY
@@ -91,13 +91,6 @@ class Version:
         if not self.has_claim:
             del statefulset["spec"]["volumeClaimTemplates"], server["volumeMounts"]
         return yaml.safe_dump_all(json.loads(json.dumps([headless, own, statefulset])))  # without anchors
-
-
-class PatientVisitors(Visitors):
-    """Waits for a slow answer, because a connection may wait in the proxy, and a rollout loads a small machine."""
-
-    INTERVAL_S = 0.05
-    TIMEOUT_S = 5.0
 
 
 class User:

@@ -154,3 +154,10 @@ class Visitors:
         except Unanswered:
             pod = None
         return Attempt(started_at, pod)
+
+
+class PatientVisitors(Visitors):
+    """Waits for a slow answer, because a connection may wait in the proxy, and a rollout loads a small machine."""
+
+    INTERVAL_S = 0.05
+    TIMEOUT_S = 5.0
