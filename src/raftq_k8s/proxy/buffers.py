@@ -85,8 +85,7 @@ if sys.platform == "linux":
             # SO_RCVBUF leaves the bound on the window as it is, but a low-water mark raises it. TCP_WINDOW_CLAMP would
             # too, but on Linux 5.15 it keeps a window that is zero at that moment from ever opening again.
             set_locked(connection, False)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+            _make_space_for(connection, size_bytes)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes // 2)
         set_locked(connection, False)
         if usage(connection).size_bytes < size_bytes - 1:
@@ -95,9 +94,13 @@ if sys.platform == "linux":
             mark = size_bytes // 2
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, mark)
             mark = mark * size_bytes // usage(connection).size_bytes
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, min(mark, size_bytes))
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+            _make_space_for(connection, min(mark, size_bytes))
         return usage(connection).size_bytes
+
+    def _make_space_for(connection: socket.SocketType, mark_bytes: int) -> None:
+        """Set a low-water mark for a moment. Linux enlarges an unlocked buffer for it, and keeps that size."""
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, mark_bytes)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
     def set_locked(connection: socket.SocketType, is_locked: bool) -> None:
         connection.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCK if is_locked else 0)
