@@ -69,20 +69,20 @@ nav:
           - runbooks/RaftqVolumeFillingUp.md
           - runbooks/RaftqVolumeFull.md
   - Other uses:
-      - choose-an-approach.md
-      - application.md
-      - singletons.md
-      - wrapper.md
-      - adopt.md
-      - python-election.md
-      - leader-services.md
-      - leases.md
-      - security-optional.md
-      - data.md
-      - backup.md
-      - operate-optional.md
-      - without-kubernetes.md
-      - troubleshooting-optional.md
+      - optional/choose-an-approach.md
+      - optional/application.md
+      - optional/singletons.md
+      - optional/wrapper.md
+      - optional/adopt.md
+      - optional/python-election.md
+      - optional/leader-services.md
+      - optional/leases.md
+      - optional/security-optional.md
+      - optional/data.md
+      - optional/backup.md
+      - optional/operate-optional.md
+      - optional/without-kubernetes.md
+      - optional/troubleshooting-optional.md
       - examples/README.md
       - Alert runbooks:
           - runbooks/RaftqApplicationHookFailing.md
@@ -95,7 +95,7 @@ nav:
           - runbooks/RaftqProgramNotRunning.md
           - runbooks/RaftqProposalsFailing.md
   - Concepts:
-      - architecture.md
+      - design/architecture.md
       - routing.md
       - guarantees.md
   - Reference:
@@ -107,19 +107,19 @@ nav:
       - metrics.md
       - kubernetes-objects.md
       - rbac.md
-      - client.md
-      - library.md
+      - optional/client.md
+      - optional/library.md
       - storage.md
       - benchmarks.md
       - glossary.md
   - Contribute:
       - CONTRIBUTING.md
-      - style.md
+      - design/style.md
       - tests/cluster/README.md
       - simulator/README.md
       - benchmarks/README.md
-      - decisions.md
-      - releasing.md
+      - design/decisions.md
+      - design/releasing.md
       - SECURITY.md
       - CHANGELOG.md
 # The pages in docs/ below only forward the links of earlier releases (tests/compatibility/documentation_links.txt).

@@ -273,7 +273,7 @@ def reason_table(alert: str, reasons: Sequence[Sequence[str]]) -> Table:
 TABLES = (
     Table(HERE / "configuration.md", "settings", settings_table),
     Table(HERE / "cli.md", "commands", command_table),
-    Table(HERE / "wrapper.md", "options", wrapper_table),
+    Table(HERE / "optional/wrapper.md", "options", wrapper_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),

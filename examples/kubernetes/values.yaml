@@ -1,5 +1,5 @@
 # Values for a worker that runs only in the leader's pod, in a container next to the agent. They assume a Helm release
-# named raftq. Copy these lines into your values file. docs/application.md has all the steps.
+# named raftq. Copy these lines into your values file. docs/optional/application.md has all the steps.
 
 # `raftq run` reports the worker's status to the agent, which adds the leader label once the worker is running.
 extraEnv:

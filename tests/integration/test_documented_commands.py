@@ -83,7 +83,7 @@ async def cluster(tmp_path_factory):
 @pytest.mark.parametrize("page", [pytest.param(page, marks=HELM.mark if page in NEED_HELM else ()) for page in SCRIPTS])
 async def test_commands_of_the_page_work(page, cluster, tmp_path):
     ports = {7480: cluster.agents[0].http_port}
-    if page == "docs/without-kubernetes.md":  # starts agents of its own
+    if page == "docs/optional/without-kubernetes.md":  # starts agents of its own
         ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482), free_ports(6), strict=True))
     for name in (".venv", "examples", "deploy"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
@@ -118,7 +118,7 @@ class _Unavailable(BaseHTTPRequestHandler):
 
 @CURL.mark
 def test_documented_backup_job_never_replaces_a_backup_by_an_error(tmp_path):
-    (job,) = [each.commands for each in command_blocks() if each.page == "docs/backup.md" and "curl" in each.commands]
+    (job,) = [each.commands for each in command_blocks() if each.page == "docs/optional/backup.md" and "curl" in each.commands]
     (tmp_path / "backup.raftq").write_text("yesterday's")
     with ThreadingHTTPServer((HOST, 0), _Unavailable) as server:
         Thread(target=server.serve_forever).start()
@@ -148,7 +148,7 @@ async def test_examples_of_the_client_work(cluster):
     async with Client(server) as client:
         counter, request = await client.put("counter", 7), await client.put("request", "me")
         for block in blocks():
-            if block.page != "docs/client.md":
+            if block.page != "docs/optional/client.md":
                 continue
             text = block.text.replace("if_revision=7", f"if_revision={counter.revision}")
             text = text.replace('"request", 41', f'"request", {request.revision}').replace("http://raftq:7480", server)

@@ -1,4 +1,4 @@
-"""The gunicorn configuration of docs/python-election.md works with Flask and Django."""
+"""The gunicorn configuration of docs/optional/python-election.md works with Flask and Django."""
 
 import statistics
 import threading

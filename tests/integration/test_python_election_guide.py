@@ -1,4 +1,4 @@
-"""The Python examples of docs/python-election.md work as they stand there."""
+"""The Python examples of docs/optional/python-election.md work as they stand there."""
 
 import re
 import signal
@@ -19,7 +19,7 @@ from tests.support.programs.fake_agent import FakeAgent
 from tests.support.waiting import until
 
 FIRST_EXAMPLE, BLOCKING_WORK, MAIN_WITH_SIGTERM, LIFESPAN, _GUNICORN_HOOKS = (
-    block.text for block in blocks() if block.page == "docs/python-election.md" and block.language == "python"
+    block.text for block in blocks() if block.page == "docs/optional/python-election.md" and block.language == "python"
 )
 
 BLOCKING_PROGRAM = f"""

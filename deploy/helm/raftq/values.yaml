@@ -394,10 +394,10 @@ rbac:
   create: true
   # Namespaces of singletons, in which the chart creates the Role NAME-programs. It lets the agents read every pod
   # there, which speeds up the failover after repeated crashes, and which `--on-outage keep` needs
-  # (docs/security-optional.md). The namespaces must already exist.
+  # (docs/optional/security-optional.md). The namespaces must already exist.
   singletonNamespaces: []
   # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read
-  # (docs/security-optional.md). It allows listing pods and Services in the agents' namespace, and GET requests to the
+  # (docs/optional/security-optional.md). It allows listing pods and Services in the agents' namespace, and GET requests to the
   # agents' port 7480 through the Kubernetes API. It gives no access to Secrets or to other pods.
   cli:
     # Create the Role, even if `rbac.cli.subjects` is empty. Whoever installs the chart must have the Role's
@@ -528,7 +528,7 @@ global: {}
 fullnameOverride: ""
 
 # A leader Service is a Service with the label `raftq.io/leader-of`. The agents route it to one healthy pod of any
-# workload (docs/leader-services.md).
+# workload (docs/optional/leader-services.md).
 leaderServices:
   # Enable leader Services. The agents then need the RBAC permission to write EndpointSlices, which by default only a
   # cluster administrator can grant.
@@ -539,7 +539,7 @@ leaderServices:
 
 # Kubernetes Leases that other programs use for leader election, each as NAMESPACE/LEASE. When the holder of a listed
 # Lease crashes, the agents release the Lease, so that the next holder does not have to wait for it to expire
-# (docs/leases.md). Changing the list restarts the agents' pods. If the program's pods are not in the Lease's namespace,
+# (docs/optional/leases.md). Changing the list restarts the agents' pods. If the program's pods are not in the Lease's namespace,
 # or only one of their containers can hold the Lease, use the long form: `[{lease: kube-system/jobs, pods: jobs,
 # container: manager}]`.
 releaseLeases: []

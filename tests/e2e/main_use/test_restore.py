@@ -1,4 +1,4 @@
-"""A backup is restored by the commands of docs/backup.md, but beside old volumes, or on every volume as etcd wants it:
+"""A backup is restored by the commands of docs/optional/backup.md, but beside old volumes, or on every volume as etcd wants it:
 never more than one member leads, and the others say why they are not ready.
 """
 
@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 
-PAGE, IMAGE = "docs/backup.md", f"localhost/raftq:{VERSION}"
+PAGE, IMAGE = "docs/optional/backup.md", f"localhost/raftq:{VERSION}"
 FIRST, SECOND, _ = MEMBERS
 
 

@@ -1,4 +1,4 @@
-"""Runs gunicorn with the configuration and the blocking work that docs/python-election.md prints."""
+"""Runs gunicorn with the configuration and the blocking work that docs/optional/python-election.md prints."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from tests.support.prerequisites import WSGI_PACKAGES
 
 
 def _printed(text: str) -> str:
-    (found,) = (each.text for each in blocks() if each.page == "docs/python-election.md" and text in each.text)
+    (found,) = (each.text for each in blocks() if each.page == "docs/optional/python-election.md" and text in each.text)
     return found
 
 

@@ -82,7 +82,7 @@ def test_only_the_page_for_maintainers_mentions_published_artifacts() -> None:
     texts = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.is_file()]
     texts = [path for path in texts if path.suffix in ("", ".py", ".sh", ".tpl", ".txt", ".yaml")]
     found = {path for path in (*PAGES, *texts) if UNPUBLISHED.search(path.read_text(errors="replace"))}
-    assert found == {ROOT / "docs" / "releasing.md"}
+    assert found == {ROOT / "docs/design/releasing.md"}
 
 
 def test_the_page_about_http_names_every_request_and_no_other() -> None:

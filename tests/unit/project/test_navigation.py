@@ -31,7 +31,7 @@ def main_pages() -> list[str]:
 
 @pytest.mark.parametrize("page", main_pages())
 def test_page_of_the_main_use_mentions_singletons_only_in_links(page: str) -> None:
-    """Move such text to docs/operate-optional.md or to the feature's guide, and link to it."""
+    """Move such text to docs/optional/operate-optional.md or to the feature's guide, and link to it."""
     in_docs = REPOSITORY / "docs" / page
     text = _LINK.sub("", (in_docs if in_docs.exists() else REPOSITORY / page).read_text())
     assert re.findall(r"(?i).*\bsingletons?\b.*", text) == []

@@ -11,7 +11,7 @@ from raftq_k8s.cli.common.wrapper_options import Option, with_option
 
 _KEEP_NOTE: Final = (
     "With --on-outage keep, there is no automatic failover if the program's node is lost or reboots: the program stays "
-    "down until you intervene (see docs/wrapper.md#keep-running-during-an-outage). The agents also need the "
+    "down until you intervene (see docs/optional/wrapper.md#keep-running-during-an-outage). The agents also need the "
     "permission to watch the pods in this namespace, which the Helm value rbac.singletonNamespaces grants."
 )
 

@@ -40,7 +40,7 @@ _RELEASE: Final = "app.kubernetes.io/instance"
 _VERSION: Final = "app.kubernetes.io/version"
 _MEMBERS: Final = "app.kubernetes.io/name=raftq,app.kubernetes.io/component=members"
 """Label selector for the Service that routes to all agents of a Helm release."""
-_BY_HAND: Final = "add raftq run to its manifest by hand (see docs/singletons.md#add-the-wrapper-by-hand)"
+_BY_HAND: Final = "add raftq run to its manifest by hand (see docs/optional/singletons.md#add-the-wrapper-by-hand)"
 _OTHER_WORKLOADS: Final = (
     (STATEFUL_SETS.raw, f"{_BY_HAND}. Each replica will then have its own volumes from volumeClaimTemplates"),
     (DAEMON_SETS, f"to run its program on only one node at a time, {_BY_HAND}"),

@@ -75,7 +75,7 @@ def _leader_service_rules(workload: Workload, settings: Mapping[str, str]) -> li
     if others := [each for each in served if each != workload.namespace]:
         workload.notes.append(
             f"For leader Services in {', '.join(others)}, grant the account {workload.pod['serviceAccountName']} the "
-            "permissions in docs/security-optional.md yourself."
+            "permissions in docs/optional/security-optional.md yourself."
         )
     if workload.namespace not in served:
         return []

@@ -11,7 +11,7 @@ MIN_REPLICAS: Final = 3
 WARNING: Final = "Warning: "
 _MAX_REPLICAS: Final = 10_000
 """Bounds the pods that the agents' Role lists, whatever number the input has."""
-_LEADER_SERVICE: Final = "a leader Service (docs/leader-services.md)"
+_LEADER_SERVICE: Final = "a leader Service (docs/optional/leader-services.md)"
 _CONTAINERS: Final = ("agent", object_names.PROXY_CONTAINER, "raftq-volume")
 _VOLUMES: Final = ("raftq-kubernetes-api", "raftq-auth", "raftq-credentials")
 
@@ -136,7 +136,7 @@ def _choose(manifests: list[Manifest], name: str | None) -> Manifest:
     if 0 < (replicas := _replicas(statefulset, manifests)) < MIN_REPLICAS:
         raise Unsuitable(
             f"the StatefulSet {name_of(statefulset)} has replicas: {replicas}, but a failover needs at least "
-            f"{MIN_REPLICAS}; raise the number if the application allows it, or see docs/choose-an-approach.md"
+            f"{MIN_REPLICAS}; raise the number if the application allows it, or see docs/optional/choose-an-approach.md"
         )
     return statefulset
 

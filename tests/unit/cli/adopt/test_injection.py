@@ -186,7 +186,7 @@ def test_record_is_small_though_the_command_is_a_long_script():
 
 
 def test_manual_has_the_same_manifest():
-    page = (Path(__file__).parents[4] / "docs" / "singletons.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/optional/singletons.md").read_text()
     written = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)[0])
     jobs = {"name": "jobs", "image": "localhost/jobs:1", "command": ["python3", "-u", "jobs.py"]}
     pods = {"metadata": {"labels": {"app": "jobs"}}, "spec": {"containers": [jobs]}}
