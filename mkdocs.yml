@@ -129,6 +129,15 @@ not_in_nav: |
   /hardening.md
   /direct-route.md
   /subchart.md
+  /application.md
+  /backup.md
+  /choose-an-approach.md
+  /leader-services.md
+  /leases.md
+  /library.md
+  /security-optional.md
+  /singletons.md
+  /wrapper.md
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}

@@ -1,7 +1,7 @@
 """MkDocs hooks that make links to files outside of docs/ work on the site, as they do in the repository.
 
-The repository's README is the home page. Every other file that a page links to is added to the site under its own path:
-Markdown files as pages, and source files unchanged. MkDocs then checks all links.
+Every file that a page links to is added to the site under its own path: Markdown files as pages, and source files
+unchanged. The exception is the repository's README, because the manual's index has its name. MkDocs checks all links.
 """
 
 import posixpath
@@ -15,13 +15,15 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parents[1]
 DOCS = Path(__file__).parent.name
-HOME = "README.md"
+README = "README.md"
+OVERVIEW = "overview.md"
+"""Site path of the repository's README."""
 _LINK = re.compile(r"\[(?P<text>[^\]]*)\]\((?![a-z]+:|#)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]*)?\)")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the home page, and all files outside of docs/ that can be reached by following links."""
-    files.append(File.generated(config, HOME, abs_src_path=str(ROOT / HOME)))
+    """Add the README, and all files outside of docs/ that can be reached by following links."""
+    files.append(File.generated(config, OVERVIEW, abs_src_path=str(ROOT / README)))
     waiting = [file.src_uri for file in files.documentation_pages()]
     while waiting:
         for path in _linked_paths(waiting.pop()):
@@ -61,8 +63,10 @@ def _resolve(page: str, link: str) -> str:
 
 def _project_path(path: str) -> str:
     """Return the repository path of a file of the site."""
+    if path == OVERVIEW:
+        return README
     return f"{DOCS}/{path}" if (ROOT / DOCS / path).exists() else path
 
 
 def _site_path(path: str) -> str:
-    return path.removeprefix(f"{DOCS}/")
+    return OVERVIEW if path == README else path.removeprefix(f"{DOCS}/")

@@ -1,6 +1,7 @@
 """Leader election and leader routing on Kubernetes, with Raft running in the pods.
 
-The names in `__all__`, here and in `raftq_k8s.client`, are public. Everything else is internal: see `docs/optional/library.md`.
+The names in `__all__`, here and in `raftq_k8s.client`, are public. Everything else is internal: see
+`docs/optional/library.md`.
 """
 
 from importlib import import_module

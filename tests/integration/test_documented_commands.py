@@ -118,7 +118,9 @@ class _Unavailable(BaseHTTPRequestHandler):
 
 @CURL.mark
 def test_documented_backup_job_never_replaces_a_backup_by_an_error(tmp_path):
-    (job,) = [each.commands for each in command_blocks() if each.page == "docs/optional/backup.md" and "curl" in each.commands]
+    (job,) = [
+        each.commands for each in command_blocks() if each.page == "docs/optional/backup.md" and "curl" in each.commands
+    ]
     (tmp_path / "backup.raftq").write_text("yesterday's")
     with ThreadingHTTPServer((HOST, 0), _Unavailable) as server:
         Thread(target=server.serve_forever).start()

@@ -20,6 +20,8 @@ def test_three_nodes_elect_replicate_and_elect_again() -> None:
 
 
 def test_the_page_about_the_class_shows_lines_of_the_example() -> None:
-    shown = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/optional/library.md").read_text(), re.MULTILINE | re.DOTALL)
+    shown = re.findall(
+        r"^```python\n(.*?)^```", (ROOT / "docs/optional/library.md").read_text(), re.MULTILINE | re.DOTALL
+    )
     assert shown
     assert all(part in EXAMPLE.read_text() for part in shown)

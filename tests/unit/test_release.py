@@ -85,7 +85,7 @@ def test_wheel_names_the_commit_of_its_checkout(tmp_path: Path) -> None:
 
 
 def test_documents_install_this_version() -> None:
-    places = [ROOT / "README.md", ROOT / "Dockerfile", *ROOT.glob("docs/*.md"), *ROOT.glob("deploy/**/*.[my]*ml")]
+    places = [ROOT / "README.md", ROOT / "Dockerfile", *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.[my]*ml")]
     places += [path for pattern in ("*.md", "*/*.yaml", "*/Dockerfile") for path in (ROOT / "examples").glob(pattern)]
     named = re.compile(r"(?:/raftq:|charts/raftq --version |newTag: |image\.tag=)(\d+\.\d+\.\d+)")
     found = {(path.name, version) for path in places for version in named.findall(path.read_text())}

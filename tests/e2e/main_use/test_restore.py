@@ -1,5 +1,5 @@
-"""A backup is restored by the commands of docs/optional/backup.md, but beside old volumes, or on every volume as etcd wants it:
-never more than one member leads, and the others say why they are not ready.
+"""A backup is restored by the commands of docs/optional/backup.md, but beside old volumes, or on every volume as etcd
+wants it: never more than one member leads, and the others say why they are not ready.
 """
 
 from pathlib import Path

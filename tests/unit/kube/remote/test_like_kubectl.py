@@ -1,7 +1,7 @@
 """With the same kubeconfig and options, raftq and the real kubectl send the same requests, or both send none.
 
-This comparison is the reason for raftq's own kubeconfig reader (see docs/design/decisions.md). With `--long`, it also checks
-in which cases the `kubernetes` package differs from kubectl.
+This comparison is the reason for raftq's own kubeconfig reader (see docs/design/decisions.md). With `--long`, it
+also checks in which cases the `kubernetes` package differs from kubectl.
 """
 
 import asyncio
