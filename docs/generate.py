@@ -3,7 +3,7 @@
 - configuration.md: settings, from the struct that the agent reads;
 - tests/scenarios.md: tests of each scenario, from the numbers in their names;
 - simulator/README.md: kinds of faults, and invariants;
-- cli.md: commands;
+- cli.md and optional/cli.md: commands;
 - wrapper.md: the options of `raftq run`, from its help text;
 - http.md: requests, from the docstrings of their handlers;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
@@ -143,14 +143,16 @@ def invariant_table(_: str) -> str:
 _EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
 
 
-def command_table(_: str) -> str:
-    """What `raftq --help` lists, under the same headings."""
+def command_table(_: str, *, optional: bool) -> str:
+    """List the commands of the optional features, or all other commands under the headings of `raftq --help`."""
     tables: dict[str, list[str]] = {panel: [] for panel in Panel}
     for panel, words, command in _commands():
         tables[panel].append(f"| `{_usage(words, command)}` | {_escape_pipes(summary(command))} |")
     lines = []
     for panel, rows in tables.items():
-        lines += [f"### {panel}", "", "| Command | What it does |", "| --- | --- |", *rows, ""]
+        if (panel == Panel.OPTIONAL) == optional:
+            heading = [] if optional else [f"### {panel}", ""]
+            lines += [*heading, "| Command | What it does |", "| --- | --- |", *rows, ""]
     return "\n".join(lines)
 
 
@@ -272,7 +274,8 @@ def reason_table(alert: str, reasons: Sequence[Sequence[str]]) -> Table:
 
 TABLES = (
     Table(HERE / "configuration.md", "settings", settings_table),
-    Table(HERE / "cli.md", "commands", command_table),
+    Table(HERE / "cli.md", "commands", partial(command_table, optional=False)),
+    Table(HERE / "optional/cli.md", "commands", partial(command_table, optional=True)),
     Table(HERE / "optional/wrapper.md", "options", wrapper_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),

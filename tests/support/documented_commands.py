@@ -104,7 +104,7 @@ TESTED_ELSEWHERE = {
     ("docs/optional/python-election.md", "pip wheel"): "integration/test_installation.py",
     ("docs/cli.md", "raftq --namespace raftq status"): "unit/cli/remote/test_cluster.py",
     ("docs/cli.md", "raftq --namespace raftq doctor"): "e2e/main_use/test_stuck_install.py",
-    ("docs/cli.md", "raftq --namespace raftq elections move"): "unit/cli/test_elections.py",
+    ("docs/optional/cli.md", "raftq --namespace raftq elections move"): "unit/cli/test_elections.py",
     ("docs/http.md", 'curl -H "$AUTH" -X POST localhost:7480/v1/drain'): "integration/test_agents_recover.py",
     ("docs/http.md", "curl 'localhost:7480/v1/application"): "unit/api/test_api_agent.py",
     ("docs/http.md", "curl localhost:7480/v1/services"): "unit/features/leader_services/test_api.py",
