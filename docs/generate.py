@@ -8,7 +8,7 @@
 - http.md: requests, from the docstrings of their handlers;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
 - the chart's folder dashboards: the Grafana dashboards, from tools/grafana;
-- metrics.md: metrics, and the alerts of the chart;
+- metrics.md and optional/metrics.md: metrics, and the alerts of the chart;
 - the runbooks: the reasons that raftq reports, and their wording.
 
 With `--check`, nothing is written, and the exit code is 1 if a page is outdated.
@@ -30,6 +30,7 @@ from typer.main import get_command
 
 from raftq_k8s.agent.features import METRICS, OPERATIONS
 from raftq_k8s.api.field_docstrings import field_docstrings
+from raftq_k8s.api.metric_definitions import CORE_METRICS
 from raftq_k8s.cli.app import load_application
 from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.help_page import summary
@@ -120,9 +121,10 @@ def route_table(_: str, *, optional: bool) -> str:
     return "\n".join(["| Request | Purpose |", "| --- | --- |", *rows]) + "\n"
 
 
-def metric_table(_: str) -> str:
+def metric_table(_: str, *, optional: bool) -> str:
+    """List the metrics of the optional features, or all other metrics."""
     rows = []
-    for metric in METRICS.values():
+    for metric in (each for each in METRICS.values() if (each not in CORE_METRICS) == optional):
         labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
         kind = {"histogram": "Histogram: ", "summary": "Summary: "}.get(metric.type, "")  # names show the other types
         rows.append(f"| `{metric.name}{labels}` | {kind}{metric.help} |")
@@ -282,7 +284,8 @@ TABLES = (
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),
     Table(HERE / "http.md", "routes", partial(route_table, optional=False)),
     Table(HERE / "http.md", "optional-routes", partial(route_table, optional=True)),
-    Table(HERE / "metrics.md", "metrics", metric_table),
+    Table(HERE / "metrics.md", "metrics", partial(metric_table, optional=False)),
+    Table(HERE / "optional/metrics.md", "metrics", partial(metric_table, optional=True)),
     Table(HERE / "metrics.md", "alerts", alert_list),
     Table(CHART / "README.md", "values", chart_table),
     reason_table("RaftqLeaderPodNotReady", [(f"`{each}`", each.description) for each in StayReason]),

@@ -67,7 +67,8 @@ async def test_all_documented_requests_and_fields_are_left(agents: Agents) -> No
 @HISTORY.mark
 async def test_all_documented_metrics_are_left(main: str) -> None:
     docs = source_of(main) / "docs"
-    page = "".join(each.read_text() for each in (docs / "http.md", docs / "metrics.md") if each.exists())
+    pages = (docs / "http.md", docs / "metrics.md", docs / "optional/metrics.md")
+    page = "".join(each.read_text() for each in pages if each.exists())
     rows = re.findall(r"^\| (`raftq_[^|]*) \|", page, re.MULTILINE)
     named = {name for row in rows for name in re.findall(r"`(raftq_[a-z_]+)", row)}
     assert "raftq_leaderless_seconds" in named

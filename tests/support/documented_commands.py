@@ -70,6 +70,7 @@ NEED_A_CLUSTER = (
     ("docs/kubernetes-objects.md", "kubectl get events"),
     ("docs/optional/leader-services.md", "kubectl"),
     ("docs/optional/leases.md", "kubectl"),
+    ("docs/monitoring.md", "helm"),
     ("docs/monitoring.md", "kubectl"),
     ("docs/network-policies.md", "kubectl"),
     ("docs/optional/operate-optional.md", "kubectl"),
