@@ -46,13 +46,13 @@ def checks_that_need_the_cluster() -> dict[str, int]:
 
 
 def test_manual_lists_every_check_that_argo_cd_skips() -> None:
-    """If you have added a check, describe it in docs/upgrade.md, and add it to SKIPPED_CHECKS."""
+    """If you have added a check, describe it in docs/gitops.md, and add it to SKIPPED_CHECKS."""
     assert checks_that_need_the_cluster() == {name: len(words) for name, words in SKIPPED_CHECKS.items()}
-    section = (DOCS / "upgrade.md").read_text().partition("### Upgrades that the chart rejects")[2].partition("\n#")[0]
+    section = (DOCS / "gitops.md").read_text().partition("### Upgrades that the chart rejects")[2].partition("\n#")[0]
     listed = " ".join(section.split())
     assert [each for words in SKIPPED_CHECKS.values() for each in words if each not in listed] == []
-    argo_cd = (DOCS / "install.md").read_text().partition("### Argo CD")[2].partition("\n#")[0]
-    assert "(upgrade.md#upgrades-that-the-chart-rejects)" in argo_cd
+    argo_cd = (DOCS / "gitops.md").read_text().partition("## Argo CD")[2].partition("\n#")[0]
+    assert "(#upgrades-that-the-chart-rejects)" in argo_cd
 
 
 def test_every_section_that_deletes_the_statefulset_first_links_to_the_protection_from_argo_cd() -> None:
@@ -65,7 +65,7 @@ def test_every_section_that_deletes_the_statefulset_first_links_to_the_protectio
 
 
 def test_documented_application_does_not_track_the_volumes(deployment: Deployment) -> None:
-    [example] = [block.text for block in blocks() if block.matches(("docs/install.md", "apiVersion: argoproj.io"))]
+    [example] = [block.text for block in blocks() if block.matches(("docs/gitops.md", "apiVersion: argoproj.io"))]
     application = yaml.safe_load(example)
     statefulset = deployment.template(release=application["spec"]["source"]["helm"]["releaseName"]).one("StatefulSet")
     labels = statefulset["spec"]["selector"]["matchLabels"]

@@ -14,7 +14,7 @@ from tests.support.prerequisites import HELM_3, KUBECTL
 
 
 def documented_kustomization() -> Object:
-    [example] = [block.text for block in blocks() if block.matches(("docs/install.md", "helmGlobals"))]
+    [example] = [block.text for block in blocks() if block.matches(("docs/gitops.md", "helmGlobals"))]
     kustomization: Object = yaml.safe_load(example)
     return kustomization
 
