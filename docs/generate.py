@@ -1,11 +1,11 @@
 """Generate the parts of the manual and the chart that are derived from the code.
 
-- configuration.md: settings, from the struct that the agent reads;
+- configuration.md and optional/reference.md: settings, from the struct that the agent reads;
 - tests/scenarios.md: tests of each scenario, from the numbers in their names;
 - simulator/README.md: kinds of faults, and invariants;
 - cli.md and optional/cli.md: commands;
 - wrapper.md: the options of `raftq run`, from its help text;
-- http.md: requests, from the docstrings of their handlers;
+- http.md and optional/http.md: requests, from the docstrings of their handlers;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
 - the chart's folder dashboards: the Grafana dashboards, from tools/grafana;
 - metrics.md and optional/metrics.md: metrics, and the alerts of the chart;
@@ -65,11 +65,21 @@ def _escape_pipes(text: str) -> str:
     return text.replace("|", "\\|")
 
 
-def settings_table(_: str) -> str:
+_OPTIONAL_SETTINGS = {
+    *("lease_reads", "body_limit_bytes", "auth_writes", "leader_services", "release_leases", "pod_token_review"),
+    *("client_request_limit", "namespace_election_limit", "namespace_candidate_limit", "namespace_join_limit"),
+    *("application_mode", "application_exec", "application_webhook", "application_file", "application_watchdog"),
+    *("application_status_source", "application_stop_timeout_ms", "application_start_timeout_ms"),
+}
+
+
+def settings_table(_: str, *, optional: bool) -> str:
+    """List the settings that only the optional features use, or all other settings."""
     settings = all_settings()
     lines: list[str] = []
-    for title, keys in SECTIONS.items():
-        lines += [f"### {title}", "", *(line for key in keys for line in _setting(settings[key])), ""]
+    for title, section in SECTIONS.items():
+        if keys := [key for key in section if (key in _OPTIONAL_SETTINGS) == optional]:
+            lines += [f"### {title}", "", *(line for key in keys for line in _setting(settings[key])), ""]
     return "\n".join(lines) + "\n"
 
 
@@ -199,6 +209,8 @@ class ChartValue(NamedTuple):
     path: tuple[str, ...]
     default: Any
     description: str
+    section: str
+    """The last heading of the form `### Title ###` above the value."""
 
 
 def chart_values() -> Iterator[ChartValue]:
@@ -214,7 +226,8 @@ def chart_values() -> Iterator[ChartValue]:
             comment = " ".join(line.strip(" #") for line in lines[first:last])
             path = (*above, key.value)
             if comment:
-                yield ChartValue(path, yaml.safe_load(yaml.serialize(value)), comment)
+                section = re.findall(r"^### (.+) ###$", text[: key.start_mark.index], re.MULTILINE)[-1]
+                yield ChartValue(path, yaml.safe_load(yaml.serialize(value)), comment, section)
             if isinstance(value, yaml.MappingNode):
                 yield from visit(value, path)
 
@@ -224,22 +237,26 @@ def chart_values() -> Iterator[ChartValue]:
 
 
 def chart_table(_: str) -> str:
-    rows = ["| Value | Default | Description |", "| --- | --- | --- |"]
-    for path, default, description in chart_values():
+    """Return one table for each section of values.yaml."""
+    tables: dict[str, list[str]] = {}
+    for path, default, description, section in chart_values():
         shown = default if isinstance(default, str) else json.dumps(default)
         cell = f"`{shown}`" if 0 < len(shown) < 20 else "see values.yaml" if shown else ""
-        rows.append(f"| `{'.'.join(path)}` | {cell} | {_escape_pipes(description)} |")
-    return "\n".join(rows) + "\n"
+        tables.setdefault(section, []).append(f"| `{'.'.join(path)}` | {cell} | {_escape_pipes(description)} |")
+    lines = []
+    for section, rows in tables.items():
+        lines += [f"### {section}", "", "| Value | Default | Description |", "| --- | --- | --- |", *rows, ""]
+    return "\n".join(lines)
 
 
 def chart_schema() -> str:
     """The schema with the descriptions of values.yaml. Types and limits are written by hand."""
     schema = json.loads((CHART / "values.schema.json").read_text())
-    for path, _, description in chart_values():
+    for value in chart_values():
         parent = schema
-        for key in path[:-1]:
+        for key in value.path[:-1]:
             parent = parent["properties"][key]
-        parent["properties"][path[-1]]["description"] = description
+        parent["properties"][value.path[-1]]["description"] = value.description
     return json.dumps(schema, indent=2, ensure_ascii=False) + "\n"
 
 
@@ -275,7 +292,8 @@ def reason_table(alert: str, reasons: Sequence[Sequence[str]]) -> Table:
 
 
 TABLES = (
-    Table(HERE / "configuration.md", "settings", settings_table),
+    Table(HERE / "configuration.md", "settings", partial(settings_table, optional=False)),
+    Table(HERE / "optional/reference.md", "optional-settings", partial(settings_table, optional=True)),
     Table(HERE / "cli.md", "commands", partial(command_table, optional=False)),
     Table(HERE / "optional/cli.md", "commands", partial(command_table, optional=True)),
     Table(HERE / "optional/wrapper.md", "options", wrapper_table),
@@ -283,7 +301,7 @@ TABLES = (
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),
     Table(HERE / "http.md", "routes", partial(route_table, optional=False)),
-    Table(HERE / "http.md", "optional-routes", partial(route_table, optional=True)),
+    Table(HERE / "optional/http.md", "optional-routes", partial(route_table, optional=True)),
     Table(HERE / "metrics.md", "metrics", partial(metric_table, optional=False)),
     Table(HERE / "optional/metrics.md", "metrics", partial(metric_table, optional=True)),
     Table(HERE / "metrics.md", "alerts", alert_list),

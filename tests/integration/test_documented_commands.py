@@ -63,7 +63,7 @@ PREPARED = {
     "docs/storage.md": "raftq snapshot save backup && raftq snapshot restore backup --data /data --name raftq-0",
 }
 """What must be there before the commands of a page run."""
-EXAMPLES = {"docs/http.md": {"after=17": "after='$(revision locks/b)'"}}
+EXAMPLES = {"docs/optional/http.md": {"after=17": "after='$(revision locks/b)'"}}
 """Numbers that are only examples, and what has their value here."""
 
 

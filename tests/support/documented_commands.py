@@ -98,6 +98,8 @@ TESTED_ELSEWHERE = {
     ("CONTRIBUTING.md", "mkdir -p build/a-0"): "integration/test_contributing_feature.py",
     ("docs/quick-start.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/main_use/test_first_steps.py",
+    ("docs/change-your-application.md", ""): "e2e/main_use/test_first_steps.py",
+    ("docs/expose.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("deploy/sidecar/README.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/main_use/test_first_steps.py",

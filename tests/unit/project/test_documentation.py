@@ -85,8 +85,8 @@ def test_only_the_page_for_maintainers_mentions_published_artifacts() -> None:
     assert found == {ROOT / "docs/design/releasing.md"}
 
 
-def test_the_page_about_http_names_every_request_and_no_other() -> None:
-    page = (ROOT / "docs" / "http.md").read_text()
+def test_the_pages_about_http_name_every_request_and_no_other() -> None:
+    page = "".join((ROOT / "docs" / name).read_text() for name in ("http.md", "optional/http.md"))
     modules = [path.read_text() for path in (ROOT / "src" / "raftq_k8s").rglob("*.py")]
     routes = re.findall(r'@route\(\s*"([A-Z]+) ([^"]+)"', "\n".join(modules))
     table = " ".join(line.split("|")[1] for line in page.splitlines() if line.startswith("|"))
