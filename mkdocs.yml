@@ -28,23 +28,26 @@ markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
 nav:
-  - Get started:
-      - Overview: README.md
+  - Index: README.md
+  - Start:
+      - Overview: overview.md
       - quick-start.md
       - route-to-leader.md
-      - own-statefulset.md
+      - change-your-application.md
+      - caveats.md
       - monitoring.md
-  - Install:
+  - Install and operate:
       - install.md
-      - network-policies.md
-  - Operate:
+      - gitops.md
+      - expose.md
+      - own-statefulset.md
       - operations.md
-      - proxy.md
       - upgrade.md
+      - troubleshooting.md
       - recovery.md
       - security.md
       - tls.md
-      - troubleshooting.md
+      - network-policies.md
       - Alert runbooks:
           - runbooks/RaftqCertificateExpiring.md
           - runbooks/RaftqDirectRouteEmpty.md
@@ -68,7 +71,25 @@ nav:
           - runbooks/RaftqVersionSkew.md
           - runbooks/RaftqVolumeFillingUp.md
           - runbooks/RaftqVolumeFull.md
-  - Other uses:
+  - Understand:
+      - routing.md
+      - proxy.md
+      - guarantees.md
+      - benchmarks.md
+  - Reference:
+      - Chart values: deploy/helm/raftq/README.md
+      - configuration.md
+      - cli.md
+      - http.md
+      - metrics.md
+      - kubernetes-objects.md
+      - rbac.md
+      - storage.md
+      - examples/README.md
+      - Kustomize component: deploy/sidecar/README.md
+      - glossary.md
+      - CHANGELOG.md
+  - Optional features:
       - optional/choose-an-approach.md
       - optional/application.md
       - optional/singletons.md
@@ -77,13 +98,17 @@ nav:
       - optional/python-election.md
       - optional/leader-services.md
       - optional/leases.md
-      - optional/security-optional.md
       - optional/data.md
       - optional/backup.md
+      - optional/client.md
+      - optional/library.md
       - optional/operate-optional.md
-      - optional/without-kubernetes.md
+      - optional/security-optional.md
       - optional/troubleshooting-optional.md
-      - examples/README.md
+      - optional/cli.md
+      - optional/http.md
+      - optional/reference.md
+      - optional/without-kubernetes.md
       - Alert runbooks:
           - runbooks/RaftqApplicationHookFailing.md
           - runbooks/RaftqLeaderServiceFlapping.md
@@ -94,34 +119,20 @@ nav:
           - runbooks/RaftqProgramNoSpare.md
           - runbooks/RaftqProgramNotRunning.md
           - runbooks/RaftqProposalsFailing.md
-  - Concepts:
+  - Design:
       - design/architecture.md
-      - routing.md
-      - guarantees.md
-  - Reference:
-      - Chart values: deploy/helm/raftq/README.md
-      - Kustomize component: deploy/sidecar/README.md
-      - configuration.md
-      - cli.md
-      - http.md
-      - metrics.md
-      - kubernetes-objects.md
-      - rbac.md
-      - optional/client.md
-      - optional/library.md
-      - storage.md
-      - benchmarks.md
-      - glossary.md
+      - design/routing.md
+      - design/proxy.md
+      - design/decisions.md
+      - design/benchmark-methods.md
   - Contribute:
       - CONTRIBUTING.md
       - design/style.md
       - tests/cluster/README.md
       - simulator/README.md
       - benchmarks/README.md
-      - design/decisions.md
       - design/releasing.md
       - SECURITY.md
-      - CHANGELOG.md
 # The pages in docs/ below only forward the links of earlier releases (tests/compatibility/documentation_links.txt).
 not_in_nav: |
   /examples/four_nodes/README.md

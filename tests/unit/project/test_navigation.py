@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,7 +10,8 @@ import yaml
 
 from tests.support.paths import REPOSITORY
 
-MAIN_SECTIONS = ("Get started", "Install", "Operate")
+DOCS = REPOSITORY / "docs"
+MAIN_SECTIONS = ("Start", "Install and operate", "Understand")
 _LINK = re.compile(r'\[[^\]]*\]\([^)]*\)|<a id="[^"]*">')
 
 
@@ -22,16 +24,32 @@ def pages_in(entry: Any) -> Iterator[str]:
             yield from pages_in(each)
 
 
-def main_pages() -> list[str]:
+def sections() -> dict[str, list[str]]:
+    """Return the pages of each section of the site's navigation."""
     # BaseLoader ignores the Python tags in the file.
     navigation = yaml.load((REPOSITORY / "mkdocs.yml").read_text(), yaml.BaseLoader)["nav"]
-    sections = {title: entries for section in navigation for title, entries in section.items()}
-    return [page for title in MAIN_SECTIONS for page in pages_in(sections[title])]
+    return {title: list(pages_in(entries)) for section in navigation for title, entries in section.items()}
+
+
+def main_pages() -> list[str]:
+    return [page for title in MAIN_SECTIONS for page in sections()[title]]
+
+
+def file_of(page: str) -> Path:
+    """Return the source of a page of the site, as `docs/site_links.py` finds it."""
+    if page == "overview.md":
+        return REPOSITORY / "README.md"
+    return DOCS / page if (DOCS / page).exists() else REPOSITORY / page
 
 
 @pytest.mark.parametrize("page", main_pages())
 def test_page_of_the_main_use_mentions_singletons_only_in_links(page: str) -> None:
     """Move such text to docs/optional/operate-optional.md or to the feature's guide, and link to it."""
-    in_docs = REPOSITORY / "docs" / page
-    text = _LINK.sub("", (in_docs if in_docs.exists() else REPOSITORY / page).read_text())
+    text = _LINK.sub("", file_of(page).read_text())
     assert re.findall(r"(?i).*\bsingletons?\b.*", text) == []
+
+
+def test_index_links_to_every_page_of_the_manual_except_the_runbooks() -> None:
+    pages = {page for section in sections().values() for page in section if (DOCS / page).exists()}
+    linked = set(re.findall(r"\]\(([^)#]+)", (DOCS / "README.md").read_text()))
+    assert {page for page in pages - linked if not page.startswith("runbooks/")} == {"README.md"}
