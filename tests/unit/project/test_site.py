@@ -27,7 +27,7 @@ def test_site_has_no_broken_link_renders_callouts_and_loads_nothing_from_elsewhe
     assert built.returncode == 0, built.stderr  # with --quiet, --strict would not see the warnings
     pages = {page.relative_to(tmp_path): page.read_text() for page in tmp_path.rglob("*.html")}
     assert 'class="admonition warning"' in pages[Path("quick-start.html")]
-    assert {page for page, text in pages.items() if "[!WARNING]" in text} == {Path("style.html")}  # in its example
+    assert {page for page, text in pages.items() if "[!WARNING]" in text} == {Path("design/style.html")}  # an example
     assert {(page, url) for page, text in pages.items() for url in _LOADED.findall(text)} == set()
     api = json.loads((tmp_path / "openapi.json").read_text())
     assert {"/v1/status", "/v1/elections"} <= api["paths"].keys()
