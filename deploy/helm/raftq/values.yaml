@@ -4,9 +4,11 @@
 # dependency has an alias.
 #
 # Keep your values in one file, together with the image (docs/install.md#the-values-file). To route an application, set
-# extraContainers and leaderPorts (docs/route-to-leader.md).
+# extraContainers and leaderPorts (docs/route-to-leader.md). Most installations need only the first three sections.
 #
-# `make docs` copies the comment above each value into values.schema.json and into a table in README.md.
+# `make docs` copies the comment above each value into values.schema.json, and each section into a table in README.md.
+
+### The raftq image and the number of pods ###
 
 image:
   # Repository of the image. Set it if you pushed the image to your own registry (docs/install.md).
@@ -29,6 +31,8 @@ imagePullSecrets: []
 # its membership and volumes.
 replicaCount: 3
 
+### Your application ###
+
 # Containers of your application, which run in the same pod as the agent and can reach it at localhost:7480. They get no
 # service account token for the Kubernetes API unless they mount the volume `kubernetes-api`.
 extraContainers: []
@@ -44,78 +48,22 @@ leaderPorts: []
 extraInitContainers: []
 # Additional volumes of the pod.
 extraVolumes: []
-# Additional PVC templates for the StatefulSet, whose volumes your application mounts by name. Example: `[{metadata:
-# {name: files}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 5Gi}}}}]`. The PVCs get the label
-# `raftq.io/volume=application`. The chart rejects an upgrade that changes these templates, and explains what to do
-# instead.
+# Additional PVC templates for the StatefulSet, whose volumes your application mounts by name
+# (docs/route-to-leader.md#give-the-application-a-volume). Example: `[{metadata: {name: files}, spec: {accessModes:
+# [ReadWriteOnce], resources: {requests: {storage: 5Gi}}}}]`. The PVCs get the label `raftq.io/volume=application`. The
+# chart rejects an upgrade that changes these templates, and explains what to do instead.
 extraVolumeClaimTemplates: []
 
-# The proxy is a sidecar that forwards TCP connections to the application in the leader's pod, and closes them when the
-# leader changes, so that clients reconnect to the new leader (docs/proxy.md).
-proxy:
-  # Ports of the proxy that you choose yourself, for example `[{name: web-proxy, port: 8081, targetPort: 8080}]`. The
-  # proxy listens on `port`, and forwards to the application's `targetPort`. `leaderPorts` uses these ports, and adds
-  # the missing ones, normally at 17000 plus the last three digits of the application's port. To use a port in your own
-  # Service or in `service.extraPorts`, set the `targetPort` there to `name`. If the pods already run, do that in a
-  # second step, after the rollout. Before you remove a port, point that Service back at the application.
-  ports: []
-  # Port on which the proxy serves its metrics, over plain HTTP and without a token.
-  metricsPort: 7481
-  # Additional command-line options of the proxy. For example, `["--close-after=2"]` gives connections to a former
-  # leader 2 s to finish, instead of 1 s. That time must not exceed `drainSeconds`.
-  extraArgs: []
-  # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply. A CPU limit below 1
-  # slows down all clients. The proxy holds 8 connections for each MiB of its memory limit, from 4,096 to 16,384.
-  resources: {}
+# Additional Kubernetes objects to include in the Helm release, each as an object or as a YAML string. They are rendered
+# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME
+# (docs/install.md#add-objects-to-the-helm-release).
+extraObjects: []
+# Replace the pods when the data changes in a ConfigMap or Secret of `extraObjects` that your containers use. The pods
+# then have a hash of that data as an annotation. Set this to false if your application reloads its configuration, if a
+# template generates the data anew in each upgrade, or if those who can read pods must not see the hash of a password.
+restartOnConfigChange: true
 
-service:
-  # Port of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers. The pods listen on 7480 (HTTP) and
-  # 7400 (Raft).
-  port: 7480
-  # Additional ports of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers, for example
-  # `[{name: metrics, port: 9121}]`. To route a port to the leader, prefer `leaderPorts`.
-  extraPorts: []
-  # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. If empty, Kubernetes uses
-  # SingleStack.
-  ipFamilyPolicy: ""
-  # IP families of all Services: IPv4, IPv6 or both, with the preferred family first. If empty, the default of the
-  # Kubernetes cluster applies.
-  ipFamilies: []
-  # Type of the Service NAME: ClusterIP, NodePort or LoadBalancer.
-  type: ClusterIP
-  # Annotations for the Service NAME only.
-  annotations: {}
-  # Labels for the Service NAME only.
-  labels: {}
-  # Type of the Service NAME-leader: ClusterIP, NodePort or LoadBalancer. With `leaderPorts`, only a ClusterIP Service
-  # also has the agents' HTTP API.
-  leaderType: ClusterIP
-  # Further fields of the `spec` of NAME-leader, for example `{loadBalancerSourceRanges: [10.0.0.0/8]}`. It cannot set
-  # `selector`, `ports`, `type`, `publishNotReadyAddresses` or `clusterIP: None`. With `leaderPorts`, `externalIPs`
-  # removes the port of the agents' HTTP API, as the type NodePort does.
-  leaderSpec: {}
-  # Annotations for the Service NAME-leader only, for example a host name for external-dns.
-  leaderAnnotations: {}
-  # Labels for the Service NAME-leader only.
-  leaderLabels: {}
-  # Type of the Service NAME-leader-direct: ClusterIP, NodePort or LoadBalancer.
-  directType: ClusterIP
-  # Include the agents' HTTP API in the Service NAME-leader-direct. If false, you can expose that Service outside the
-  # cluster without exposing the API. With `leaderPorts`, only a ClusterIP Service can have the API. Default: false with
-  # `leaderPorts`, and true otherwise.
-  directHttpApi: null
-  # Annotations for the Service NAME-leader-direct only.
-  directAnnotations: {}
-  # Labels for the Service NAME-leader-direct only.
-  directLabels: {}
-  # Annotations for the Service NAME-followers only.
-  followersAnnotations: {}
-  # Labels for the Service NAME-followers only.
-  followersLabels: {}
-  # Annotations for the Service NAME-headless only.
-  headlessAnnotations: {}
-  # Labels for the Service NAME-headless only.
-  headlessLabels: {}
+### Monitoring ###
 
 # Integration with Prometheus and Grafana (docs/monitoring.md). All of it is disabled by default.
 monitoring:
@@ -174,35 +122,74 @@ monitoring:
     # Annotations of the dashboard ConfigMaps, for example `{grafana_folder: Raftq}` to choose the folder in Grafana.
     annotations: {}
 
-# Key of the pod label that the agents set to `leader` or `follower`. The Services NAME-leader and NAME-followers select
-# this label. Choose another key if your pods or selectors already use `role`. The chart rejects a change of the key
-# while the agents are running.
-roleLabel: role
+### Services and routing ###
 
-# The direct route is the Service NAME-leader-direct, whose EndpointSlices the leader writes itself. After the leader
-# crashes, this Service reaches the new leader in a fraction of a second, whereas NAME-leader takes one to two seconds
-# (docs/routing.md).
-directRoute:
-  # Create the Service NAME-leader-direct. The agents then need the RBAC permission to write EndpointSlices, which by
-  # default only a cluster administrator can grant. Set this to false to install without that permission. The Service
-  # NAME-leader then depends on the label alone. In a running installation, first read "The leader's own endpoint" in
-  # docs/routing.md, also before you turn off the bridge.
-  enabled: true
+service:
+  # Port of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers. The pods listen on 7480 (HTTP) and
+  # 7400 (Raft).
+  port: 7480
+  # Additional ports of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers, for example
+  # `[{name: metrics, port: 9121}]`. To route a port to the leader, prefer `leaderPorts`.
+  extraPorts: []
+  # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. If empty, Kubernetes uses
+  # SingleStack.
+  ipFamilyPolicy: ""
+  # IP families of all Services: IPv4, IPv6 or both, with the preferred family first. If empty, the default of the
+  # Kubernetes cluster applies.
+  ipFamilies: []
+  # Type of the Service NAME: ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  # Annotations for the Service NAME only.
+  annotations: {}
+  # Labels for the Service NAME only.
+  labels: {}
+  # Type of the Service NAME-leader: ClusterIP, NodePort or LoadBalancer (docs/expose.md). With `leaderPorts`, only a
+  # ClusterIP Service also has the agents' HTTP API.
+  leaderType: ClusterIP
+  # Further fields of the `spec` of NAME-leader, for example `{loadBalancerSourceRanges: [10.0.0.0/8]}`. It cannot set
+  # `selector`, `ports`, `type`, `publishNotReadyAddresses` or `clusterIP: None`. With `leaderPorts`, `externalIPs`
+  # removes the port of the agents' HTTP API, as the type NodePort does.
+  leaderSpec: {}
+  # Annotations for the Service NAME-leader only, for example a host name for external-dns.
+  leaderAnnotations: {}
+  # Labels for the Service NAME-leader only.
+  leaderLabels: {}
+  # Type of the Service NAME-leader-direct: ClusterIP, NodePort or LoadBalancer.
+  directType: ClusterIP
+  # Include the agents' HTTP API in the Service NAME-leader-direct. If false, you can expose that Service outside the
+  # cluster without exposing the API. With `leaderPorts`, only a ClusterIP Service can have the API. Default: false with
+  # `leaderPorts`, and true otherwise.
+  directHttpApi: null
+  # Annotations for the Service NAME-leader-direct only.
+  directAnnotations: {}
+  # Labels for the Service NAME-leader-direct only.
+  directLabels: {}
+  # Annotations for the Service NAME-followers only.
+  followersAnnotations: {}
+  # Labels for the Service NAME-followers only.
+  followersLabels: {}
+  # Annotations for the Service NAME-headless only.
+  headlessAnnotations: {}
+  # Labels for the Service NAME-headless only.
+  headlessLabels: {}
 
-# The bridge keeps Services that select the leader label from becoming empty while the label moves. A new leader keeps
-# the former leader in each of them through an additional EndpointSlice, until Kubernetes has caught up
-# (docs/routing.md).
-bridge:
-  # Enable the bridge. The agents then need the RBAC permission to write EndpointSlices, which by default only a cluster
-  # administrator can grant. Default: true if the direct route is enabled, or if leader Services are enabled in the
-  # namespace of the Helm release. The bridge is always off if the agent starts the application.
-  enabled: null
-
-# Seconds for which a leader that has lost its quorum keeps the leader label, and thus its traffic, while its pod is
-# Ready and there is no successor (docs/routing.md). Set it to 0 to remove the label immediately, or to `unlimited` to
-# keep it until there is a successor. Above 45 s, the held label can stop a rollout that should repair the quorum. The
-# time is always 0 if the agent starts the application.
-labelHoldSeconds: 15
+# The proxy is a sidecar that forwards TCP connections to the application in the leader's pod, and closes them when the
+# leader changes, so that clients reconnect to the new leader (docs/proxy.md).
+proxy:
+  # Ports of the proxy that you choose yourself, for example `[{name: web-proxy, port: 8081, targetPort: 8080}]`. The
+  # proxy listens on `port`, and forwards to the application's `targetPort`. `leaderPorts` uses these ports, and adds
+  # the missing ones, normally at 17000 plus the last three digits of the application's port. To use a port in your own
+  # Service or in `service.extraPorts`, set the `targetPort` there to `name`. If the pods already run, do that in a
+  # second step, after the rollout. Before you remove a port, point that Service back at the application.
+  ports: []
+  # Port on which the proxy serves its metrics, over plain HTTP and without a token.
+  metricsPort: 7481
+  # Additional command-line options of the proxy. For example, `["--close-after=2"]` gives connections to a former
+  # leader 2 s to finish, instead of 1 s. That time must not exceed `drainSeconds`.
+  extraArgs: []
+  # Resource requests and limits of the proxy's container. If empty, the agent's `resources` apply. A CPU limit below 1
+  # slows down all clients. The proxy holds 8 connections for each MiB of its memory limit, from 4,096 to 16,384.
+  resources: {}
 
 # Seconds for which a terminating pod keeps serving, so that traffic can move to another pod. Set it to at least 2 s
 # more than kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and the proxy. On Kubernetes
@@ -210,6 +197,38 @@ labelHoldSeconds: 15
 # that have no `preStop` hook, unless the agent starts the application. With 0, the chart adds no hook to them, and the
 # agent and the proxy drain for 3 s. With `leaderPorts`, the proxy serves 2 s longer, to allow for the handover.
 drainSeconds: 3
+
+# Seconds for which a leader that has lost its quorum keeps the leader label, and thus its traffic, while its pod is
+# Ready and there is no successor (docs/routing.md#the-held-label). Set it to 0 to remove the label immediately, or to
+# `unlimited` to keep it until there is a successor. Above 45 s, the held label can stop a rollout that should repair
+# the quorum. The time is always 0 if the agent starts the application.
+labelHoldSeconds: 15
+
+# Key of the pod label that the agents set to `leader` or `follower`. The Services NAME-leader and NAME-followers select
+# this label. Choose another key if your pods or selectors already use `role`. The chart rejects a change of the key
+# while the agents are running.
+roleLabel: role
+
+# The direct route is the Service NAME-leader-direct, whose EndpointSlices the leader writes itself. Use it as the
+# backend of an Ingress (docs/expose.md). After a crash, it reaches the new leader in a fraction of a second even
+# without the proxy, whereas the label alone takes one to two seconds (docs/routing.md#the-direct-route).
+directRoute:
+  # Create the Service NAME-leader-direct. The agents then need the RBAC permission to write EndpointSlices, which by
+  # default only a cluster administrator can grant. Set this to false to install without that permission. The Service
+  # NAME-leader then depends on the label alone. In a running installation, first read
+  # docs/design/routing.md#the-leaders-own-endpoint, also before you turn off the bridge.
+  enabled: true
+
+# The bridge keeps Services that select the leader label from becoming empty while the label moves. A new leader keeps
+# the former leader in each of them through an additional EndpointSlice, until Kubernetes has caught up
+# (docs/design/routing.md#the-bridge).
+bridge:
+  # Enable the bridge. The agents then need the RBAC permission to write EndpointSlices, which by default only a cluster
+  # administrator can grant. Default: true if the direct route is enabled, or if leader Services are enabled in the
+  # namespace of the Helm release. The bridge is always off if the agent starts the application.
+  enabled: null
+
+### The choice of the leader ###
 
 # If true, a leader whose pod is not Ready transfers leadership to a Ready pod. If false, pod readiness does not affect
 # leadership. Default: true, unless the agent starts the application.
@@ -220,6 +239,33 @@ followPodReadiness: null
 applicationHealthCheck: ""
 # Seconds for which the leader's application may be unhealthy before leadership moves, from 0.1 to 3600. Default: 30.
 applicationHealthCheckToleranceSeconds: null
+
+# Leadership priority of each pod, by ordinal, for example `{0: 10, 1: 5}`. Pods that are not listed have priority 0.
+# Leadership moves to a healthy pod with a higher priority after at least one minute, unless the raftq cluster is
+# paused.
+leaderPriority: {}
+# Preferred zone for the leader, as given in the node label `topology.kubernetes.io/zone`. The zone breaks ties between
+# pods with equal `leaderPriority`.
+leaderZone: ""
+# Ordinals of pods that vote and store data but never become the leader, for example `[2]` if NAME-2 runs on a slow or
+# distant node. The list must contain fewer than half of the members.
+nofailover: []
+
+# Profile of Raft timeouts. `fast` (heartbeat 100 ms, election timeout 400-800 ms) suits an agent that is alone in its
+# pod. `steady` (heartbeat 250 ms, election timeout 1000-2000 ms) suits a pod that also runs an application and may be
+# throttled. Default: `steady` if the pods have `extraContainers` or a native sidecar, and `fast` otherwise.
+profile: ""
+
+### The agent ###
+
+# Resource requests and limits of the agent's container. There is deliberately no CPU limit, because a throttled leader
+# misses heartbeats and is replaced.
+resources:
+  requests:
+    cpu: 50m
+    memory: 96Mi
+  limits:
+    memory: 512Mi
 
 # The PersistentVolumeClaim (PVC) in which each member stores its votes, Raft log and snapshots. The PVCs are kept when
 # you delete pods or uninstall the Helm release. Deleting the PVCs destroys the cluster's data, so follow
@@ -238,14 +284,103 @@ persistence:
   # Annotations of the agents' PVCs.
   annotations: {}
 
-# Resource requests and limits of the agent's container. There is deliberately no CPU limit, because a throttled leader
-# misses heartbeats and is replaced.
-resources:
-  requests:
-    cpu: 50m
-    memory: 96Mi
-  limits:
-    memory: 512Mi
+log:
+  # Log format: `json` (one object per line) or `plain` (text).
+  format: json
+  # Log level: `debug`, `info`, `warning` or `error`.
+  level: info
+
+# Additional command-line options of the agent, for example `["--body-limit-bytes=65536"]`. `raftq agent --help` lists
+# all options.
+extraArgs: []
+# Additional environment variables of the agent, for example `[{name: RAFTQ_HEARTBEAT_MS, value: "100"}]`. A value needs
+# quotes only if YAML would otherwise change it, as with "1.10", "007" and "yes".
+extraEnv: []
+# Additional volume mounts of the agent's container, for volumes in `extraVolumes`.
+extraVolumeMounts: []
+# DNS domain of the Kubernetes cluster. By default, the agents read it from /etc/resolv.conf, and fall back to
+# `cluster.local`.
+clusterDomain: ""
+
+# Timing of the agent's startup probe, which succeeds once the agent has opened its volume. The proxy's startup probe
+# has the same timing. The chart sets the path and port of all three probes. Set a probe to null to disable it.
+startupProbe:
+  periodSeconds: 1
+  timeoutSeconds: 2
+  failureThreshold: 300
+# Timing of the agent's liveness probe, which checks that the agent's event loop is running.
+livenessProbe:
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 3
+# Timing of the agent's readiness probe. It succeeds if the agent is a member and has caught up with the leader at least
+# once since it started. It also succeeds after 60 seconds in which the raftq cluster has no leader, so that a rollout
+# can repair a lost quorum.
+readinessProbe:
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 3
+
+### Pods and rollouts ###
+
+# Additional labels of the pods. The chart rejects keys that are set by the chart itself, by Kubernetes or by the
+# agents.
+podLabels: {}
+# Additional annotations of the pods. The chart rejects keys with the prefix `raftq.io/`, which is reserved for raftq.
+podAnnotations: {}
+
+# Topology spread constraints of the pods. The default spreads them across zones and nodes where possible. If a
+# constraint has no `labelSelector`, the chart adds one that selects the agents' pods.
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+  - topologyKey: kubernetes.io/hostname
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+# Affinity of the pods.
+affinity: {}
+# Node selector of the pods.
+nodeSelector: {}
+# Tolerations of the pods.
+tolerations: []
+# PriorityClass of the pods.
+priorityClassName: ""
+
+podDisruptionBudget:
+  # Create a PodDisruptionBudget, which limits how many of the agents' pods a node drain can evict at the same time.
+  enabled: true
+  # Maximum number or percentage of the agents' pods that may be unavailable after an eviction. With more than one, the
+  # raftq cluster may lose its quorum.
+  maxUnavailable: 1
+  # Eviction policy for pods that are not Ready. With AlwaysAllow, such a pod never blocks the drain of its node. With
+  # IfHealthyBudget, it blocks the drain unless enough other pods are Ready. Default: IfHealthyBudget if the pods have
+  # `extraContainers` or a native sidecar, because the quorum may need a pod whose application is unready, and
+  # AlwaysAllow otherwise.
+  unhealthyPodEvictionPolicy: null
+
+# Update strategy of the StatefulSet. RollingUpdate replaces the pods one at a time, and waits for each new pod to
+# become Ready. OnDelete replaces a pod only when you delete it. Do not raise `rollingUpdate.maxUnavailable`: Kubernetes
+# 1.37 and later then stop several members at once (docs/upgrade.md#upgrade-with-unready-pods).
+updateStrategy:
+  type: RollingUpdate
+# Seconds for which a new pod must stay Ready before it counts as available. Some versions of Kubernetes do not wait for
+# this time before they replace the next pod (docs/change-your-application.md#try-a-change-in-one-pod).
+minReadySeconds: 0
+# Seconds that a terminating pod has before it is killed. The default is the longest time that a graceful shutdown can
+# take with the configured timeouts, which is 56 s with the default values. A shutdown usually takes 4 s. The chart
+# raises a lower value to the default. If the chart adds a `preStop` hook, it also adds `drainSeconds` to the grace
+# period, so that the hook does not shorten the application's time to exit after SIGTERM.
+terminationGracePeriodSeconds: null
+
+# Set this to true if an autoscaler or `kubectl scale` controls the number of members. Helm upgrades then keep the
+# current number of pods, and `replicaCount` applies only to the installation.
+externalScaling: false
+# Ordinal of the first pod of the StatefulSet. In a running raftq cluster, change it by only 1 per upgrade, because each
+# step replaces one member.
+ordinalsStart: 0
+
+### Security ###
 
 # NetworkPolicies for the agents' pods (docs/network-policies.md).
 networkPolicy:
@@ -275,41 +410,6 @@ networkPolicy:
     apiServerCidrs: []
     # Additional egress rules, for example `[{to: [{podSelector: {matchLabels: {app: db}}}], ports: [{port: 5432}]}]`.
     extraRules: []
-
-# Set this to true if an autoscaler or `kubectl scale` controls the number of members. Helm upgrades then keep the
-# current number of pods, and `replicaCount` applies only to the installation.
-externalScaling: false
-# Ordinal of the first pod of the StatefulSet. In a running raftq cluster, change it by only 1 per upgrade, because each
-# step replaces one member.
-ordinalsStart: 0
-
-# Profile of Raft timeouts. `fast` (heartbeat 100 ms, election timeout 400-800 ms) suits an agent that is alone in its
-# pod. `steady` (heartbeat 250 ms, election timeout 1000-2000 ms) suits a pod that also runs an application and may be
-# throttled. Default: `steady` if the pods have `extraContainers` or a native sidecar, and `fast` otherwise.
-profile: ""
-
-# Ordinals of pods that vote and store data but never become the leader, for example `[2]` if NAME-2 runs on a slow or
-# distant node. The list must contain fewer than half of the members.
-nofailover: []
-
-# Leadership priority of each pod, by ordinal, for example `{0: 10, 1: 5}`. Pods that are not listed have priority 0.
-# Leadership moves to a healthy pod with a higher priority after at least one minute, unless the raftq cluster is
-# paused.
-leaderPriority: {}
-
-# Preferred zone for the leader, as given in the node label `topology.kubernetes.io/zone`. The zone breaks ties between
-# pods with equal `leaderPriority`.
-leaderZone: ""
-
-log:
-  # Log format: `json` (one object per line) or `plain` (text).
-  format: json
-  # Log level: `debug`, `info`, `warning` or `error`.
-  level: info
-
-# DNS domain of the Kubernetes cluster. By default, the agents read it from /etc/resolv.conf, and fall back to
-# `cluster.local`.
-clusterDomain: ""
 
 # Authentication of HTTP clients. By default, every request that changes state needs the API token as a bearer token,
 # except that singletons can use a service account token. Probes never need a token. The file values-hardened.yaml has
@@ -397,8 +497,8 @@ rbac:
   # (docs/optional/security-optional.md). The namespaces must already exist.
   singletonNamespaces: []
   # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read
-  # (docs/optional/security-optional.md). It allows listing pods and Services in the agents' namespace, and GET requests to the
-  # agents' port 7480 through the Kubernetes API. It gives no access to Secrets or to other pods.
+  # (docs/optional/security-optional.md). It allows listing pods and Services in the agents' namespace, and GET requests
+  # to the agents' port 7480 through the Kubernetes API. It gives no access to Secrets or to other pods.
   cli:
     # Create the Role, even if `rbac.cli.subjects` is empty. Whoever installs the chart must have the Role's
     # permissions.
@@ -406,33 +506,6 @@ rbac:
     # Users, groups and ServiceAccounts to bind to the Role, for example `[{kind: Group, name: team-shop}]`. If the list
     # is not empty, the chart creates the Role and a RoleBinding.
     subjects: []
-
-podDisruptionBudget:
-  # Create a PodDisruptionBudget, which limits how many of the agents' pods a node drain can evict at the same time.
-  enabled: true
-  # Maximum number or percentage of the agents' pods that may be unavailable after an eviction. With more than one, the
-  # raftq cluster may lose its quorum.
-  maxUnavailable: 1
-  # Eviction policy for pods that are not Ready. With AlwaysAllow, such a pod never blocks the drain of its node. With
-  # IfHealthyBudget, it blocks the drain unless enough other pods are Ready. Default: IfHealthyBudget if the pods have
-  # `extraContainers` or a native sidecar, because the quorum may need a pod whose application is unready, and
-  # AlwaysAllow otherwise.
-  unhealthyPodEvictionPolicy: null
-
-# Update strategy of the StatefulSet. RollingUpdate replaces the pods one at a time, and waits for each new pod to
-# become Ready. OnDelete replaces a pod only when you delete it. Do not raise `rollingUpdate.maxUnavailable`: Kubernetes
-# 1.37 and later then stop several members at once (docs/upgrade.md#upgrade-with-unready-pods).
-updateStrategy:
-  type: RollingUpdate
-# Seconds for which a new pod must stay Ready before it counts as available. Some versions of Kubernetes do not wait for
-# this time before they replace the next pod (docs/upgrade.md#try-a-release-in-one-pod).
-minReadySeconds: 0
-
-# Seconds that a terminating pod has before it is killed. The default is the longest time that a graceful shutdown can
-# take with the configured timeouts, which is 56 s with the default values. A shutdown usually takes 4 s. The chart
-# raises a lower value to the default. If the chart adds a `preStop` hook, it also adds `drainSeconds` to the grace
-# period, so that the hook does not shorten the application's time to exit after SIGTERM.
-terminationGracePeriodSeconds: null
 
 # Security context of the pods. The default satisfies the `restricted` Pod Security Standard. OpenShift assigns user and
 # group IDs itself, so there the chart omits `runAsUser`, `runAsGroup` and `fsGroup` unless you have changed them.
@@ -453,69 +526,11 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# Timing of the agent's startup probe, which succeeds once the agent has opened its volume. The proxy's startup probe
-# has the same timing. The chart sets the path and port of all three probes. Set a probe to null to disable it.
-startupProbe:
-  periodSeconds: 1
-  timeoutSeconds: 2
-  failureThreshold: 300
-# Timing of the agent's liveness probe, which checks that the agent's event loop is running.
-livenessProbe:
-  periodSeconds: 10
-  timeoutSeconds: 5
-  failureThreshold: 3
-# Timing of the agent's readiness probe. It succeeds if the agent is a member and has caught up with the leader at least
-# once since it started. It also succeeds after 60 seconds in which the raftq cluster has no leader, so that a rollout
-# can repair a lost quorum.
-readinessProbe:
-  periodSeconds: 2
-  timeoutSeconds: 2
-  failureThreshold: 3
+### Parent charts and names ###
 
-# Topology spread constraints of the pods. The default spreads them across zones and nodes where possible. If a
-# constraint has no `labelSelector`, the chart adds one that selects the agents' pods.
-topologySpreadConstraints:
-  - topologyKey: topology.kubernetes.io/zone
-    maxSkew: 1
-    whenUnsatisfiable: ScheduleAnyway
-  - topologyKey: kubernetes.io/hostname
-    maxSkew: 1
-    whenUnsatisfiable: ScheduleAnyway
-# Affinity of the pods.
-affinity: {}
-# Node selector of the pods.
-nodeSelector: {}
-# Tolerations of the pods.
-tolerations: []
-# PriorityClass of the pods.
-priorityClassName: ""
-
-# Additional labels of the pods. The chart rejects keys that are set by the chart itself, by Kubernetes or by the
-# agents.
-podLabels: {}
-# Additional annotations of the pods. The chart rejects keys with the prefix `raftq.io/`, which is reserved for raftq.
-podAnnotations: {}
-
-# Additional command-line options of the agent, for example `["--body-limit-bytes=65536"]`. `raftq agent --help` lists
-# all options.
-extraArgs: []
-# Additional environment variables of the agent, for example `[{name: RAFTQ_HEARTBEAT_MS, value: "100"}]`. A value needs
-# quotes only if YAML would otherwise change it, as with "1.10", "007" and "yes".
-extraEnv: []
-# Additional volume mounts of the agent's container, for volumes in `extraVolumes`.
-extraVolumeMounts: []
-
-# Additional Kubernetes objects to include in the Helm release, each as an object or as a YAML string. They are rendered
-# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME
-# (docs/install.md#add-objects-to-the-helm-release).
-extraObjects: []
-# Replace the pods when the data changes in a ConfigMap or Secret of `extraObjects` that your containers use. The pods
-# then have a hash of that data as an annotation. Set this to false if your application reloads its configuration, if a
-# template generates the data anew in each upgrade, or if those who can read pods must not see the hash of a password.
-restartOnConfigChange: true
-
-# If false, the chart renders no objects. A parent chart can also use this value as the `condition` of its dependency.
-# Setting it to false for a running raftq cluster removes that cluster, as `helm uninstall` does.
+# If false, the chart renders no objects. A parent chart can also use this value as the `condition` of its dependency
+# (docs/gitops.md#use-the-chart-in-your-own-chart). Setting it to false for a running raftq cluster removes that
+# cluster, as `helm uninstall` does.
 enabled: true
 
 # Values that a parent chart shares with its subcharts. This chart accepts them but does not use them, so
@@ -523,9 +538,14 @@ enabled: true
 # instead.
 global: {}
 
-# Name to use for the chart's objects instead of the Helm release's name. It can have at most 49 characters, or 52 without
-# the direct route. You cannot change it after installation, because renamed pods would not use the existing volumes.
+# Name to use for the chart's objects instead of the Helm release's name. It can have at most 49 characters, or 52
+# without the direct route. You cannot change it after installation, because renamed pods would not use the existing
+# volumes.
 fullnameOverride: ""
+
+### Optional features ###
+# Routing to the leader needs none of these values (docs/optional/choose-an-approach.md). The optional features also use
+# `auth.tokenReview`, `rbac.singletonNamespaces` and `rbac.cli`, which are under "Security".
 
 # A leader Service is a Service with the label `raftq.io/leader-of`. The agents route it to one healthy pod of any
 # workload (docs/optional/leader-services.md).
@@ -539,9 +559,9 @@ leaderServices:
 
 # Kubernetes Leases that other programs use for leader election, each as NAMESPACE/LEASE. When the holder of a listed
 # Lease crashes, the agents release the Lease, so that the next holder does not have to wait for it to expire
-# (docs/optional/leases.md). Changing the list restarts the agents' pods. If the program's pods are not in the Lease's namespace,
-# or only one of their containers can hold the Lease, use the long form: `[{lease: kube-system/jobs, pods: jobs,
-# container: manager}]`.
+# (docs/optional/leases.md). Changing the list restarts the agents' pods. If the program's pods are not in the Lease's
+# namespace, or only one of their containers can hold the Lease, use the long form: `[{lease: kube-system/jobs, pods:
+# jobs, container: manager}]`.
 releaseLeases: []
 
 # If true, the leader serves reads with `consistency=lease` without a round trip to the followers. In exchange,

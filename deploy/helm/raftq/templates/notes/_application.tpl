@@ -36,7 +36,7 @@ listens there, connections fail although the pods are Ready. Check its targetPor
 
 WARNING: The container {{ $container.name }} mounts the agent's volume `data` at {{ .mountPath }}. That volume holds the Raft log and the
 credentials, and the agent fails if the application fills or damages it. Give the application a volume with another name
-(docs/install.md#give-the-application-a-volume).
+(docs/route-to-leader.md#give-the-application-a-volume).
 {{- end }}
 {{- end }}
 {{- end }}
