@@ -1,4 +1,4 @@
-"""The commands of the README, the quick start and the routing guide, in their order, in a copy of the repository.
+"""The commands of the README, the quick start and the guides to an application, in a copy of the repository.
 
 The image is really built, by buildah. kind is a stand-in that loads the image into the nodes of the test cluster.
 Commands are changed only where they would collide with other users of this machine: namespace, registry and local port.
@@ -34,6 +34,9 @@ from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
 
 GUIDE = "docs/route-to-leader.md"
+CHANGES = "docs/change-your-application.md"
+EXPOSE = "docs/expose.md"
+APPLY_WITHOUT_WAITING = APPLY.replace(" --wait", "")
 REGISTRY = "registry.example.org"
 NOT_RUN = re.compile(r"^make test|^make demo$|^kind create")
 """What `.ci/new-user` runs, and what needs the real kind."""
@@ -158,6 +161,12 @@ def commands_of(page: str, without: str | None = None) -> list[str]:
     return [each for each in commands if not NOT_RUN.search(each) and not (without and re.search(without, each))]
 
 
+def command_of(page: str, part: str) -> str:
+    """Return the only command of a page that contains `part`."""
+    [command] = {each for each in commands_of(page) if part in each}
+    return command
+
+
 def follow(commands: list[str], terminal: Terminal) -> dict[str, str]:
     """Run the commands, and return the last output of each. Like a reader, wait for pods and routes in between."""
     release, outputs = terminal.release, {}
@@ -205,6 +214,21 @@ def pod_spec(release: Release) -> Any:
     return release.get("StatefulSet", "raftq")["spec"]["template"]["spec"]
 
 
+def web_server(image: str) -> dict[str, Any]:
+    """Return the guide's values for a web server, with a program in the agents' image that serves its pod's name."""
+    values = documented_file("values.yaml, for a web server")
+    values["extraContainers"][0] |= {"image": image, "command": ["sh", "-c", SERVE_POD_NAME]}
+    return values
+
+
+def install(terminal: Terminal, image: Image, lines: dict[str, Any]) -> None:
+    """Create the values file with the agents' image and these lines, and install it."""
+    agents = {"repository": image.repository, "tag": image.tag, "digest": image.digest}
+    values = {"image": {key: text for key, text in agents.items() if text}} | lines
+    terminal.values_file.write_text(yaml.safe_dump(values))
+    terminal.run(f"{APPLY} --create-namespace")
+
+
 def test_commands_of_the_readme_work(terminal: Terminal) -> None:
     """The tests of the routing guide add an application to the values file, with images that need no download."""
     outputs = follow(commands_of("README.md", without="^make image|^echo|--create-namespace"), terminal)
@@ -245,14 +269,13 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
     release = terminal.release
     follow(commands_of("README.md", without="^make de|^kubectl|^helm get|--values values.yaml$"), terminal)
-    values = documented_file("values.yaml, for a web server")
-    image = pod_spec(release)["containers"][0]["image"]
-    values["extraContainers"][0] |= {"image": image, "command": ["sh", "-c", SERVE_POD_NAME]}
+    values = web_server(pod_spec(release)["containers"][0]["image"])
     terminal.edit_values(values)
     release.kubectl("apply", "--filename=-", feed=yaml.safe_dump(documented_file("web-service.yaml")))
-    commands = commands_of(GUIDE, without="mosquitto")
-    clean_up = next(index for index, command in enumerate(commands) if "delete pod client" in command)
-    follow(commands[:clean_up], terminal)
+    changes = commands_of(CHANGES)
+    *test_rollout, delete_client = changes[changes.index(command_of(CHANGES, "AGENT_IMAGE=")) :]
+    create_ingress, delete_ingress = commands_of(EXPOSE, without="get service")
+    follow([command_of(GUIDE, "helm upgrade"), *test_rollout, create_ingress], terminal)
 
     def routes_to_leader() -> bool:
         answers = release.kubectl("exec", "client", "--", "python3", "-c", READ_OTHER_SERVICES).split()
@@ -260,7 +283,7 @@ def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_prog
 
     eventually(routes_to_leader, "all Services of the guide to reach the leader", every_s=0.5)
     terminal.edit_values({}, without=values)
-    follow([APPLY, *commands[clean_up:]], terminal)
+    follow([APPLY, delete_client, delete_ingress], terminal)
     assert [each["name"] for each in pod_spec(release)["containers"]] == ["agent"]
 
 
@@ -271,13 +294,13 @@ def test_each_change_to_the_guides_mosquitto_takes_effect_with_the_same_command(
     terminal: Terminal, image: Image, extra_image: Image
 ) -> None:
     release = terminal.release
-    [with_password] = [each for each in commands_of(GUIDE) if "mosquitto_pub" in each]
-    [show_service] = [each for each in commands_of(GUIDE) if "get service" in each]
+    with_password = command_of(GUIDE, "mosquitto_pub")
+    show_service = command_of(EXPOSE, "get service")
     anonymous = with_password.partition(" -u ")[0]
     large_message = with_password.replace("hello", "x" * 2000 + " -q 1")
 
     def mosquitto(name: str) -> dict[str, Any]:
-        values = documented_file(f"values.yaml, for Mosquitto {name}")
+        values = documented_file(f"values.yaml, for {name}")
         values["extraContainers"][0]["image"] = extra_image.name
         return values
 
@@ -292,13 +315,11 @@ def test_each_change_to_the_guides_mosquitto_takes_effect_with_the_same_command(
     def wait_published(command: str) -> None:
         eventually(lambda: succeeds(command), "the broker to accept a message", every_s=0.5)
 
-    agents = {"repository": image.repository, "tag": image.tag, "digest": image.digest}
-    terminal.values_file.write_text(yaml.safe_dump({"image": {key: text for key, text in agents.items() if text}}))
-    terminal.run(f"{APPLY} --create-namespace")
-    apply(mosquitto("without a password"))
+    install(terminal, image, {})
+    apply(mosquitto("Mosquitto"))  # the README's, without a password
     wait_published(anonymous)
 
-    protected = mosquitto("with a password")
+    protected = mosquitto("Mosquitto with a password")
     apply(protected)
     wait_published(with_password)
     assert "not authorised" in terminal.run(f"{anonymous} || true")
@@ -325,6 +346,72 @@ def test_each_change_to_the_guides_mosquitto_takes_effect_with_the_same_command(
     eventually(lambda: not succeeds(through_node), "the node port to close", every_s=0.5)
     assert succeeds(with_password)
     assert pod_ids(release) == before
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_guide_adds_a_volume_to_a_running_application(terminal: Terminal, image: Image) -> None:
+    release, values = terminal.release, web_server(image.name)
+    delete_statefulset, delete_first_pod, show_claims = commands_of(GUIDE, without="^helm|mosquitto")
+    install(terminal, image, values)
+    release.wait_settled()
+
+    values["extraContainers"][0]["volumeMounts"] = [{"name": "files", "mountPath": "/files"}]
+    terminal.edit_values(values | documented_file("values.yaml, for a volume"))
+    follow([delete_statefulset, APPLY_WITHOUT_WAITING], terminal)
+    for member in MEMBERS:
+        terminal.run(delete_first_pod.replace("raftq-0", member))
+        release.wait_settled()
+    release.wait_rolled_out()
+
+    bound = re.findall(r"^files-(\S+) +Bound ", terminal.run(show_claims), re.MULTILINE)
+    assert bound == list(MEMBERS)
+    for member in MEMBERS:
+        release.kubectl("exec", member, "--container", "web", "--", "touch", "/files/written")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_guide_tries_a_change_in_one_pod_and_rolls_back_a_stuck_rollout(terminal: Terminal, image: Image) -> None:
+    release, values = terminal.release, web_server(image.name)
+    apply, history, roll_back, wait, save_values, transfer, *_ = commands_of(CHANGES)
+    [container] = values["extraContainers"]
+
+    def changed_pods() -> list[str]:
+        return [member for member in MEMBERS if "env" in release.get("Pod", member)["spec"]["containers"][1]]
+
+    def changed_pod_leads() -> bool:
+        terminal.run(f"{transfer} || true")  # on a busy machine, one attempt may fail
+        return release.wait_settled().name == "raftq-2"
+
+    install(terminal, image, values)
+    container["env"] = [{"name": "CHANGED", "value": "new"}]
+    terminal.edit_values(values | documented_file("values.yaml, for a change in one pod"))
+    follow([apply, wait], terminal)
+    release.wait_settled()
+    assert changed_pods() == ["raftq-2"]
+    eventually(changed_pod_leads, "the transfer to the changed pod", timeouts.RECOVERY_S, every_s=0.5)
+
+    terminal.edit_values({}, without=["updateStrategy"])
+    follow([apply, wait], terminal)  # revision 3, to which the guide rolls back
+    release.wait_settled()
+    assert changed_pods() == list(MEMBERS)
+    working_values = yaml.safe_load(terminal.values_file.read_text())
+    working_pods = {release.get("Pod", member)["metadata"]["uid"] for member in MEMBERS[:2]}
+
+    def last_pod_crashes() -> bool:
+        path = 'jsonpath={.status.containerStatuses[?(@.name=="web")].restartCount}'
+        return release.kubectl("get", "pod", "raftq-2", "--ignore-not-found", "--output", path) not in ("", "0")
+
+    container["command"] = ["false"]
+    terminal.edit_values(values)
+    terminal.run(APPLY_WITHOUT_WAITING)
+    eventually(last_pod_crashes, "the rollout to reach its first pod", timeouts.RECOVERY_S, every_s=0.5)
+    follow([history, roll_back, wait, save_values], terminal)
+    release.wait_settled()
+    assert release.get("Pod", "raftq-2")["spec"]["containers"][1]["command"] != container["command"]
+    assert working_pods < pod_ids(release)
+    assert yaml.safe_load(terminal.values_file.read_text()) == working_values
 
 
 @pytest.mark.long
