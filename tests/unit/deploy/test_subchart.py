@@ -1,6 +1,5 @@
 """The chart as a part of a user's chart: `enabled`, `global` and `extraObjects`."""
 
-import re
 import shutil
 from pathlib import Path
 from typing import Any
@@ -9,7 +8,7 @@ import pytest
 import yaml
 
 from tests.support.deploy.rendered_chart import CHART, Deployment, Refused, copy_with_notes, selected
-from tests.support.paths import REPOSITORY
+from tests.support.documented_commands import values_blocks
 
 CONFIG_MAP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "mine"}}
 
@@ -69,22 +68,23 @@ def test_string_may_render_several_objects_or_none(deployment: Deployment) -> No
     assert added == {("Secret", "mine-0"), ("Secret", "mine-1"), ("ConfigMap", "mine")}
 
 
-def documented_values(name: str) -> Any:
-    """Return the example in install.md that begins with this value."""
-    page = (REPOSITORY / "docs/install.md").read_text()
-    [example] = re.findall(rf"```yaml\n(raftq:\n  {name}:.*?)```", page, re.DOTALL)
-    return yaml.safe_load(example)
+def documented_values(page: str, name: str) -> Any:
+    """Return the page's example that begins with this value, as the values of a parent chart."""
+    examples = [yaml.safe_load(block.text) for block in values_blocks() if block.page == page]
+    [example] = [each for each in examples if next(iter(each)) == name]
+    return {"raftq": example}
 
 
 def test_documented_claim_has_the_documented_name_and_label(deployment: Deployment, tmp_path: Path) -> None:
-    values = documented_values("extraVolumeClaimTemplates")
+    values = documented_values("docs/route-to-leader.md", "extraVolumeClaimTemplates")
     chart = deployment.template(chart=parent_chart(tmp_path), release="shop", **values)
     assert chart.one("StatefulSet", "shop-raftq")["spec"]["volumeClaimTemplates"][1]["metadata"]["name"] == "files"
     assert chart.pod()["metadata"]["labels"]["app.kubernetes.io/instance"] == "shop-raftq"
 
 
 def test_documented_service_selects_the_leader_of_a_subchart(deployment: Deployment, tmp_path: Path) -> None:
-    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", **documented_values("extraObjects"))
+    values = documented_values("docs/install.md", "extraObjects")
+    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", **values)
     selector, labels = chart.one("Service", "shop-raftq-web")["spec"]["selector"], chart.pod()["metadata"]["labels"]
     assert [selected(selector, labels | {"role": role}) for role in ("leader", "follower")] == [True, False]
 
