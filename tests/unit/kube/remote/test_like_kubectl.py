@@ -1,7 +1,22 @@
 """With the same kubeconfig and options, raftq and the real kubectl send the same requests, or both send none.
 
-This comparison is the reason for raftq's own kubeconfig reader (see docs/design/decisions.md). With `--long`, it
-also checks in which cases the `kubernetes` package differs from kubectl.
+This comparison is the reason for raftq's own kubeconfig reader (see docs/design/decisions.md). It runs kubectl 1.34,
+raftq and the `kubernetes` package (version 37.0.3) against a mock API server and OpenID Connect issuer. The kubeconfigs
+were chosen to include hard cases. raftq sends the same requests as kubectl and saves the same tokens in all 31 cases.
+Of the 24 cases that need no command-line option, the package differs in 10:
+
+- Two files name a current context. kubectl uses the cluster of the first file, and the package the other one.
+- The user has `as`. kubectl impersonates that user, and the package acts with the user's full permissions.
+- The credential plugin fails. kubectl sends no request, and the package sends it anonymously.
+- The issuer's certificate is untrusted. kubectl refuses to connect, and the package requests the discovery document.
+- A file is empty, or a token file ends with a line break (2 cases). kubectl logs in, and the package fails.
+- An OpenID Connect user has no `id-token`, or no `client-secret` (2 cases). kubectl refreshes the token, and the
+  package fails.
+- An ID token has four minutes left, or the user also has a `token` (2 cases). kubectl sends the existing token, and the
+  package refreshes the ID token.
+
+The package is tested only with `--long`. To repeat the comparison, run `make tools` and
+`.venv/bin/pytest --long tests/unit/kube/remote/test_like_kubectl.py`.
 """
 
 import asyncio
