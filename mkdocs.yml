@@ -107,6 +107,7 @@ nav:
       - optional/troubleshooting-optional.md
       - optional/cli.md
       - optional/http.md
+      - optional/metrics.md
       - optional/reference.md
       - optional/without-kubernetes.md
       - Alert runbooks:
