@@ -12,7 +12,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -27,12 +27,14 @@ from raftq_k8s.handover.decision import (
     rests_on_closed_port,
 )
 from raftq_k8s.handover.health_history import FullVolumeHistory, ReadinessHistory
+from raftq_k8s.handover.listeners import Listeners, counting_ports, open_ports
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.preference import PreferenceWatch
 from raftq_k8s.handover.successors import LONG_WAIT_S, SHORT_WAIT_S, Answers, Successors
 from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.handover.transfer_target import UNSELECTED, PodHealth
 from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
@@ -95,6 +97,8 @@ class HandoverController:
         self._loop = ControlLoop(log)
         self._history = ReadinessHistory(clock())
         self._full_volume = FullVolumeHistory()
+        self._others: Sequence[Listeners] = ()
+        """The listeners of the other members, according to their latest answers."""
         self._is_drained = False
         self._retry_at = -math.inf
         self._deciding: asyncio.Timeout | None = None
@@ -117,7 +121,13 @@ class HandoverController:
         A port on which another member listens is preferred, because only such a port can cause a handover.
         """
         closed = self._closed_ports()
-        return min(closed & self._successors.open_ports or closed, default=None)
+        return min(closed & open_ports(self._others) or closed, default=None)
+
+    def port_report(self) -> PortReport | None:
+        """Return the state of the routed ports, or `None` if this member does not lead or checks no ports."""
+        if self._listener_watch is None or self._node.leadership().role != "leader":
+            return None
+        return self._listener_watch.report(self._history.serving_for_s(self._clock()))
 
     def peer_health(self) -> PeerHealth:
         """Return this member's health. The leader queries this from each member to choose its successor."""
@@ -212,11 +222,17 @@ class HandoverController:
         return holder_to_return_to(leader, self._successors.peers(answers)) is not None
 
     async def _ask(self, leader: LeaderHealth, is_enough: Callable[[Answers], bool]) -> Answers:
+        """Query the other members, and record their listeners."""
         if leader.drained:
-            return await self._successors.ask_quickly()
-        needs_answers = self._health_check is not None or leader.has_lost_api
-        timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
-        return await self._successors.ask(timeout_s, check_api=leader.has_lost_api, is_enough=is_enough)
+            answers = await self._successors.ask_quickly()
+        else:
+            needs_answers = self._health_check is not None or leader.has_lost_api
+            timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
+            answers = await self._successors.ask(timeout_s, check_api=leader.has_lost_api, is_enough=is_enough)
+        self._others = [answer.listeners for answer in answers.values()]
+        if self._listener_watch is not None:
+            self._listener_watch.remember(open_ports(self._others))
+        return answers
 
     async def _confirm(self, cause: TransferCause) -> None:
         """List the pods again if the handover rests on the Kubernetes API. Raises `KubeError`.
@@ -257,7 +273,7 @@ class HandoverController:
         self._history.observe(self._clock(), ready=ready, leads=leads, pod_age_s=age_s)
 
     def _closed_ports(self) -> frozenset[int]:
-        return self._successors.own_listeners.crashed_ports(self._successors.counting_ports)
+        return self._successors.own_listeners.crashed_ports(counting_ports(self._others))
 
     def _own_pod(self) -> PodHealth | None:
         return None if self._readiness is None else self._readiness.health(self._member)

@@ -91,6 +91,7 @@ class ReadinessHistory:
         """Infinite while the pod is Ready."""
         self._led_until = -math.inf
         """Infinite while the member leads."""
+        self._serving_since = math.inf
         self._started_at = now
         self._became_ready_as_follower = False
         self._was_ready_without_leading = False
@@ -109,6 +110,11 @@ class ReadinessHistory:
             self._became_ready_as_follower = ready and not leads and now - self._led_until > ROLE_CHANGE_S
         self._ready_until = math.inf if ready else min(self._ready_until, now)
         self._led_until = math.inf if leads else min(self._led_until, now)
+        self._serving_since = min(self._serving_since, now) if ready and leads else math.inf
+
+    def serving_for_s(self, now: float) -> float:
+        """Return the seconds for which the member has been both Ready and the leader, or 0 if it is not."""
+        return max(0.0, now - self._serving_since)
 
     def unready_for_s(self, now: float) -> float:
         """Return the seconds since the pod was last Ready, or infinity if it has never been Ready."""

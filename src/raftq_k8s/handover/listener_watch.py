@@ -1,17 +1,20 @@
 """Checks which routed ports of this pod have a listener, as often as `listeners.py` asks for."""
 
 import asyncio
+import contextlib
 import errno
 import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
-from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, ListenerHistory, Listeners
+from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, ListenerHistory, Listeners, silent_ports
+from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.util.control_loop import ControlLoop
 from raftq_k8s.util.socket_table import SocketTable
 
 _ALL_ADDRESSES: Final = "0.0.0.0"
+_LOCALHOST: Final = ("127.0.0.1", "::1")
 _NOT_OFFERED: Final = frozenset(
     {errno.ENOSYS, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EPERM, errno.EACCES}
 )
@@ -57,6 +60,17 @@ class ListenerWatch:
 
     def closed_for_s(self, port: int | None) -> float:
         return self._history.closed_for_s(port, self._clock())
+
+    def report(self, serving_for_s: float) -> PortReport:
+        """Report the silent ports of a member that has been Ready and the leader for `serving_for_s`, if at all."""
+        unheard = self._history.unheard(self._is_open) if serving_for_s > 0 else set()
+        on_localhost = tuple(sorted(filter(self._listens_on_localhost, unheard)))
+        return PortReport(silent_ports(unheard, on_localhost, serving_for_s), on_localhost, self._is_table_offered)
+
+    def _listens_on_localhost(self, port: int) -> bool:
+        with contextlib.suppress(OSError):  # for example, the kernel has no IPv6
+            return self._table is not None and any(self._table.has_listener(each, port) for each in _LOCALHOST)
+        return False
 
     def remember(self, ports: Collection[int]) -> None:
         """Keep these ports if they are lost, because another member listens on them."""

@@ -14,12 +14,14 @@ application's state, however, so these rules ignore a closed port that may have 
     after a crash the readiness probe has failed by then. That time starts again whenever another member reports a
     listener on the port to the leader, so that a blocked handover still happens later.
 
-`decision.py` says what follows from a lost port. This module reads no clock. All times are seconds on the caller's.
+`decision.py` says what follows from a lost port. A silent port is only reported to the user (see `silent_ports`). This
+module reads no clock. All times are seconds on the caller's.
 """
 
 import math
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from raftq_k8s.handover.health_history import ROLE_CHANGE_S
@@ -27,6 +29,8 @@ from raftq_k8s.handover.health_history import ROLE_CHANGE_S
 FORGET_AFTER_S: Final = 35.0
 """Failed probes take up to 30 seconds to show by default."""
 NEW_LEADER_S: Final = 5.0
+STARTUP_S: Final = 20.0
+"""The time that a Ready leader has to open its ports. Without a probe, a pod is Ready before its application starts."""
 LEADER_INTERVAL_S: Final = 0.05
 FOLLOWER_INTERVAL_S: Final = 1.0
 """A follower also checks its ports whenever the leader queries it."""
@@ -55,10 +59,36 @@ def counting_ports(members: Iterable[Listeners]) -> frozenset[int]:
     return frozenset(port for member in members for port in member.as_follower)
 
 
+def open_ports(members: Iterable[Listeners]) -> frozenset[int]:
+    """Return the ports on which any of the members listens (rule 4)."""
+    return frozenset(port for member in members for port in member.open)
+
+
+def silent_ports(unheard: Iterable[int], on_localhost: Collection[int], serving_for_s: float) -> tuple[int, ...]:
+    """Return the ports about which a Ready leader warns, of those that have not listened or have been forgotten.
+
+    `serving_for_s` is the time for which the member has been both Ready and the leader. A listener on localhost shows
+    that the application has started.
+    """
+    return tuple(sorted(port for port in unheard if port in on_localhost or serving_for_s >= STARTUP_S))
+
+
+class _State(Enum):
+    """The state of a port that has listened. Any other port has no entry in the history (rules 1 and 4)."""
+
+    OPEN = auto()
+    SHORT_GAP = auto()
+    """The leader's port has not been closed for longer than the tolerance (rule 2)."""
+    RESTARTING = auto()
+    """The port has closed in a new leader (rule 2)."""
+    LOST = auto()
+
+
 @dataclass
 class _Port:
+    state: _State = _State.OPEN
     as_follower: bool = False
-    closed_at: float | None = None
+    closed_at: float = math.inf
     gap_s: float = 0.0
     """The time for which checks have shown the port to be closed (rule 2)."""
     forget_at: float = math.inf
@@ -71,7 +101,8 @@ class ListenerHistory:
         self._tolerance_s = tolerance_s
         self._gap_interval_s = min(LEADER_INTERVAL_S, max(_MIN_INTERVAL_S, tolerance_s / _CHECKS_PER_GAP))
         self._started_at = self._checked_at = now
-        self._elected_at = self._led_until = -math.inf
+        self._leads = False
+        self._role_changed_at = -math.inf
         self._ports: dict[int, _Port] = {}
         self.listeners = Listeners()
         self.next_check_s = FOLLOWER_INTERVAL_S
@@ -83,36 +114,58 @@ class ListenerHistory:
         """Record a check of all routed ports. Also call this whenever the role changes."""
         step_s = min(now - self._checked_at, self._gap_interval_s * _TIMER_SLACK)
         self._checked_at = now
-        if leads and self._led_until != math.inf:
-            self._elected_at = now
-        if leads or self._led_until == math.inf:
-            self._led_until = math.inf if leads else now
-        # If the agent has restarted in an old pod, a port may listen only because the previous process led.
-        led_until = self._led_until if pod_age_s < ROLE_CHANGE_S else max(self._led_until, self._started_at)
-        ports = {}
+        if leads != self._leads:
+            self._leads = leads
+            self._role_changed_at = now
+        is_settled_follower = self._is_settled_follower(now, pod_age_s)
+        earlier, self._ports = self._ports, {}
         for number, listens in is_open.items():
-            port = self._ports.get(number)
+            port = earlier.get(number)
             if listens:
-                ports[number] = _Port(now - led_until > ROLE_CHANGE_S or (port is not None and port.as_follower))
-            elif port is not None and port.closed_at is None:
-                ports[number] = _Port(port.as_follower, closed_at=now, forget_at=now + FORGET_AFTER_S)
+                self._ports[number] = _Port(as_follower=is_settled_follower or (port is not None and port.as_follower))
             elif port is not None and now < port.forget_at:
-                ports[number] = replace(port, gap_s=port.gap_s + step_s)
-        self._ports = ports
-        closed = {number: port.closed_at for number, port in ports.items() if port.closed_at is not None}
-        short_gaps = {number for number in closed if leads and ports[number].gap_s < self._tolerance_s}
-        is_new_leader = leads and now - self._elected_at < NEW_LEADER_S
-        tolerated = short_gaps | {number for number, at in closed.items() if is_new_leader and at >= self._elected_at}
-        self.remember(tolerated, now)
-        self.tolerates_gap = bool(tolerated)
+                self._ports[number] = port
+                self._observe_closed(port, now, step_s)
+        self._summarize()
+
+    def _is_settled_follower(self, now: float, pod_age_s: float) -> bool:
+        """Return whether a listener cannot be an effect of leading (rule 3)."""
+        following_since = self._role_changed_at
+        if pod_age_s >= ROLE_CHANGE_S:  # if the agent has restarted in an old pod, its previous process may have led
+            following_since = max(following_since, self._started_at)
+        return not self._leads and now - following_since > ROLE_CHANGE_S
+
+    def _observe_closed(self, port: _Port, now: float, step_s: float) -> None:
+        has_just_closed = port.state is _State.OPEN
+        if has_just_closed:
+            port.closed_at = now
+        else:
+            port.gap_s += step_s
+        elected_at = self._role_changed_at
+        if not self._leads:
+            port.state = _State.LOST
+        elif port.gap_s < self._tolerance_s:
+            port.state = _State.SHORT_GAP
+        elif port.closed_at >= elected_at and now - elected_at < NEW_LEADER_S:
+            port.state = _State.RESTARTING
+        else:
+            port.state = _State.LOST
+        if has_just_closed or port.state is not _State.LOST:
+            port.forget_at = now + FORGET_AFTER_S
+
+    def _summarize(self) -> None:
+        """Update the public attributes from the states of the ports."""
+        ports = self._ports.items()
+        states = [port.state for _, port in ports]
         self.listeners = Listeners(
-            open=frozenset(ports.keys() - closed),
-            lost=frozenset(closed.keys() - tolerated),
-            as_follower=frozenset(number for number, port in ports.items() if port.as_follower),
+            open=frozenset(number for number, port in ports if port.state is _State.OPEN),
+            lost=frozenset(number for number, port in ports if port.state is _State.LOST),
+            as_follower=frozenset(number for number, port in ports if port.as_follower),
         )
-        if short_gaps:
+        self.tolerates_gap = _State.SHORT_GAP in states or _State.RESTARTING in states
+        if _State.SHORT_GAP in states:
             self.next_check_s = self._gap_interval_s
-        elif leads and (self.listeners.open or tolerated):
+        elif self._leads and (self.listeners.open or self.tolerates_gap):
             self.next_check_s = LEADER_INTERVAL_S
         else:
             self.next_check_s = FOLLOWER_INTERVAL_S
@@ -120,9 +173,14 @@ class ListenerHistory:
     def remember(self, numbers: Iterable[int], now: float) -> None:
         """Restart the time after which these ports are forgotten if they are closed (rule 4)."""
         for number in self._ports.keys() & numbers:
-            self._ports[number].forget_at = now + FORGET_AFTER_S
+            if self._ports[number].state is not _State.OPEN:
+                self._ports[number].forget_at = now + FORGET_AFTER_S
+
+    def unheard(self, numbers: Iterable[int]) -> set[int]:
+        """Return those of the ports that have never listened, or have been forgotten."""
+        return set(numbers) - self._ports.keys()
 
     def closed_for_s(self, number: int | None, now: float) -> float:
         """Return the seconds since a port was first found closed, or 0 if it is not closed."""
         port = None if number is None else self._ports.get(number)
-        return 0.0 if port is None or port.closed_at is None else now - port.closed_at
+        return 0.0 if port is None or port.state is _State.OPEN else now - port.closed_at

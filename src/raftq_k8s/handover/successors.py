@@ -92,10 +92,6 @@ class Successors:
         self.readiness = readiness
         self.follows_readiness = follows_readiness
         self.listener_watch = listener_watch
-        self.counting_ports: frozenset[int] = frozenset()
-        """The ports that count according to the members' latest answers (rule 3 in `listeners.py`)."""
-        self.open_ports: frozenset[int] = frozenset()
-        """The ports on which any other member listens, according to the same answers."""
         self._unanswered = PeerHealth(application_healthy=not has_health_check)
         self._starts_application = starts_application
         self._ask = ask
@@ -154,10 +150,6 @@ class Successors:
                 _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             for task in pending:
                 task.cancel()
-        self.counting_ports = counting_ports(answer.listeners for answer in answers.values())
-        self.open_ports = frozenset(port for answer in answers.values() for port in answer.listeners.open)
-        if self.listener_watch is not None:
-            self.listener_watch.remember(self.open_ports)
         return answers
 
     def peers(self, answers: Answers, *, prefers_ready: bool = False) -> list[Peer]:

@@ -10,7 +10,7 @@ import pytest
 
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.listener_watch import ListenerWatch
-from raftq_k8s.handover.listeners import Listeners
+from raftq_k8s.handover.listeners import STARTUP_S, Listeners
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.successors import Successors
 from raftq_k8s.handover.transfer import Transfers
@@ -210,6 +210,25 @@ async def test_blocked_leader_keeps_a_closed_port_only_while_another_member_list
         crashed.application.now += 1
         await crashed.reconcile()
     assert crashed.controller.blocked == blocked
+
+
+def test_silent_port_is_reported_only_after_the_ready_leader_has_had_time_to_start(monkeypatch):
+    watch = ListenerWatch([], 0.05, ports=lambda: PORTS, leads=lambda: True, pod_age_s=float)
+    monkeypatch.setattr(watch, "_read", lambda: dict.fromkeys(PORTS, False))
+    leader = Leader(listener_watch=watch)
+
+    def silent_after(seconds):
+        leader.now += seconds
+        return leader.controller.port_report().silent
+
+    assert silent_after(10 * STARTUP_S) == ()  # the pod is not Ready
+    leader.pods.show("raftq-0", True)
+    assert [silent_after(STARTUP_S - 1), silent_after(1)] == [(), (8080,)]
+
+
+def test_closed_port_is_not_reported_as_silent_too(crashed):
+    crashed.now += STARTUP_S
+    assert crashed.controller.port_report().silent == ()
 
 
 async def test_crash_as_a_follower_withdraws_the_earlier_handover(monkeypatch):

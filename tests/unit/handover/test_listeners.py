@@ -14,6 +14,7 @@ from raftq_k8s.handover.listener_watch import ListenerWatch
 from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, FORGET_AFTER_S, NEW_LEADER_S, ListenerHistory, Listeners
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.transfer_target import READY, Peer, PodHealth
+from raftq_k8s.models.port_report import PortReport
 from tests.support.waiting import until
 
 PORT = 8080
@@ -207,6 +208,7 @@ def test_socket_table_is_retried_only_after_a_temporary_error(monkeypatch, caplo
     for _ in range(10):
         watch.check()
     assert watch.listeners == Listeners()
+    assert watch.report(1000.0) == PortReport(is_available=expected_attempts > 1)
     assert len(attempts) == expected_attempts
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
 
