@@ -690,7 +690,7 @@ def _measure_rollout(stage: Stage) -> Iterator[Figure]:
 def _web_rounds(
     measure: Callable[[web_example.WebExample, Faults], float], stage: Stage, rounds: int, *values: str
 ) -> list[float]:
-    with web_example.installed(stage.access, stage.image, *values) as example:
+    with web_example.installed(stage.access, stage.image, *values, leader_ports=()) as example:
         return [measure(example, stage.faults) for _ in range(rounds)]
 
 
@@ -726,7 +726,7 @@ def _measure_web_slow_proxy(stage: Stage) -> Iterator[Figure]:
 
 
 def _measure_web_broken(stage: Stage) -> Iterator[Figure]:
-    with web_example.installed(stage.access, stage.image) as example:
+    with web_example.installed(stage.access, stage.image, leader_ports=()) as example:
         count = example.break_all(stage.idle_seconds)
     yield figure(f"Raft elections in {stage.idle_seconds:g} s while no pod's application is ready", "", "1", [count])
 

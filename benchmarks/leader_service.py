@@ -1,7 +1,7 @@
 """Counts the failed requests through `NAME-leader` and the direct route, for this checkout and a released version.
 
-Both versions run the web example with `leaderPorts`, and get each event at the same time. docs/benchmarks.md describes
-the method. The command needs the test cluster.
+Both versions run the web example with `leaderPorts`, and get each event at the same time. The method is in
+docs/design/benchmark-methods.md. The command needs the test cluster.
 """
 
 import argparse
@@ -167,7 +167,7 @@ def installed(released: str, faults: Faults) -> Iterator[Versions]:
         for version, (image, chart) in sources.items():
             say(f"installing {version}")
             release = stack.enter_context(Release(access, stack.enter_context(namespace("leader-service"))))
-            WebExample(release, image, "--set", f"leaderPorts={{{PORT}}}", chart=chart)
+            WebExample(release, image, chart=chart)
             release.wait_settled()
             assert release.token  # the first use reads the Secret, which a slow API server would delay
             releases[version] = release

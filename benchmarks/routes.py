@@ -162,7 +162,7 @@ def installed(access: Access, image: Image, faults: Faults, chart: Path) -> Iter
         say(f"installing the web example in the namespace {name}")
         for service in (proxied, native):
             release.kubectl("create", "--filename", "-", feed=json.dumps(service))
-        WebExample(release, image, *values, chart=chart)
+        WebExample(release, image, *values, chart=chart, leader_ports=())
         release.wait_settled()
         places = {
             RouteName.LABEL: release.services["web"],

@@ -1,6 +1,6 @@
 """`make bench-failover`: what clients see with raftq, with one replica in a Deployment, and with a Kubernetes Lease.
 
-It uses only the Kubernetes API, so it runs on any cluster. docs/benchmarks.md describes the method.
+It uses only the Kubernetes API, so it runs on any cluster. The method is in docs/design/benchmark-methods.md.
 
 - `__main__` has the options, and `report` the result and its tables.
 - `installation` creates the contenders and the client pod. `in_pods/` has the programs that they run.

@@ -294,8 +294,8 @@ def _run(options: argparse.Namespace, faults: Faults) -> int:
         Release(access, name) as release,
     ):
         has_leader_ports = "leaderPorts:" in (chart / "values.yaml").read_text()
-        ports = ("--set", f"leaderPorts={{{PORT}}}") if has_leader_ports else ()
-        example = WebExample(release, image, *volumes.values, *ports, chart=chart)
+        ports = (PORT,) if has_leader_ports else ()
+        example = WebExample(release, image, *volumes.values, chart=chart, leader_ports=ports)
         release.wait_settled()
         example.wait_routed()
         with RoutingObserver(example) as observer:

@@ -19,7 +19,6 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)]
 
-LEADER_PORTS = ("--set", f"leaderPorts={{{PORT}}}")
 WITHOUT_THE_ENDPOINT = "3adc9378"
 NOT_BRIDGED = ("--set-string", r"service.directAnnotations.raftq\.io/bridge-ports=false")
 
@@ -66,7 +65,7 @@ def test_no_request_fails_while_the_successor_cannot_reach_the_api(
     release: Release, image: Image, faults: Faults, figures: list[str]
 ) -> None:
     """The control is the example's own Service, which only selects the label."""
-    WebExample(release, image, *LEADER_PORTS)
+    WebExample(release, image)
     successor = other_than(release, wait_published(release))
     cut_off = (f"{release.namespace}/{successor}", "api")
     with visited(release, BY_LABEL, DIRECT, "web") as failures, faults.partitioned(cut_off):
@@ -86,11 +85,11 @@ def test_endpoint_follows_a_removed_port_a_lost_quorum_and_scaling_to_0(
         eventually(lambda: not own_slice(release), "the leader's own endpoint to go", every_s=0.02)
         return time.monotonic() - start
 
-    WebExample(release, image, "--set", f"leaderPorts={{{PORT},9090}}")
+    WebExample(release, image, leader_ports=(PORT, 9090))
     wait_published(release)
     assert set(own_slice(release).ports) == {17080, 17090}
     with visited(release, BY_LABEL, DIRECT) as failures:
-        release.upgrade(image, *LEADER_PORTS)
+        release.upgrade(image)
         eventually(lambda: own_slice(release).ports == (17080,), "the removed port to go")
         release.wait_rolled_out()
     assert not any(failures.values())
@@ -110,7 +109,7 @@ def test_upgrade_adds_the_endpoint_and_a_rollback_removes_it(
     release: Release, image: Image, figures: list[str]
 ) -> None:
     chart = source_of(WITHOUT_THE_ENDPOINT) / CHART.relative_to(REPOSITORY)
-    WebExample(release, images.released(WITHOUT_THE_ENDPOINT), *LEADER_PORTS, chart=chart)
+    WebExample(release, images.released(WITHOUT_THE_ENDPOINT), chart=chart)
     release.wait_settled()
     with visited(release, BY_LABEL, DIRECT) as failures:
         release.upgrade(image)
@@ -127,7 +126,7 @@ def test_upgrade_adds_the_endpoint_and_a_rollback_removes_it(
 def test_documented_step_removes_the_endpoint_before_its_permission_goes(
     release: Release, image: Image, value: str
 ) -> None:
-    WebExample(release, image, *LEADER_PORTS)
+    WebExample(release, image)
     leader = wait_published(release)
     pods = {each.uid for each in release.pods.values()}
     with visited(release, BY_LABEL) as failures:

@@ -40,7 +40,7 @@ def port_named(name: str) -> tuple[str, ...]:
 
 def test_renamed_port_fails_no_longer_than_by_label(access: Access, image: Image, figures: list[str]) -> None:
     """The partition holds the rollout, so every pod keeps the old name in its settings."""
-    with web_example.installed(access, image, *port_named("web")) as example:
+    with web_example.installed(access, image, *port_named("web"), leader_ports=()) as example:
         release = example.release
         places = [release.services[name]._replace(port=80) for name in (DIRECT, BY_LABEL)]
         expected = [{"name": "http-web", "port": web_example.PORT, "protocol": "TCP", "appProtocol": "http"}]

@@ -34,7 +34,7 @@ class PatientVisitors(Visitors):
 @pytest.fixture(scope="module")
 def installed(access: Access, image: Image, own_namespace: str) -> Iterator[Release]:
     with Release(access, own_namespace) as release:
-        WebExample(release, image, "--set-json", f"service.extraPorts={json.dumps([DIRECT_PORT])}")
+        WebExample(release, image, "--set-json", f"service.extraPorts={json.dumps([DIRECT_PORT])}", leader_ports=())
         yield release
 
 

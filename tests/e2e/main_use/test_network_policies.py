@@ -101,7 +101,7 @@ def test_only_the_allowed_client_reaches_the_leader(release: Release, image: Ima
     values, policies = (each.text for each in blocks() if each[:2] == ("docs/network-policies.md", "yaml"))
     (tmp_path / "values.yaml").write_text(values)
     release.kubectl("apply", "--filename=-", feed=policies.replace(str(PROXY_PORT), str(PORT)))  # without the proxy
-    WebExample(release, image, "--values", str(tmp_path / "values.yaml"))
+    WebExample(release, image, "--values", str(tmp_path / "values.yaml"), leader_ports=())
     assert_client_follows_a_transfer(release, "web")
     assert not ports_open_to_stranger(release)
 

@@ -94,7 +94,7 @@ def test_upgrade_fails_no_request_to_the_application_through_the_direct_route(
     if target == "web-proxy":
         values.append('--set-json=proxy.ports=[{"name": "web-proxy", "port": 8081, "targetPort": 8080}]')
     with namespace(f"web-{main}") as name, Release(access, name) as release:
-        example = WebExample(release, extra_image, *values, chart=chart_of(main))
+        example = WebExample(release, extra_image, *values, chart=chart_of(main), leader_ports=())
         example.wait_routed_to_leader_only()
         with Visitors(access, release.services[DIRECT]._replace(port=80)) as visitors:
             release.upgrade(image, "--reuse-values")

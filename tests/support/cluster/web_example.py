@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import pairwise
@@ -27,14 +27,17 @@ _PROOFS = 20
 
 
 class WebExample:
-    """A release with the quick start's web server, behind the example's own Service."""
+    """A release with the quick start's web server, behind `leaderPorts` and behind the example's own Service."""
 
-    def __init__(self, release: Release, image: Image, *values: str, chart: Path = CHART) -> None:
+    def __init__(
+        self, release: Release, image: Image, *values: str, chart: Path = CHART, leader_ports: Sequence[int] = (PORT,)
+    ) -> None:
         self.release = release
         release.kubectl("create", "configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
         release.kubectl("apply", "--filename", str(EXAMPLE / "service.yaml"))
         example = ("--values", str(EXAMPLE / "values.yaml"), "--set-string", f"extraContainers[0].image={image.name}")
-        release.install(image, *example, *values, chart=chart)
+        ports = [f"--set-json=leaderPorts={list(leader_ports)}"] if leader_ports else []
+        release.install(image, *example, *ports, *values, chart=chart)
         self.service = release.services["web"]
         release.user_services = (self.service.name,)
 
@@ -89,10 +92,12 @@ class WebExample:
 
 
 @contextmanager
-def installed(access: Access, image: Image, *values: str) -> Iterator[WebExample]:
+def installed(
+    access: Access, image: Image, *values: str, leader_ports: Sequence[int] = (PORT,)
+) -> Iterator[WebExample]:
     """Install the example in a namespace of its own. At the end, check that traffic never had two leaders."""
     with namespace("web") as name, Release(access, name) as release:
-        yield WebExample(release, image, *values)
+        yield WebExample(release, image, *values, leader_ports=leader_ports)
         release.assert_never_two_leaders()
 
 
