@@ -1,5 +1,18 @@
 """Leader election and leader routing on Kubernetes, with Raft running in the pods.
 
+The main use, in the order in which it happens:
+
+- `discovery/poller.py` finds the StatefulSet's pods in the DNS records of its headless Service.
+- `controllers/pods/watch.py` has the kopf handlers, which feed `ackNode` when pods are added or removed.
+- `raft/` elects the leader, and `node/` runs it. `storage/sqlite.py` stores the term, vote and log on the volume.
+- `controllers/routing/label.py` labels the leader's pod `role=leader`, and `proxy/` forwards its connections.
+- `handover/` moves the leadership away from a pod that shuts down or cannot serve.
+- `api/metrics.py` exports the term, the role and other metrics. `verdict/` judges whether traffic reaches the leader.
+- `agent/agent.py` assembles all of this, and `cli/` is the command line.
+
+`features/`, `run/` and `cli/adopt/` are optional features, and `leases.py`, `leader_services.py` and `programs.py` only
+keep their former names.
+
 The names in `__all__`, here and in `raftq_k8s.client`, are public. Everything else is internal: see
 `docs/optional/library.md`.
 """

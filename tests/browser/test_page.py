@@ -8,12 +8,12 @@ import msgspec
 import pytest
 from aiohttp import ClientSession, web
 
-from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.api.ui import describe_view
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.release import VERSION
+from raftq_k8s.verdict.facts import ClusterView
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import labelled_cluster
 from tests.support.prerequisites import CHROMIUM

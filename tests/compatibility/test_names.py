@@ -55,7 +55,7 @@ def test_names_of_a_released_main_still_exist(main: str) -> None:
 
 
 def test_documented_names_below_the_attributes_of_a_node_still_exist() -> None:
-    """Their classes are in no `__all__`, so the recorded names lack them. docs/optional/library.md makes them public."""
+    """Their classes are in no `__all__`, so the recorded names lack them. See docs/optional/library.md."""
     node = Raftq(RaftqOptions(), volume=MemoryVolume(MemberId("raftq-0")))
     methods = attrgetter("members.statuses", "members.change", "members.leave", "state.changes.since")(node)
     assert all(map(callable, methods))

@@ -62,6 +62,23 @@ async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_r
         await until(lambda: cluster.api.labelled() == {first}, "the label on the pod whose application returned")
 
 
+async def test_port_that_listens_only_on_localhost_is_reported_and_causes_no_handover(applications):
+    applications.stop()
+    with socket.create_server(("127.0.0.1", applications.port)):
+        async with applications.agents() as cluster:
+            first = await cluster.wait_routed()
+            follower = next(pod for pod in PODS if pod != first)
+
+            async def reports(ports):
+                report = (await cluster.request(follower, "/v1/cluster"))["ports"] or {}
+                return report.get("silent") == report.get("on_localhost") == ports
+
+            await until(lambda: reports([applications.port]), "the leader to report the port")
+            applications.start(first)
+            await until(lambda: reports([]), "the leader to find the listener")
+            assert await applications.transfers() == []
+
+
 async def test_requested_transfer_avoids_a_pod_whose_application_has_just_crashed(applications):
     async with applications.agents() as cluster:
         first = await applications.wait_listening(*PODS)

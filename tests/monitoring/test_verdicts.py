@@ -1,6 +1,7 @@
 """One table of situations, on which `raftq status`, the web UI, `raftq doctor`, the Overview and the alerts agree.
 
-Each display gets its input as in production: from the agents' HTTP API, or from the metrics that they export.
+Each display gets its input as in production: from the agents' HTTP API, or from the metrics that they export. Only
+`raftq doctor` can see whether the Service has `publishNotReadyAddresses`, so the sentences must be true for both kinds.
 """
 
 import json
@@ -14,8 +15,6 @@ import pytest
 import yaml
 from aiohttp import ClientSession
 
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic
-from raftq_k8s.api.verdict_metrics import TRAFFIC_VALUES
 from raftq_k8s.cli import status
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding, Severity
@@ -23,6 +22,9 @@ from raftq_k8s.cli.common.output import as_text, format_seconds
 from raftq_k8s.cli.doctor import command as doctor
 from raftq_k8s.client import Client
 from raftq_k8s.models.direct_route import DirectRouteReport
+from raftq_k8s.models.port_report import PortReport
+from raftq_k8s.verdict.condition import TRAFFIC_VALUES
+from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState, TrafficVerdict, judge_traffic
 from tests.support.api.staged_cluster import DIRECT, PODS, A, B, C, Stage, staged
 from tests.support.deploy.dashboard_files import DASHBOARDS, panel, queries, state_names, target, with_variables
 from tests.support.deploy.prometheus_server import ALERTS
@@ -93,6 +95,9 @@ SITUATIONS = {
     "application has closed a port": Situation(
         Stage(closed_port=8080, blocked="no-successor"), IMPAIRED, "leader unhealthy"
     ),
+    # The port may be optional, and a mesh may forward to localhost, so these are no outages.
+    "nothing listens on a port": Situation(Stage(ports=PortReport((8080,))), UNKNOWN, "healthy"),
+    "application listens on localhost": Situation(Stage(ports=PortReport((8080,), (8080,))), UNKNOWN, "healthy"),
     # An upgrade without the post-renderer, which also deletes the agents' Role. Then the rollout removes the agents.
     "leader Services are deleted": Situation(
         Stage(has_lost_post_renderer=True, without_api=PODS),
@@ -143,6 +148,17 @@ async def get(address: str, path: str) -> str:
         return await response.text()
 
 
+def assert_is_true_for_clients(verdict: TrafficVerdict, stage: Stage) -> None:
+    """Compare the first line with what a client of `raftq-leader` sees."""
+    is_routed = stage.leader in stage.running and stage.leader in stage.targets and not stage.has_lost_post_renderer
+    if is_routed and not stage.ports.silent:
+        assert verdict.headline != REACHES_NO_LEADER
+        assert "raftq-leader" not in verdict.headline.replace(",", "").split()
+    else:
+        assert not verdict.headline.startswith("Traffic reaches the leader")
+    assert all(str(port) in verdict.headline for port in stage.ports.silent)
+
+
 @pytest.fixture
 def examine(monkeypatch):
     async def run(stage: Stage, addresses: Mapping[str, str]) -> doctor.Examination:
@@ -155,10 +171,11 @@ def examine(monkeypatch):
     return run
 
 
+@pytest.mark.parametrize("publishes_unready", [True, False], ids=["leaderPorts", "plain Service"])
 @pytest.mark.parametrize("name", SITUATIONS)
-async def test_status_web_ui_and_doctor_give_the_verdict(name, examine, snapshot):
+async def test_status_web_ui_and_doctor_give_the_verdict(name, publishes_unready, examine, snapshot):
     situation = SITUATIONS[name]
-    stage = situation.stage
+    stage = situation.stage._replace(publishes_unready=publishes_unready)
     async with staged(stage) as addresses:
         result = await examine(stage, addresses)
         verdicts = {"doctor": result.verdict}
@@ -169,6 +186,10 @@ async def test_status_web_ui_and_doctor_give_the_verdict(name, examine, snapshot
             assert on_page == verdicts["status"]
     assert {each: verdicts[each].state for each in verdicts} == {each: situation.verdict_of(each) for each in verdicts}
     assert situation.traffic not in (DOWN, IMPAIRED) or any(each.state is Severity.ERROR for each in result.findings)
+    for verdict in verdicts.values():
+        assert_is_true_for_clients(verdict, stage)
+    if "status" in verdicts and "status" not in situation.exceptions:
+        assert verdicts["doctor"] == verdicts["status"]
     snapshot("\n".join(f"{display}: {each.sentence(format_seconds)}" for display, each in verdicts.items()))
 
 
@@ -179,6 +200,22 @@ async def test_doctor_without_access_to_kubernetes_relies_on_the_agents(name, ex
         result = await examine(stage._replace(is_on_kubernetes=False), addresses)
     assert result.verdict.state is DOWN
     assert [each.state for each in result.findings].count(Severity.ERROR) == 1
+
+
+@pytest.mark.parametrize(
+    ("ports", "found"),
+    [
+        (PortReport(), []),
+        (PortReport((8080, 9090), (9090,)), [Severity.WARNING]),
+        (PortReport(is_available=False), [Severity.SKIPPED]),
+    ],
+)
+async def test_doctor_warns_of_silent_ports_and_notes_an_unavailable_check(ports, found, examine):
+    async with staged(Stage(ports=ports)) as addresses:
+        result = await examine(Stage(), addresses)
+    findings = [each for each in result.findings if each.check == "ports"]
+    assert [each.state for each in findings] == found
+    assert all(str(port) in findings[0].found for port in ports.silent)
 
 
 async def test_doctor_reports_a_broken_direct_route_once(examine):

@@ -16,7 +16,7 @@ from msgspec.structs import asdict
 
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.cluster_view import Answer, ClusterView, Collector
+from raftq_k8s.api.cluster_view import Answer, Collector
 from raftq_k8s.api.http import (
     CHUNK_BYTES,
     JSON,
@@ -42,6 +42,7 @@ from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, Re
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PauseCluster, ResumeCluster
 from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.verdict.facts import ClusterView
 
 MAX_SNAPSHOTS = 2
 """Maximum number of concurrent downloads of `/v1/snapshot`.

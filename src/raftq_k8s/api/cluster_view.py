@@ -1,4 +1,4 @@
-"""The cluster view: which member leads, the state of every member, and how many more failures are tolerated.
+"""Gathers the cluster view: which member leads, the state of every member, and how many failures are tolerated.
 
 A client can often reach only one agent (`kubectl port-forward`), so that agent queries the others over HTTP, at the
 addresses that it knows from Raft. `GET /v1/cluster`, the web UI and the CLI all show this view.
@@ -13,39 +13,16 @@ import msgspec
 from msgspec.structs import replace
 
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
-from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
 from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
+from raftq_k8s.verdict.problems import find_routing_problems
 
 # --------------------------------------------------------------------------------------------------- what members tell
-
-
-class LabelReport(msgspec.Struct, frozen=True):
-    pending: bool = False
-    """Whether the labels may not yet show the current leader."""
-    labelled_leaders: int | None = None
-    """Number of pods with the leader label, normally 1. After the member starts or changes its role, this is `None`
-    until the member has read the pods.
-    """
-    leaders: tuple[str, ...] | None = None
-    """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
-    held: bool = False
-    """Whether the member no longer leads, but keeps the leader label until there is a successor."""
-    bridge: bool = False
-    """Whether the bridge is on, with which a new leader keeps the Services that select the label from being empty."""
-    bridge_rejection: str | None = None
-    """Why the Kubernetes API has rejected a write to the bridge since this member was elected. Normally `None`."""
-
-
-class DurationReport(msgspec.Struct, frozen=True):
-    count: int = 0
-    """Number of operations since the member started."""
-    total_s: float = 0.0
-    """Total duration of those operations, in seconds."""
 
 
 class StatusReport(NodeStatus, frozen=True):
@@ -118,153 +95,6 @@ class Answer(NamedTuple):
 
 # --------------------------------------------------------------------------------------------------------- the picture
 
-
-class MemberView(msgspec.Struct, frozen=True):
-    """The state of one member in `/v1/cluster`.
-
-    Fields that come from the member itself, such as `version`, are empty until it has responded.
-    """
-
-    name: MemberId
-    """Name of the member."""
-    role: str
-    """Role of the member: `leader`, `follower`, `learner`, `candidate` or `away`. `away` means that the leader has no
-    connection to the member. If the leader is unavailable, the connections of the responding agent are used instead.
-    """
-    kind: str
-    """Kind of membership: `voter` or `learner`."""
-    lag: int | None
-    """Number of log entries that the member has not confirmed to the leader. `None` for the leader itself, and if the
-    leader is unavailable.
-    """
-    last_seen_ms: Milliseconds | None
-    """Milliseconds since the member last responded to the leader. `None` for the leader itself, and if the leader is
-    unavailable.
-    """
-    rtt_ms: Milliseconds | None
-    """Round-trip time of the latest acknowledged heartbeat, in milliseconds. `None` for the leader itself, and if the
-    leader is unavailable.
-    """
-    log_entries: int | None
-    """Number of entries in the member's log."""
-    label: str | None
-    """Role label of the member's pod: `leader` or `follower`. The value is `pending` while the label is being updated.
-    It is `None` if pods are not labelled, or if the member has not responded.
-    """
-    compacted: float | None
-    """Fraction of the member's Raft log that has been removed by compaction, from 0 to 1."""
-    version: str | None
-    """raftq version that the member runs."""
-    commit: str | None
-    """Git commit from which the member's raftq version was built."""
-    node: str | None
-    """Kubernetes node on which the member's pod runs."""
-    address: str | None
-    """Host at which other members reach this member."""
-    http_address: str | None
-    """HTTP address of the member, `host:port`. `None` if it is unknown."""
-    slow_sync_ms: Milliseconds
-    """Duration in milliseconds of the member's most recent slow disk write. A write counts as slow if it could delay a
-    Raft election. A single slow write is ignored unless it takes a second. The value returns to 0 after a minute
-    without a slow write.
-    """
-    volume_full: bool
-    """Whether the member's disk counts as full."""
-    term: int | None
-    """Current Raft term of the member."""
-    waiting_for: str | None
-    """Why the member does not take part in a cluster or its Raft elections, or `None` if it does."""
-    other_clusters: dict[MemberId, ClusterId]
-    """Peers that belong to another cluster, each with the ID of that cluster."""
-    durations: dict[str, DurationReport]
-    """Count and total seconds of two kinds of operation since the member started. `persist` covers its disk writes.
-    `commit` covers its client and internal writes, from submission until they are applied.
-    """
-    problem: str | None
-    """Why the member's HTTP API could not be queried, or `None` if the last query succeeded. If this is set, fields
-    such as `version` and `term` may be stale or empty.
-    """
-    answered_s_ago: float | None
-    """Seconds since the member last responded."""
-    pod_ready: bool | None = None
-    """Whether Kubernetes reports the member's pod as Ready. `None` outside of Kubernetes, or if it is unknown."""
-    application_healthy: bool | None = None
-    """Whether the member's application counts as healthy, as in `health.application_healthy` of `/v1/status`. `None`
-    if it is unknown, as it normally is without the setting `application_health_check`.
-    """
-
-    @property
-    def is_unhealthy(self) -> bool:
-        """Whether the member's pod is not Ready or its application is unhealthy. It is false if both are unknown."""
-        return self.pod_ready is False or self.application_healthy is False
-
-
-class ClusterView(msgspec.Struct, frozen=True):
-    at: float
-    """Unix time at which this response was built, on the responding member's clock."""
-    asked: MemberId
-    """Member that served the request and queried the other members."""
-    version: str | None
-    """raftq version of the member that served the request."""
-    commit: str | None
-    """Git commit from which the responding member's raftq version was built, or `None` if it is unknown."""
-    cluster: ClusterId | None
-    """ID of the responding member's cluster. `None` before bootstrap."""
-    waiting_for: str | None
-    """Why the responding member does not take part in a cluster or its Raft elections, or `None` if it does."""
-    term: int
-    """Highest Raft term among the members that responded."""
-    leader: MemberId | None
-    """Name of the leader in `term`, or `None` if no leader is known."""
-    leader_for_s: float | None
-    """Seconds since the current leader was elected, or `None` if that is unknown."""
-    leaderless_s: float
-    """Seconds for which the responding member has been without a leader. The value is 0 if `leader` is set."""
-    voters: int
-    """Number of voting members."""
-    tolerates: int
-    """Number of additional voters that can fail while the cluster keeps its quorum. The value is -1 if too few voters
-    are connected for a quorum. If the leader is unavailable, the connections of the responding member are counted, so
-    the other members may still have a quorum.
-    """
-    paused: str | None
-    """Reason given when automatic membership changes and transfers were paused. `None` if they are not paused."""
-    label: LabelReport | None
-    """State of the leader label, as seen by the leader. If the leader is unavailable, this is the state that the
-    responding member sees. `None` if pods are not labelled.
-    """
-    members: tuple[MemberView, ...]
-    """State of each member."""
-    last_failover: Failover | None
-    """The most recent change from one leader to the next. `failovers` may have a later election, whose previous leader
-    no agent knows because all agents have restarted.
-    """
-    failovers: tuple[Failover, ...]
-    """The most recent leader changes, oldest first."""
-    routing_problems: tuple[RoutingProblem, ...] = ()
-    """Reasons why traffic does not reach a healthy application on the leader."""
-    label_holder: MemberId | None = None
-    """While there is no leader, the former leader whose pod keeps the leader label and the traffic."""
-    leader_endpoints: tuple[str, ...] | None = None
-    """Names of the Ready pods with the leader label. `None` outside of Kubernetes, or if no agent can read the pods."""
-    outage: Outage | None = None
-    """For how long `leader_endpoints` has been empty, according to the agent that has observed that for longest."""
-    direct_route: DirectRouteReport | None = None
-    """What the leader last saw of the direct route. `None` without a leader or a direct route, or if it is unknown."""
-
-    @property
-    def last_election(self) -> Failover | None:
-        """`last_failover`, unless there has been a later election."""
-        last = self.last_failover
-        return None if last is None or any(each.term > last.term for each in self.failovers) else last
-
-    def has_problem(self, code: str) -> bool:
-        """Return whether `routing_problems` has a problem of this kind."""
-        return any(problem.code == code for problem in self.routing_problems)
-
-
-MOVING_S: Final = 5.0
-"""Seconds after a leader change in which the routes may still be moving to the new leader."""
 _FRESH_S: Final = 2.0
 """Maximum age, in seconds, of a report whose outage counts. An older report may be about an outage that has ended."""
 
@@ -324,6 +154,7 @@ def summarize(
         leader_endpoints=endpoints,
         outage=_longest_outage(current.values(), now) if endpoints == () else None,
         direct_route=leader_health.direct_route,
+        ports=leader_health.ports,
     )
 
 

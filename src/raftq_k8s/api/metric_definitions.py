@@ -235,7 +235,7 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_leader_endpoints",
         "gauge",
-        "Ready pods with the leader label; if there are none, Services that select the label have no endpoint",
+        "Ready pods with the leader label; a Service without publishNotReadyAddresses routes only to these",
     ),
     MetricInfo(
         "raftq_no_leader_endpoint_seconds",

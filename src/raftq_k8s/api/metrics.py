@@ -29,13 +29,11 @@ from prometheus_client.registry import Collector
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import ClusterApi
-from raftq_k8s.api.cluster_view import Answer, ClusterView, summarize
+from raftq_k8s.api.cluster_view import Answer, summarize
 from raftq_k8s.api.http import Route, route
 from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
 from raftq_k8s.api.metric_definitions import CORE_METRICS, MetricInfo, Readings
 from raftq_k8s.api.parts import AgentParts
-from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.api.verdict_metrics import read_verdicts
 from raftq_k8s.controllers.routing.label import LabelController
 from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.kube.runtime import ReconcileMetrics
@@ -45,6 +43,8 @@ from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.storage.disk_space import free_bytes, used_bytes
 from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.verdict.condition import TRAFFIC_VALUES, find_condition, judge_scrape
+from raftq_k8s.verdict.facts import ClusterView, HealthReport
 
 # --------------------------------------------------------------------------------------------------------- measurements
 
@@ -186,7 +186,10 @@ class Metrics(Collector):
             yield from _label_metrics(self._parts.operator.label, sees_pods=health.leader_endpoints is not None)
         yield from _health_metrics(health)
         has_lost_api = self._parts.operator is not None and self._parts.operator.readiness.has_lost_api
-        yield from read_verdicts(self._own_view(answer), has_lost_api=has_lost_api)
+        view = self._own_view(answer)
+        traffic = judge_scrape(view)
+        yield "raftq_traffic_state", {traffic.sentence_without_time(): TRAFFIC_VALUES[traffic.state]}
+        yield "raftq_condition", int(find_condition(view, has_lost_api=has_lost_api))
         yield from _part_metrics(self._parts)
 
     def _own_view(self, answer: Answer) -> ClusterView:

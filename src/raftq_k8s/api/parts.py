@@ -4,7 +4,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.discovery.poller import DiscoveryPoller
@@ -14,6 +13,7 @@ from raftq_k8s.handover.transfer import Application
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
 from raftq_k8s.transport.websocket import WebsocketTransport
+from raftq_k8s.verdict.facts import HealthReport
 
 
 class LoopStatistics(Protocol):
@@ -84,4 +84,5 @@ class AgentParts(NamedTuple):
             outage=None if readiness is None else readiness.outage(),
             closed_port=closed_port,
             direct_route=None if route is None else route.report,
+            ports=None if self.handover is None else self.handover.port_report(),
         )

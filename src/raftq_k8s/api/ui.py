@@ -19,17 +19,18 @@ from aiohttp import hdrs, web
 import raftq_k8s
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.cluster_view import Answer, ClusterView, Collector
+from raftq_k8s.api.cluster_view import Answer, Collector
 from raftq_k8s.api.events import Broadcast, EventStream
 from raftq_k8s.api.http import Redirect, encode_json, path_parameter, route
 from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
-from raftq_k8s.api.traffic import judge_traffic
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.verdict.traffic import judge_traffic
 
 REFRESH_S = 1.0
 """Seconds between updates of the web UI while the leader does not change."""

@@ -14,8 +14,6 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.api.cluster_view import ClusterView, MemberView
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.live_view import LiveView
@@ -26,9 +24,11 @@ from raftq_k8s.client import Client
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
+from raftq_k8s.verdict.facts import ClusterView, MemberView
+from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 
 _CALL_TIMEOUT_S = 3.0
-_VERDICT_FIELDS = ("leader_endpoints", "outage", "direct_route")
+_VERDICT_FIELDS = ("leader_endpoints", "outage", "direct_route", "ports")
 
 commands = typer.Typer()
 
@@ -83,7 +83,7 @@ def _essentials(view: ClusterView) -> tuple[object, ...]:
     """
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
-    return raft, members, view.routing_problems, view.label_holder, view.leader_endpoints
+    return raft, members, view.routing_problems, view.label_holder, view.leader_endpoints, view.ports
 
 
 _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}

@@ -1,4 +1,4 @@
-"""The time without an endpoint, as the agents report it."""
+"""The time without a Ready leader, as the agents report it."""
 
 import msgspec
 

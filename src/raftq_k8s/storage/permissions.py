@@ -88,7 +88,7 @@ def _remedy(denied: os.stat_result, directory: os.stat_result) -> str:
         return (
             "An application that starts as root may have changed the owner. If the agent is its sidecar, "
             f"{log_markers.RUN_AS_OWNER} {owner}:{denied.st_gid}. If the application runs in the chart, give it a "
-            "volume of its own (docs/install.md#give-the-application-a-volume). For other causes, see "
+            "volume of its own (docs/route-to-leader.md#give-the-application-a-volume). For other causes, see "
             "docs/storage.md#permissions"
         )
     return (

@@ -8,13 +8,13 @@ import { ofBrowser } from "./storage.js";
 import { follow, keepToken, wake } from "./stream.js";
 import { Workloads } from "./workloads.js";
 
-/** Colour of each state of the traffic (see `api/traffic.py`). */
+/** Colour of each state of the traffic (see `verdict/traffic.py`). */
 const TONES = { ok: "good", unlabelled: "good", impaired: "warn", unknown: "warn", down: "bad" };
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {
   "leader-pod-not-ready": "but the pod is not ready",
   "leader-application-unhealthy": "but its application is unhealthy",
-  "no-leader-endpoint": "but Services have no endpoint",
+  "no-leader-endpoint": "but no ready pod has it",
 };
 const CHANGES_SHOWN = 8;
 const PLOTS = { rtt: "Heartbeat round-trip time", persist: "Disk latency", commit: "Commit latency" };
@@ -334,7 +334,7 @@ function Legend({ view, recording, range }) {
   const latest = changesWithin(view, range).at(-1);
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
-    ${hasOutage && html`<span><i class="no-traffic"></i>leader, but no traffic</span>`}
+    ${hasOutage && html`<span><i class="no-traffic"></i>leader, but not ready or not labelled</span>`}
     ${unobserved(view, recording, range).length > 0 &&
     html`<span><i class="leads traffic-unknown"></i>leader, traffic unknown</span>`}
     <span><i class="follows"></i>follower</span>

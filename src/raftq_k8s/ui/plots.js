@@ -17,7 +17,7 @@ const MIN_OUTAGE_S = 1;
 export class Recording {
   /** Periods in which each member was reachable or not, as `{away, from, until}` in seconds since the epoch. */
   presence = new Map();
-  /** Periods in which Services had no endpoint, as `{from, until}`. The agents also report those before the page. */
+  /** Periods in which no Ready pod had the label, as `{from, until}`. The agents also report those before the page. */
   outages = [];
   /** The time before which `outages` may be incomplete, because the agent was not running yet. */
   outagesKnownFrom = Infinity;
@@ -132,7 +132,7 @@ const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
 /**
  * Draw one band per member: a bar while it is the leader, a line as a follower, and hatching while unreachable. The bar
- * is hollow while traffic does not reach the leader, and pale where that is unknown.
+ * is hollow while no Ready pod has the leader label, and pale where that is unknown.
  */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
@@ -191,7 +191,7 @@ export function Bands({ view, recording, range }) {
           const [left, length] = [x(from), Math.max(2, x(until) - x(from))];
           return html`<g class="no-traffic">
             <rect x=${left} y=${middle(name) - BAR / 2} width=${length} height=${BAR} rx="3" />
-            ${length > 70 && html`<text x=${left + length / 2} y=${middle(name) + 4}>no traffic</text>`}
+            ${length > 150 && html`<text x=${left + length / 2} y=${middle(name) + 4}>not ready or no label</text>`}
           </g>`;
         })}
         ${changes
@@ -233,7 +233,7 @@ function describe(view, changes, unreached, range) {
   const away = view.members.filter((member) => member.role === "away").map((member) => member.name);
   return (
     `Roles of the members in the last ${duration(range)}: ${count(changes.length, "election")}, ${leader}` +
-    (unreached.length ? `, ${count(unreached.length, "period")} in which a leader got no traffic` : "") +
+    (unreached.length ? `, ${count(unreached.length, "period")} in which a leader was not ready or labelled` : "") +
     (away.length ? `, ${away.join(" and ")} unreachable` : "")
   );
 }

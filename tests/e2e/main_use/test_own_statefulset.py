@@ -41,7 +41,7 @@ from tests.support.prerequisites import HELM_3, PROMETHEUS
 from tests.support.waiting import eventually, until
 
 PODS = ("store-0", "store-1", "store-2")
-PANELS = ("Leader", "Term", "Leader endpoints", "Failure tolerance", "Voters", "Roles over time", "Leader routing")
+PANELS = ("Leader", "Term", "Ready leaders", "Failure tolerance", "Voters", "Roles over time", "Leader routing")
 USERS_POLICIES = """
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -13,6 +13,7 @@ from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
 from raftq_k8s.cli.doctor.release.lost_agent import LostAgent, describe_lost_agent
 from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.models.direct_route import DirectRouteReport
+from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
 from tests.support.api.fake_raftq import FakeRaftq, fake_operator
 from tests.support.cli.cluster_views import routed
@@ -23,7 +24,7 @@ TERM = 7
 
 
 class Stage(NamedTuple):
-    """The true state of a Helm release with three pods. By default, `A` leads and all is well."""
+    """The true state of a Helm release with three pods. By default, it has `leaderPorts`, and `A` leads."""
 
     running: tuple[str, ...] = PODS
     leader: str | None = A
@@ -31,7 +32,10 @@ class Stage(NamedTuple):
     """Without a leader, a labelled pod holds its label."""
     unready: tuple[str, ...] = ()
     direct: DirectRouteReport | None = DirectRouteReport(DIRECT, 1)
+    publishes_unready: bool = True
+    """Whether `raftq-leader` is the Service of `leaderPorts`, which also has the leader's own endpoint."""
     closed_port: int | None = None
+    ports: PortReport = PortReport()
     blocked: str | None = None
     without_api: tuple[str, ...] = ()
     cut_off: str | None = None
@@ -50,13 +54,21 @@ class Stage(NamedTuple):
     def endpoints(self) -> tuple[str, ...]:
         return tuple(pod for pod in self.labelled if pod not in self.unready)
 
+    @property
+    def targets(self) -> tuple[str, ...]:
+        """The pods to which `raftq-leader` routes."""
+        if not self.publishes_unready:
+            return self.endpoints
+        has_own_endpoint = self.leader is not None and self.leader in self.running and self.direct is not None
+        return self.labelled or ((self.leader,) if has_own_endpoint else ())
+
     def services(self) -> list[ServiceEndpoints] | None:
         """Return what `raftq doctor` reads of the Services."""
         if not self.is_on_kubernetes:
             return None
         if self.has_lost_post_renderer:
             return []
-        found = [routed("raftq-leader", *self.endpoints)]
+        found = [routed("raftq-leader", *self.targets)]
         if self.has_wrong_selector:
             found.append(routed("web"))
         if self.direct is not None and not self.direct.service_deleted:
@@ -121,6 +133,7 @@ def _parts(stage: Stage, name: str) -> AgentParts:
         closed_port=stage.closed_port if leads else None,
         blocked=stage.blocked if leads else None,
         follows_readiness=True,
+        port_report=lambda: stage.ports if leads else None,
     )
     if not stage.is_on_kubernetes:
         return AgentParts(handover=handover)

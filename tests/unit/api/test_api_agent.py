@@ -256,6 +256,7 @@ async def test_status_has_the_health_of_the_pod(http: ClientSession) -> None:
         "leader_endpoints": [ME],
         "handover_blocked": None,
         "closed_port": None,
+        "ports": None,
         "outage": None,
         "direct_route": {
             "service": "raftq-leader-direct",

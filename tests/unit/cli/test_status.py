@@ -8,14 +8,14 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
-from raftq_k8s.api.routing_health import HealthReport, RoutingProblem
+from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.status import _essentials, _json_fields, draw
 from raftq_k8s.client import AgentStatus, Failover
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
+from raftq_k8s.verdict.facts import HealthReport, LabelReport, RoutingProblem
 from tests.support.cli.cluster_views import cluster
 
 NOW_S = 1_700_000_000.0

@@ -154,7 +154,7 @@ def test_owner_of_a_volume_that_was_taken_over_is_advised_and_can_continue(pod_v
         os.chown(path, 1883, 1884)
     with running_as(10001), pytest.raises(VolumeAccessDenied, match=r"--run-as 1883:1884\b") as raised:
         check_access(pod_volume)
-    assert "docs/install.md#give-the-application-a-volume" in str(raised.value)
+    assert "docs/route-to-leader.md#give-the-application-a-volume" in str(raised.value)
     assert "fsGroup" not in str(raised.value)
     with running_as(1883):
         write(pod_volume, log(2, 2))

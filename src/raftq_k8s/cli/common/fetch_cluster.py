@@ -8,12 +8,13 @@ from http import HTTPStatus
 
 import msgspec
 
-from raftq_k8s.api.cluster_view import Answer, ClusterView, StatusReport, summarize
+from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.client import AgentStatus, Client, ClientError, Failover, MemberInfo, RequestRejected
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.verdict.facts import ClusterView
 
 _MEMBER_TIMEOUT_S = 1.0
 

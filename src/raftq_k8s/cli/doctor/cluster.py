@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView, StatusReport
+from raftq_k8s.api.cluster_view import StatusReport
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
 from raftq_k8s.cli.common.client_options import error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
@@ -27,6 +27,7 @@ from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
+from raftq_k8s.verdict.facts import ClusterView, LabelReport, MemberView
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.remote.cluster import RemoteCluster

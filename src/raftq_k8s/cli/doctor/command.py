@@ -14,8 +14,6 @@ import typer
 from msgspec.structs import replace
 from rich.console import RenderableType
 
-from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict
 from raftq_k8s.cli.common.agent_access import LocalTls
 from raftq_k8s.cli.common.client_options import (
     AsJson,
@@ -48,19 +46,21 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
+from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.issue import PodFinding
 from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.release.rollout import excuse_voters
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
-from raftq_k8s.cli.doctor.verdict import judge, judge_without_cluster
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.status import draw_verdict
 from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.verdict.facts import ClusterView, Installation
+from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
@@ -120,8 +120,9 @@ def doctor(
     Leases. In an agent's pod, it also checks the agent's settings, volume, DNS,
     peers, certificates and RBAC permissions. With a kubeconfig, it also explains
     why pods do not start, and checks your Ingresses and HTTPRoutes, the proxy's CPU
-    limit, and whether a Prometheus selects the PodMonitor and the PrometheusRule.
-    The exit code is 1 if traffic reaches no leader, or any check reports an error.
+    and connection limits, and whether a Prometheus selects the PodMonitor and the
+    PrometheusRule. The exit code is 1 if traffic reaches no Ready leader, or any
+    check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -164,7 +165,7 @@ async def _examine_once(
     remote: "RemoteCluster | None",
 ) -> Examination:
     if release is not None and release.findings and not release.has_agents:
-        return Examination(judge_without_cluster(release), release.findings)
+        return Examination(judge_traffic(None, describe_installation(release, None)), release.findings)
     planned, finding = check_settings(flags)
     checks: list[_Check] = []
     local = None if planned is None else _local_tls(planned)
@@ -193,13 +194,20 @@ async def _examine_once(
         findings.append(view)
     if isinstance(view, ClusterView) and release is not None:
         findings = [excuse_voters(each, view, release.replaced_pods) for each in findings]
-    if any(each.check == lost_agent.CHECK for each in of_release):  # its remedy also restores the Services
+    installation = describe_installation(release, await routes)
+    if installation.has_lost_agent:  # its remedy also restores the Services
         findings = [each for each in findings if each != endpoints.NO_SERVICE]
-    services = await routes
-    verdict = judge(
-        fetched if isinstance(fetched, ClusterView) else None, services if isinstance(services, list) else None, release
-    )
+    verdict = judge_traffic(fetched if isinstance(fetched, ClusterView) else None, installation)
     return Examination(verdict, tuple(_fill_in(each, place) for each in refer_to_discovery(findings)))
+
+
+def describe_installation(release: "Diagnosis | None", services: _Routes) -> Installation:
+    """Return the facts for the verdict that the agents cannot see."""
+    return Installation(
+        routes=[each.route for each in services] if isinstance(services, list) else None,
+        has_no_ready_pod=release is not None and release.is_down,
+        has_lost_agent=release is not None and any(each.check == lost_agent.CHECK for each in release.findings),
+    )
 
 
 async def diagnose_release(remote: "RemoteCluster | None") -> "Diagnosis | None":
@@ -249,6 +257,8 @@ def _cluster_checks(
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         read_pod = None if client.remote is None else client.remote.read_pod
         yield "certificates", check_api_certificate(client)
+        if client.remote is not None:
+            yield PROXY, check_proxies(client.remote)
         yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)

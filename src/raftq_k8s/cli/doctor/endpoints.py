@@ -25,12 +25,13 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS, SERVIC
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.verdict.facts import Route
 
 CHECK = "endpoints"
 NO_SERVICE = Finding.warning(
     CHECK,
     "no Service that selects the leader label was found",
-    "create a Service as described in docs/route-to-leader.md; if the chart's Service was deleted, upgrade the Helm "
+    "create a Service as described in docs/expose.md; if the chart's Service was deleted, upgrade the Helm "
     "release to restore it",
 )
 _NAME = "app.kubernetes.io/name"
@@ -92,6 +93,10 @@ class ServiceEndpoints(NamedTuple):
         if self.is_unpublished:
             return []
         return [target for name, target in self.ports.items() if name not in self.published_ports]
+
+    @property
+    def route(self) -> Route:
+        return Route(self.name, self.targets, self.unresolved_ports, self.is_direct)
 
 
 def _has_kubernetes_endpoint(slices: Sequence[EndpointSlice]) -> bool:

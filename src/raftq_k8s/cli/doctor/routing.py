@@ -8,14 +8,14 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from raftq_k8s.api import routing_health
-from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
 from raftq_k8s.cli.doctor.release.issue import PodFinding, with_commands
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.handover.decision import StayReason
+from raftq_k8s.verdict import problems
+from raftq_k8s.verdict.facts import ClusterView
 
 _GUIDE = "docs/route-to-leader.md"
 
@@ -26,7 +26,7 @@ def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
     If so, `known` is not printed.
     """
     unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
-    if cluster.leader is not None and not cluster.has_problem(routing_health.POD_NOT_READY):
+    if cluster.leader is not None and not cluster.has_problem(problems.POD_NOT_READY):
         unready.discard(cluster.leader)
     return bool(known.unready_container) and unready.issuperset(known.pods)
 
@@ -43,25 +43,42 @@ def check_routing(
     ready. The caller prints those findings itself, unless `is_superseded` is true for them.
     """
     if any(each.is_direct for each in services or ()):  # `check_endpoints` reports the direct route in more detail
-        others = (each for each in cluster.routing_problems if each.code != routing_health.DIRECT_ROUTE)
+        others = (each for each in cluster.routing_problems if each.code != problems.DIRECT_ROUTE)
         cluster = replace(cluster, routing_problems=tuple(others))
     diagnosed = {pod for each in known if not is_superseded(each, cluster) for pod in each.pods}
     serving = cluster.leader or cluster.label_holder
     # The checks `leader` and `label` report these causes, which include an application that is still starting.
     has_no_label = serving is None or (cluster.label is not None and cluster.label.labelled_leaders == 0)
-    problems = cluster.routing_problems
-    if any(each.code != routing_health.NO_ENDPOINT or not has_no_label for each in problems):
-        found = " ".join(each.message for each in problems)
+    reported = cluster.routing_problems
+    if any(each.code != problems.NO_ENDPOINT or not has_no_label for each in reported):
+        found = " ".join(each.message for each in reported)
         empty = [each.name for each in services or () if not each.targets and each.mismatch is None]
-        if empty and cluster.has_problem(routing_health.NO_ENDPOINT):
-            found += f" This affects the following Services: {', '.join(empty)}."
+        if empty and cluster.has_problem(problems.NO_ENDPOINT):
+            found += f" These Services have no endpoint: {', '.join(empty)}."
         yield Finding.error("routing", found, _advise(cluster, known, place, is_diagnosed=cluster.leader in diagnosed))
     if services is not None:
-        is_explained = has_no_label or cluster.has_problem(routing_health.NO_ENDPOINT) or cluster.leader in diagnosed
+        is_explained = has_no_label or cluster.has_problem(problems.NO_ENDPOINT) or cluster.leader in diagnosed
         yield from check_endpoints(services, serving, place, is_outage_explained=is_explained)
         yield from _check_gaps(cluster, services)
+    yield from _check_ports(cluster)
     yield from _check_bridge_rejection(cluster, place)
     yield from _check_standbys(cluster, known, diagnosed, place)
+
+
+def _check_ports(cluster: ClusterView) -> Iterator[Finding]:
+    if cluster.ports is None:
+        return
+    if not cluster.ports.is_available:
+        found = (
+            f"the kernel of {cluster.leader}'s node does not let the agent check the application's ports, so only the "
+            "readiness probe reveals a crash, and a port without a listener is not reported"
+        )
+        yield Finding.skipped("ports", found)
+    if (silence := problems.describe_silent_ports(cluster.ports)) is not None:
+        advice = "make the application listen on this port at all addresses (0.0.0.0), or correct the port in "
+        advice += "leaderPorts or in your Service. Ignore this warning if "
+        advice += "a service mesh forwards to localhost" if cluster.ports.on_localhost else "the port is optional"
+        yield Finding.warning("ports", f"the leader {cluster.leader} is ready, but {silence}", advice)
 
 
 def _check_bridge_rejection(cluster: ClusterView, place: KubeContext) -> Iterator[Finding]:
@@ -92,7 +109,7 @@ def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> I
             found = (
                 f"{ingress} will fail requests in rollouts, because its backend {service.name} selects the leader label"
             )
-            advice = f"use the direct route {direct} as the backend; see {_GUIDE}#use-an-ingress-or-gateway"
+            advice = f"use the direct route {direct} as the backend; see docs/expose.md#use-an-ingress-or-gateway"
             yield Finding.warning("ingress", found, advice)
 
 
@@ -102,22 +119,22 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
     problem = cluster.routing_problems[0]
     handover = _advise_handover(cluster, problem.handover_blocked, place)
     match problem.code:
-        case routing_health.POD_NOT_READY:
+        case problems.POD_NOT_READY:
             if is_diagnosed:
                 return "\n".join([f"fix the problem with {leader} that another finding reports", *handover])
             return "\n".join(
                 [with_commands("find out why the pod is not ready:", _inspect(leader, known, place)), *handover]
             )
-        case routing_health.APPLICATION_UNHEALTHY:
+        case problems.APPLICATION_UNHEALTHY:
             advice = (
                 f"check the application's log in {leader}, and that the application listens on its ports; if you use "
                 "applicationHealthCheck, a failing check causes a handover after applicationHealthCheckToleranceSeconds"
             )
             return "\n".join([advice, *handover])
-        case routing_health.NO_ENDPOINT:
+        case problems.NO_ENDPOINT:
             advice = f"if this persists, check that {leader} is ready and has the leader label (see {_GUIDE})"
             return with_commands(advice, [place.kubectl("get pods --show-labels")])
-        case routing_health.DIRECT_ROUTE:
+        case problems.DIRECT_ROUTE:
             advice = (
                 "if the Service was deleted, restore it with a Helm upgrade. Otherwise, the leader's log shows why it "
                 "cannot repair the route (see docs/runbooks/RaftqDirectRouteEmpty.md):"

@@ -16,7 +16,6 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
@@ -28,6 +27,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.termination import Unproven, check_isolation
 from raftq_k8s.models.elections import FIRST_PROTECTED, ElectionList, ElectionStatus, full_name
+from raftq_k8s.verdict.facts import ClusterView
 
 SINGLETONS: Final = "singletons"
 _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"

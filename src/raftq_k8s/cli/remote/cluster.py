@@ -21,8 +21,6 @@ from urllib.parse import urlsplit
 import msgspec
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
-from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
 from raftq_k8s.cli.common.agent_access import AgentAccess
 from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
 from raftq_k8s.cli.common.output import fail
@@ -40,6 +38,8 @@ from raftq_k8s.kube.resources import PODS
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.util.agent_address import SET_TOKEN
+from raftq_k8s.verdict.facts import ClusterView, HealthReport, LabelReport, MemberView
+from raftq_k8s.verdict.problems import find_routing_problems
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
@@ -128,9 +128,9 @@ class RemoteCluster(AbstractResolver):
         self._has_found_token = False
         self._services: tuple[Service, ...] = ()
         try:
-            self._found = self._run(self._pods() if needs_pods else self._pods_if_any())
-            self._found.sort(key=lambda pod: pod.is_ready, reverse=True)
-            self._names = [pod.metadata.name for pod in self._found]
+            self.pods = self._run(self._pods() if needs_pods else self._pods_if_any())
+            self.pods.sort(key=lambda pod: pod.is_ready, reverse=True)
+            self._names = [pod.metadata.name for pod in self.pods]
             self._way = self._run(self._choose_way())
             self._tls = self._run(self._read_tls(is_required=needs_pods))
         except KubeError:
@@ -177,7 +177,7 @@ class RemoteCluster(AbstractResolver):
         try:
             seen = self._run(ReleaseReader(self._api, self._release).read())
         except KubeError as error:
-            return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
+            return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self.pods))
         self._services = seen.services
         return diagnose(seen, selected(), self._release)
 
@@ -194,11 +194,11 @@ class RemoteCluster(AbstractResolver):
         """
         from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, read_selecting_services
 
-        if not self._found:
+        if not self.pods:
             return None
-        labels = [pod.metadata.labels for pod in self._found]
+        labels = [pod.metadata.labels for pod in self.pods]
         try:
-            key = label_key_of(self._found[0])
+            key = label_key_of(self.pods[0])
             return await self._wait_for(read_selecting_services(self._api, key, labels, services=self._services))
         except KubeForbidden as error:
             raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
@@ -211,6 +211,12 @@ class RemoteCluster(AbstractResolver):
             return await self._wait_for(self._api.in_namespace(namespace).get(PODS.raw, name))
         except KubeError:
             return None
+
+    async def forward(self, pod: str, port: int) -> int | None:
+        """Forward a loopback port to any port of a pod, and return it. Return `None` if the account may not do that."""
+        if self._way is not _Way.PORT_FORWARD:
+            return None
+        return await self._wait_for(port_forward.forward(self._api, pod, port))
 
     async def _choose_way(self) -> _Way:
         may_forward = partial(self._api.is_allowed, resource=PODS, subresource="portforward")
@@ -225,7 +231,7 @@ class RemoteCluster(AbstractResolver):
             return ReleaseTls()
         listen = self._listener(uses_tls=False)
         try:
-            return await read_release_tls(self._found, lambda pod: listen(pod, port_forward.HTTP_PORT))
+            return await read_release_tls(self.pods, lambda pod: listen(pod, port_forward.HTTP_PORT))
         except KubeError:
             if is_required:
                 raise
@@ -233,7 +239,7 @@ class RemoteCluster(AbstractResolver):
 
     def agent_tls(self) -> ReleaseTls:
         """Return the TLS settings of the agents. Raises `KubeError` if the account may not read them."""
-        if self._way is _Way.NONE and any(map(may_serve_tls, self._found)):
+        if self._way is _Way.NONE and any(map(may_serve_tls, self.pods)):
             raise KubeError(
                 "to read the agents' TLS settings, your Kubernetes account needs permission to get pods/proxy in the "
                 f"namespace {self._namespace}"
@@ -286,7 +292,7 @@ class RemoteCluster(AbstractResolver):
 
         Return `None` if there is none or it cannot be read.
         """
-        token = self._run(read_agent_token(self._api, self._found))
+        token = self._run(read_agent_token(self._api, self.pods))
         self._has_found_token = token is not None
         return token
 

@@ -1,4 +1,4 @@
-"""Measures for how long no Ready pod has the leader label, so that Services that select the label have no endpoint.
+"""Measures for how long no Ready pod has the leader label, which empties most Services that select the label.
 
 Every agent watches all pods, so the time does not depend on which pod leads, and a handover between unready pods does
 not restart it. This module reads no clock.

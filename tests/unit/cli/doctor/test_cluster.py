@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.api.cluster_view import LabelReport, StatusReport
+from raftq_k8s.api.cluster_view import StatusReport
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
@@ -13,6 +13,7 @@ from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnread
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.models.node import Failover
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.verdict.facts import LabelReport
 from tests.support.cli.cluster_views import cluster
 
 AWAY = {"role": "away", "answered_s_ago": None}

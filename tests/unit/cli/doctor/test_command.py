@@ -6,8 +6,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from raftq_k8s.api.routing_health import RoutingProblem
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.common.suggestions import KubeContext
@@ -18,6 +16,8 @@ from raftq_k8s.cli.doctor.release.lost_agent import LostAgent, describe_lost_age
 from raftq_k8s.client import Client
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.kube.client import KubeClientConfig
+from raftq_k8s.verdict.facts import RoutingProblem
+from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict
 from tests.support.cli.cluster_views import cluster, endpoint_slice, routed
 from tests.support.cli.listed_routes import ListedRoutes, service
 

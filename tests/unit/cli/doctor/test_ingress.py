@@ -47,7 +47,7 @@ async def test_backend_that_selects_the_label_is_one_warning(lists):
     [finding] = await warnings(lists)
     assert (finding.state, "front" in finding.found, "web" in finding.found) == (Severity.WARNING, True, True)
     assert "raftq-leader-direct" in finding.advice
-    assert "route-to-leader.md#use-an-ingress-or-gateway" in finding.advice
+    assert "expose.md#use-an-ingress-or-gateway" in finding.advice
 
 
 @pytest.mark.parametrize(

@@ -201,8 +201,8 @@ def _describe_owner(user: str, group: str) -> Issue:
         "volume",
         found,
         "give the application a volume of its own, instead of mounting the agent's volume data "
-        "(docs/install.md#give-the-application-a-volume). Then delete all of these pods, because a new pod may wait "
-        f"for the others. {otherwise}",
+        "(docs/route-to-leader.md#give-the-application-a-volume). Then delete all of these pods, because a new pod "
+        f"may wait for the others. {otherwise}",
         sidecar_advice=(
             f"run raftq sidecar with --run-as {user}:{group}, so that the agent runs as that owner. Apply the result. "
             f"If the rollout then waits for these pods, delete them. {otherwise}"

@@ -1,4 +1,4 @@
-"""Finds a CPU limit that slows down the proxy.
+"""Finds the proxy in a pod, and a CPU limit that slows it down.
 
 The limit is read from the pods, not from the Helm values, because a LimitRange can add one.
 """
@@ -12,14 +12,20 @@ _METRICS_PORT = "proxy-metrics"
 """Identifies the proxy, together with the agent's image. In a user's StatefulSet, the container can have any name."""
 
 
+def find_proxies(pod: Pod) -> Iterator[tuple[Container, int]]:
+    """Yield each proxy container of a pod, with the port of its metrics."""
+    image = next((each.image for each in pod.spec.containers if each.name == AGENT), None)
+    for container in pod.spec.containers:
+        if container.image == image:
+            yield from ((container, port.container_port) for port in container.ports if port.name == _METRICS_PORT)
+
+
 def find_limited_proxy(pods: Iterable[Pod]) -> Container | None:
     """Return a proxy container whose CPU limit is below one core, which is the most that a proxy uses."""
     for pod in pods:
-        image = next((each.image for each in pod.spec.containers if each.name == AGENT), None)
-        for container in pod.spec.containers:
-            is_proxy = container.image == image and any(port.name == _METRICS_PORT for port in container.ports)
+        for container, _ in find_proxies(pod):
             limit = container.resources.limits.get("cpu", "")  # the API server writes 0.5 as 500m
-            if is_proxy and limit.endswith("m") and float(limit[:-1]) < 1000:
+            if limit.endswith("m") and float(limit[:-1]) < 1000:
                 return container
     return None
 

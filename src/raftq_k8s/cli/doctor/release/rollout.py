@@ -8,11 +8,11 @@ from datetime import datetime
 
 from msgspec.structs import replace
 
-from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, WAITS, Issue
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.verdict.facts import ClusterView
 
 PATIENCE_S = 120.0
 """Seconds that a new pod may take to become ready. This includes attaching its volume and pulling its images."""

@@ -93,7 +93,7 @@ def test_directory_of_another_user_gets_the_remedy_for_the_kind_of_installation(
     pods = [pod(0, container(state))]
     [of_sidecar], [of_chart] = sidecar_findings(pods, logs=logs), findings(pods, logs=logs)
     assert "--run-as 403:1884" in of_sidecar.advice
-    assert "docs/install.md#give-the-application-a-volume" in of_chart.advice
+    assert "docs/route-to-leader.md#give-the-application-a-volume" in of_chart.advice
     assert "--run-as" not in only([of_chart])
     assert "fsGroup" not in only([of_sidecar]) + only([of_chart])
 

@@ -1,4 +1,4 @@
-"""Exports this agent's own verdicts as metrics, so that the dashboards need not repeat the rules in PromQL.
+"""The verdict as the values of two metrics, so that the dashboards need not repeat the rules in PromQL.
 
 An agent judges by what it knows without asking the others. The dashboards show the verdict of the best-informed agent,
 which is normally the leader, and add only what no agent can report, such as its own absence.
@@ -7,10 +7,9 @@ which is normally the leader, and add only what no agent can report, such as its
 from enum import IntEnum
 from typing import Final
 
-from raftq_k8s.api.cluster_view import MOVING_S, ClusterView
-from raftq_k8s.api.metric_definitions import Readings
-from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, find_direct_route_fault
-from raftq_k8s.api.traffic import TrafficState, TrafficVerdict, judge_traffic
+from raftq_k8s.verdict.facts import MOVING_S, ClusterView
+from raftq_k8s.verdict.problems import APPLICATION_UNHEALTHY, find_direct_route_fault
+from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 
 TRAFFIC_VALUES: Final = {
     TrafficState.DOWN: 0,
@@ -38,13 +37,12 @@ class Condition(IntEnum):
     HEALTHY = 100
 
 
-def read_verdicts(view: ClusterView, *, has_lost_api: bool) -> Readings:
-    """Yield the verdicts of the agent that has built `view` from its own report."""
+def judge_scrape(view: ClusterView) -> TrafficVerdict:
+    """Return the verdict for `raftq_traffic_state`, which shows no outage while the routes are moving."""
     traffic = judge_traffic(view)
     if traffic.state in (TrafficState.DOWN, TrafficState.IMPAIRED) and _is_moving(view):
-        traffic = TrafficVerdict(TrafficState.UNKNOWN, f"Traffic is moving to the leader {view.leader}")
-    yield "raftq_traffic_state", {traffic.sentence_without_time(): TRAFFIC_VALUES[traffic.state]}
-    yield "raftq_condition", int(find_condition(view, has_lost_api=has_lost_api))
+        return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic is moving to the leader {view.leader}")
+    return traffic
 
 
 def find_condition(view: ClusterView, *, has_lost_api: bool) -> Condition:
@@ -55,7 +53,7 @@ def find_condition(view: ClusterView, *, has_lost_api: bool) -> Condition:
     if not _is_moving(view):
         if view.leader_endpoints == ():
             return Condition.NO_LEADER_ENDPOINT
-        if (fault := find_direct_route_fault(view.direct_route)) is not None:
+        if (fault := find_direct_route_fault(view.direct_route, view.leader)) is not None:
             return Condition.DIRECT_PORT_MISSING if fault.is_partial else Condition.DIRECT_ROUTE_BROKEN
         if view.leader_endpoints not in (None, (view.leader,)):
             return Condition.LABEL_MISPLACED

@@ -3,9 +3,9 @@
 import pytest
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
-from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.node.status import MemberStatus, RaftRole
+from raftq_k8s.verdict.facts import HealthReport
 
 LEADER, FOLLOWER = "raftq-0", "raftq-1"
 MEMBERS = [MemberStatus(name, "i", "voter", True, None, None, None, None, None) for name in (LEADER, FOLLOWER)]

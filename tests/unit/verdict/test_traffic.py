@@ -6,12 +6,12 @@
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.api.cluster_view import MOVING_S, Answer, LabelReport, StatusReport, summarize
-from raftq_k8s.api.routing_health import HealthReport
-from raftq_k8s.api.traffic import TrafficState, judge_traffic
-from raftq_k8s.api.verdict_metrics import TRAFFIC_VALUES, Condition, read_verdicts
+from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole
+from raftq_k8s.verdict.condition import Condition, find_condition, judge_scrape
+from raftq_k8s.verdict.facts import MOVING_S, HealthReport, LabelReport
+from raftq_k8s.verdict.traffic import TrafficState, judge_traffic
 
 NAMES = A, B, C = "web-0", "web-1", "web-2"
 LABELLED = LabelReport(leaders=(A,))
@@ -79,6 +79,5 @@ def test_old_report_does_not_lengthen_the_outage():
     ],
 )
 def test_metrics_show_no_outage_while_the_routes_move(leader_for_s, state, condition):
-    readings = dict(read_verdicts(replace(view(()), leader_for_s=leader_for_s), has_lost_api=False))
-    assert [*readings["raftq_traffic_state"].values()] == [TRAFFIC_VALUES[state]]
-    assert readings["raftq_condition"] == condition
+    seen = replace(view(()), leader_for_s=leader_for_s)
+    assert (judge_scrape(seen).state, find_condition(seen, has_lost_api=False)) == (state, condition)

@@ -1,21 +1,26 @@
-"""Decides whether traffic reaches a working leader. `raftq status`, `raftq doctor` and the web UI begin with this.
+"""Decides whether traffic reaches a working leader. The first of these rules that applies gives the verdict:
 
-Traffic takes two routes. A Service that selects the leader label sends it to the Ready pods with that label, and the
-agents judge this route by what they see of the pods. They cannot see a mistake in such a Service, such as a wrong
-selector or port. The leader writes the direct route itself, and reports its state. The worse route decides.
-
-The Overview dashboard shows the same verdict (see `verdict_metrics.py`).
+1. *No Ready pod has the leader label.* That empties some Services, but not one with `publishNotReadyAddresses` or the
+   direct route. The verdict therefore names the fault, and says that traffic reaches no leader only if there is none.
+2. *A Service reaches no leader.* The agents know this only of the direct route. `raftq doctor` reads all Services.
+3. *Traffic reaches another pod, or an unhealthy application,* or the agents cannot tell where it goes.
+4. *A routed port has no listener.* The port may be optional, so this leaves the traffic unknown.
 """
 
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 
 import msgspec
-from msgspec.structs import replace
 
-from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.api.routing_health import APPLICATION_UNHEALTHY, NO_ENDPOINT, POD_NOT_READY, find_direct_route_fault
 from raftq_k8s.models.outage import Outage
+from raftq_k8s.verdict.facts import ClusterView, Installation, Route
+from raftq_k8s.verdict.problems import (
+    APPLICATION_UNHEALTHY,
+    NO_ENDPOINT,
+    describe_silent_ports,
+    find_direct_route_fault,
+    find_route_fault,
+)
 
 
 class TrafficState(StrEnum):
@@ -24,7 +29,7 @@ class TrafficState(StrEnum):
     IMPAIRED = "impaired"
     """Traffic reaches a pod that is not the leader, or a leader whose application fails its health check."""
     DOWN = "down"
-    """Traffic reaches no leader, on at least one route."""
+    """No Ready pod has the leader label, or traffic reaches no leader on at least one route."""
     UNKNOWN = "unknown"
     """The agents cannot tell, for example because they cannot read the pods."""
     UNLABELLED = "unlabelled"
@@ -56,37 +61,64 @@ class TrafficVerdict(msgspec.Struct, frozen=True):
 
 
 REACHES_NO_LEADER = "Traffic reaches no leader"
+NO_READY_LEADER = "No ready pod has the leader label"
 IS_UNKNOWN = "Traffic is unknown"
+_UNREAD = Installation()
 
 
-def judge_traffic(view: ClusterView) -> TrafficVerdict:
-    """Return whether traffic reaches a working leader, and if not, since when and why."""
-    return add_direct_route(judge_label(view), view)
+def judge_traffic(view: ClusterView | None, installation: Installation = _UNREAD) -> TrafficVerdict:
+    """Return whether traffic reaches a working leader, and if not, why. `view` is `None` if no agent has responded."""
+    routes = installation.routes or ()
+    if installation.has_lost_agent and installation.routes is not None and not routes:
+        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, "an update has removed the leader Services")
+    verdict = _judge_pods(view, routes)
+    if verdict.state is TrafficState.UNKNOWN and installation.has_no_ready_pod:
+        if any(each.targets for each in routes):
+            return TrafficVerdict(TrafficState.DOWN, "No pod with an agent is ready")
+        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, "no pod with an agent is ready")
+    if verdict.state is TrafficState.DOWN:
+        return verdict
+    if (outage := _judge_routes(view, routes)) is not None:
+        return outage
+    if view is None or verdict.state is not TrafficState.OK:
+        return verdict
+    if astray := [each for each in routes if set(each.targets) != {view.leader}]:
+        others = ", ".join(sorted({pod for each in astray for pod in each.targets if pod != view.leader}))
+        headline = f"Traffic of {_name([each.service for each in astray])} is routed to {others}"
+        return TrafficVerdict(TrafficState.IMPAIRED, headline, f"the leader is {view.leader}")
+    if (silence := describe_silent_ports(view.ports)) is not None:
+        return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic is routed to the leader {view.leader}, but {silence}")
+    return verdict
 
 
-def add_direct_route(by_label: TrafficVerdict, view: ClusterView) -> TrafficVerdict:
-    """Combine the verdict on the Services that select the leader label with the leader's report on the direct route."""
-    if view.direct_route is None:
-        return by_label
-    fault = find_direct_route_fault(view.direct_route)
-    if by_label.state is not TrafficState.DOWN:
-        if fault is None:
-            return by_label
-        headline = f"{REACHES_NO_LEADER} through the Service {fault.service}"
-        return TrafficVerdict(TrafficState.DOWN, headline, fault.cause)
-    is_leader_broken = view.has_problem(POD_NOT_READY) or view.has_problem(APPLICATION_UNHEALTHY)
-    if fault is None and not is_leader_broken:
-        return replace(by_label, headline=f"{by_label.headline} except by the direct route")
-    return by_label
+def _judge_routes(view: ClusterView | None, routes: Sequence[Route]) -> TrafficVerdict | None:
+    """Return the outage of the Services that reach no leader, or `None` if there are no such Services."""
+    leader = None if view is None else view.leader
+    found = [find_route_fault(each, leader) for each in routes]
+    if view is not None and not any(each.is_direct for each in routes):
+        found.append(find_direct_route_fault(view.direct_route, leader))
+    if not (faults := [each for each in found if each is not None]):
+        return None
+    cause = ", and ".join(f"{'it' if len(faults) == 1 else each.service} {each.cause}" for each in faults)
+    headline = f"{REACHES_NO_LEADER} through {_name([each.service for each in faults])}"
+    return TrafficVerdict(TrafficState.DOWN, headline, cause)
 
 
-def judge_label(view: ClusterView) -> TrafficVerdict:
-    """Return the verdict on the Services that select the leader label."""
+def _name(services: Sequence[str]) -> str:
+    return f"the Service{'s' if len(services) > 1 else ''} {', '.join(services)}"
+
+
+def _judge_pods(view: ClusterView | None, routes: Sequence[Route]) -> TrafficVerdict:
+    """Return the verdict on the pods and their labels. If the agents cannot see those, the routes stand in for them."""
+    if view is None:
+        return TrafficVerdict(TrafficState.UNKNOWN, IS_UNKNOWN, "no agent has reported the state of a cluster")
     endpoints = _find_endpoints(view)
+    if endpoints is None and view.label is not None:
+        endpoints = sorted({pod for each in routes for pod in each.targets}) or None
     if endpoints is None:
         return _judge_without_endpoints(view)
     if not endpoints:
-        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, _explain_outage(view), view.outage)
+        return _judge_outage(view)
     others = ", ".join(name for name in endpoints if name != view.leader)
     if view.leader is None:
         may_miss_leader = may_be_cut_off(view) or view.cluster is None
@@ -142,16 +174,17 @@ def _judge_without_endpoints(view: ClusterView) -> TrafficVerdict:
     return TrafficVerdict(TrafficState.UNLABELLED, f"The leader is {view.leader}")
 
 
-def _explain_outage(view: ClusterView) -> str:
-    if view.members and all(member.pod_ready is False for member in view.members) and view.tolerates >= 0:
-        return "no pod is ready"
+def _judge_outage(view: ClusterView) -> TrafficVerdict:
+    """Return the verdict while no Ready pod has the leader label (rule 1)."""
+    unready = {member.name for member in view.members if member.pod_ready is False}
+    cause = "no pod is ready" if len(unready) == len(view.members) > 0 and view.tolerates >= 0 else None
     if view.leader is None:
-        return _explain_no_leader(view)
-    if view.has_problem(POD_NOT_READY):
-        return f"the leader's pod {view.leader} is not ready"
+        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, cause or _explain_no_leader(view), view.outage)
+    if view.leader in unready:
+        return TrafficVerdict(TrafficState.DOWN, f"The leader {view.leader} is not ready", cause, view.outage)
     if view.has_problem(APPLICATION_UNHEALTHY):
-        return f"the application on {view.leader} is unhealthy"
-    return "no ready pod has the leader label"
+        cause = f"the application on {view.leader} is unhealthy"
+    return TrafficVerdict(TrafficState.DOWN, NO_READY_LEADER, cause, view.outage)
 
 
 def _explain_no_leader(view: ClusterView) -> str:

@@ -2,20 +2,24 @@
 
 import pytest
 
-from raftq_k8s.api.cluster_view import LabelReport
-from raftq_k8s.api.traffic import TrafficState, judge_traffic
+from raftq_k8s.cli.doctor.command import describe_installation
 from raftq_k8s.cli.doctor.endpoints import Mismatch
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
-from raftq_k8s.cli.doctor.verdict import judge, judge_services, judge_without_cluster
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.models.outage import Outage
+from raftq_k8s.verdict.facts import Installation, LabelReport
+from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState, judge_traffic
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.stuck_objects import SHOP, ready_pod
 
 HEALTHY = cluster(leader_endpoints=("raftq-0",))
 WORKING = routed("raftq-leader", "raftq-0")
+
+
+def judge_services(view, services):
+    return judge_traffic(view, describe_installation(None, services))
 
 
 @pytest.mark.parametrize(
@@ -31,7 +35,7 @@ WORKING = routed("raftq-leader", "raftq-0")
         pytest.param(routed("web", "raftq-0", "raftq-1"), TrafficState.IMPAIRED, id="also another pod"),
     ],
 )
-def test_broken_service_overrules_the_agents(web, state):
+def test_broken_service_is_named_although_the_agents_see_no_fault(web, state):
     verdict = judge_services(HEALTHY, [WORKING, web])
     assert verdict.state is state
     assert "Service web" in verdict.headline
@@ -43,6 +47,7 @@ def test_broken_service_overrules_the_agents(web, state):
         pytest.param(HEALTHY, [WORKING], id="working"),
         pytest.param(HEALTHY, [], id="Services are unknown"),
         pytest.param(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [routed("web")], id="outage"),
+        pytest.param(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [WORKING], id="unready leader"),
         pytest.param(
             cluster(leader=None, label_holder="raftq-0"),
             [WORKING, routed("direct")._replace(is_direct=True)],
@@ -54,21 +59,23 @@ def test_verdict_of_the_agents_stands_if_the_services_add_nothing(view, services
     assert judge_services(view, services) == judge_traffic(view)
 
 
-def test_outage_names_the_empty_services_if_the_direct_route_still_works():
-    unlabelled = cluster(leader_endpoints=(), outage=Outage(9.0, False))
-    verdict = judge_services(unlabelled, [routed("web"), routed("direct", "raftq-0")._replace(is_direct=True)])
-    assert (verdict.state, verdict.outage) == (TrafficState.DOWN, unlabelled.outage)
-    assert verdict.headline.endswith("through the Service web")
-
-
-def test_service_that_publishes_an_unready_leader_has_no_outage():
-    verdict = judge_services(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [routed("web", "raftq-0")])
-    assert (verdict.state, verdict.outage) == (TrafficState.IMPAIRED, None)
+def test_verdict_names_each_broken_service_with_its_fault():
+    portless = routed("api", "raftq-0")._replace(ports={"other": "htp"})
+    verdict = judge_services(HEALTHY, [routed("web"), WORKING, portless])
+    assert verdict.headline.endswith("the Services web, api")
+    assert verdict.cause == "web has no endpoint, and api has no endpoint for port htp"
 
 
 def test_empty_service_is_an_outage_even_if_no_agent_responds():
-    assert [judge(None, [each], None).state for each in (routed("web"), WORKING)] == [
+    assert [judge_services(None, [each]).state for each in (routed("web"), WORKING)] == [
         *(TrafficState.DOWN, TrafficState.UNKNOWN)
+    ]
+
+
+def test_unready_pods_whose_agents_do_not_respond_may_still_get_traffic():
+    verdicts = [judge_traffic(None, Installation([each.route], True)) for each in (routed("web"), WORKING)]
+    assert [(each.state, each.headline == REACHES_NO_LEADER) for each in verdicts] == [
+        *((TrafficState.DOWN, True), (TrafficState.DOWN, False))
     ]
 
 
@@ -90,4 +97,5 @@ def test_silent_agents_mean_an_outage_only_if_no_pod_is_ready(pods, denied, stat
     releases = (
         () if pods is None else (ReleaseObjects(name="raftq", pods=tuple(go_json.convert(each, Pod) for each in pods)),)
     )
-    assert judge_without_cluster(diagnose(ReleaseSnapshot(releases=releases, denied=denied), SHOP)).state is state
+    diagnosis = diagnose(ReleaseSnapshot(releases=releases, denied=denied), SHOP)
+    assert judge_traffic(None, describe_installation(diagnosis, None)).state is state
