@@ -46,7 +46,7 @@ from raftq_k8s.kube.objects import (
     ServiceSpec,
 )
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
-from raftq_k8s.node.status import Failover, TransferCause
+from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
 from raftq_k8s.raft.config import ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member, Membership
@@ -240,11 +240,13 @@ def notes() -> Iterator[str]:
 
 
 def failovers() -> Iterator[str]:
-    """What a member remembers of changes of leader."""
-    seen = Failover(1_700_000_000.5, None, "m-0", 1, "first", 12.0), Failover(1.7e9, "m-0", "m-1", 2, "silent", 290.5)
-    transfers = (
-        Failover(1.7e9, "m-1", "m-0", term, "transfer", 4.0, cause) for term, cause in enumerate(TransferCause, 3)
+    """What a member remembers of changes of leader. Readers accept any cause, so a new one does not belong here."""
+    causes = (
+        *("requested", "shutdown", "pod-not-ready", "application-unhealthy"),
+        *("preference", "disk-full", "api-unreachable", "pod-not-selected"),
     )
+    seen = Failover(1_700_000_000.5, None, "m-0", 1, "first", 12.0), Failover(1.7e9, "m-0", "m-1", 2, "silent", 290.5)
+    transfers = (Failover(1.7e9, "m-1", "m-0", term, "transfer", 4.0, cause) for term, cause in enumerate(causes, 3))
     crash = Failover(1.7e9, "m-0", "m-1", 11, "transfer", 4.0, "application-unhealthy", closed_port=8080)
     yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers, crash))).decode()
 

@@ -8,6 +8,7 @@ import pytest
 
 from raftq_k8s.agent import failover_log
 from raftq_k8s.agent.failover_log import FILE, MAX_BYTES, FailoverLog, Remembered, decode, encode
+from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover
 from raftq_k8s.raft.membership import BootstrapRecord
 from tests.support.kube.fake_leadership import FakeNode
@@ -59,6 +60,15 @@ async def test_failovers_outlive_the_process(keep):
     assert await keep(Node(SEEN_AFTER_A_RESTART)) == (ELECTED,)
     assert await keep(Node(SEEN_AFTER_A_RESTART), TRANSFERRED) == (ELECTED, TRANSFERRED)
     assert await keep(Node()) == (ELECTED, TRANSFERRED)
+
+
+async def test_cause_from_a_newer_version_is_read_kept_and_shown(keep, tmp_path):
+    """A new cause needs no new format only as long as this holds."""
+    newer = msgspec.structs.replace(ELECTED, reason="transfer", cause="newer")
+    (tmp_path / FILE).write_bytes(encode(Remembered("c", (newer,))))
+    read, _ = await keep(Node(SEEN_AFTER_A_RESTART), TRANSFERRED)
+    assert describe_change(read) == "handover: newer"
+    assert decode((tmp_path / FILE).read_bytes()).failovers == (newer, TRANSFERRED)
 
 
 async def test_change_of_leader_is_written_while_the_process_runs(tmp_path, monkeypatch):
