@@ -106,13 +106,22 @@ groups:
       severity: warning
   - alert: RaftqFrequentLeaderChanges
     annotations:
-      description: The leader changed {{ $value | printf "%.0f" }} times in the last 15 minutes. Each change delays
-        writes, and open connections stay on the former leader.
+      description: The leader changed {{ $value | printf "%.0f" }} times in the last 15 minutes. Each change can
+        interrupt clients. Run `raftq history` to see the reasons.
       runbook_url: docs/runbooks/RaftqFrequentLeaderChanges.md
       summary: The leader of raftq cluster {{ $labels.namespace }}/raftq keeps changing
     expr: |
       (
         max by (namespace, cluster) (increase(raftq_leader_changes_total{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[15m])) >= 4
+        unless on (namespace, cluster) (
+          max by (namespace, cluster) (increase(raftq_leader_changes_total{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[15m])) < 15
+          and on (namespace, cluster)
+            time() - last_over_time(raftq_leader_change_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason="transfer"}[15m]) < 900
+          unless on (namespace, cluster)
+            time() - last_over_time(raftq_leader_change_timestamp_seconds{
+              namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason!~"first|transfer|requested|shutdown|preference"
+            }[15m]) < 900
+        )
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -148,7 +157,7 @@ groups:
     annotations:
       description: An agent has been unable to confirm that the labels match the current leader, usually because
         the Kubernetes API is not responding or is rejecting its requests. Services that select the leader label
-        may route to the former leader, or to no pod.
+        may not follow the current leader.
       runbook_url: docs/runbooks/RaftqLabelPending.md
       summary: The role labels of raftq cluster {{ $labels.namespace }}/raftq cannot be updated
     expr: |
@@ -413,10 +422,10 @@ groups:
       severity: critical
   - alert: RaftqNoLeaderEndpoint
     annotations:
-      description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. New connections to
-        Services that select the label fail.
+      description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. Services that select
+        the label either refuse new connections, or route them to a pod that is not Ready.
       runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md
-      summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/raftq have no Ready endpoint
+      summary: The raftq cluster {{ $labels.namespace }}/raftq has no Ready leader
     expr: |
       (
         count_over_time(
@@ -455,7 +464,7 @@ groups:
   - alert: RaftqNoReadyStandby
     annotations:
       description: For 10 minutes, no follower that may lead has had a Ready pod and a healthy application. If the
-        leader's pod fails or is evicted, Services that select the leader label have no working endpoint.
+        leader's pod fails or is evicted, no healthy pod can take over its traffic.
       runbook_url: docs/runbooks/RaftqNoReadyStandby.md
       summary: The raftq cluster {{ $labels.namespace }}/raftq has no Ready standby pod
     expr: |

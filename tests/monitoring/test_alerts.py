@@ -7,6 +7,8 @@ from typing import NamedTuple
 import pytest
 import yaml
 
+from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.node.status import TransferCause
 from tests.support import processes
 from tests.support.deploy.prometheus_server import ALERTS, recording_rules
 from tests.support.deploy.promtool import RELEASE_LABELS, check_query, check_situations, promtool, with_labels
@@ -124,6 +126,35 @@ DROPPING = "RaftqProxyDroppingClients"
 
 def dropped(values: str, reason: str = "limit", pod: str = "0", release: str = "raftq") -> dict[str, str]:
     return {f'raftq_proxy_failures_total{{proxy_cluster="{release}",pod="{pod}",port="80",reason="{reason}"}}': values}
+
+
+FLAPPING = "RaftqFrequentLeaderChanges"
+
+
+def changes(*reasons: str, start: int = 4, every: int = 4) -> dict[str, str]:
+    """Return the series of a cluster whose leader changes every `every` scrapes, from the scrape `start` on.
+
+    A follower counts the changes. Like a real agent, it reports only the last 3, and does not know the cause of a
+    handover. The previous leader reports that cause one scrape later.
+    """
+    scrapes_at = [start + every * number for number in range(len(reasons))]
+    counts = (1 + sum(at <= now for at in scrapes_at) for now in range(160))
+    series = {'raftq_leader_changes_total{pod="0"}': " ".join(map(str, counts))}
+    for term, (at, reason) in enumerate(zip(scrapes_at, reasons, strict=True)):
+        until = scrapes_at[term + 3] if term + 3 < len(reasons) else 160
+        is_handover = reason in set(TransferCause)
+        reports = {("0", "transfer"): at, ("1", reason): at + 1} if is_handover else {("0", reason): at}
+        for (name, reported), first in reports.items():
+            key = f'raftq_leader_change_timestamp_seconds{{pod="{name}",term="{term}",reason="{reported}"}}'
+            series[key] = " ".join(["_"] * first + [str(15 * at)] * (until - first) + ["stale"])
+    return series
+
+
+THREE_ROLLOUTS = changes(*["shutdown"] * 6, start=70) | {
+    'raftq_leader_change_timestamp_seconds{pod="2",term="1",reason="first"}': "_x76 1140x80",
+    'raftq_leader_change_timestamp_seconds{pod="2",term="earlier",reason="silent"}': "0x76 stale",
+}
+"""Each rollout changes the leader twice. A replaced agent knows no reason, and the last fault is 17 minutes old."""
 
 
 def member(name: str, instance: str, *, start: int = 0, scrapes: int = 40, **others: str) -> dict[str, str]:
@@ -431,12 +462,28 @@ CASES = [
         *("RaftqKubernetesApiUnreachable", "between two reads", "5m"),
         {'raftq_api_last_success_timestamp_seconds{pod="0"}': "0x4 75x4 150x4 225x8"},
     ),
+    fires(FLAPPING, "if a rollout follows two faults", "15m", changes(*["pod-not-ready"] * 2, *["shutdown"] * 2)),
+    *(
+        fires(FLAPPING, f"at the fourth change for the reason {code}", "4m", changes(*[code] * 4))
+        for code, reason in CHANGE_REASONS.items()
+        if reason.is_fault
+    ),
+    fires(FLAPPING, "if the preferred leader crashes twice", "4m", changes(*["connection-lost", "preference"] * 2)),
+    fires(FLAPPING, "after four elections between two scrapes", "1m", changes(*["silent"] * 4, every=0)),
+    fires(FLAPPING, "if all agents keep restarting together", "4m", changes(*["first"] * 4)),
+    fires(FLAPPING, "if the leader's pod is evicted all the time", "9m", changes(*["shutdown"] * 15, every=2)),
     fires(
-        *("RaftqFrequentLeaderChanges", "after four changes", "15m"),
+        *(FLAPPING, "after four changes among agents that report no reasons", "15m"),
         {'raftq_leader_changes_total{pod="0"}': "1x4 2x4 3x4 4x4 5x60"},
     ),
+    quiet(FLAPPING, "during three rollouts", "39m", THREE_ROLLOUTS),
     quiet(
-        *("RaftqFrequentLeaderChanges", "after three changes, and restarts of the agents", "15m"),
+        *(FLAPPING, "during three rollouts with a preferred leader, if each restart counts as a change too", "30m"),
+        changes(*["shutdown", "preference", "shutdown", "first"] * 3),
+    ),
+    quiet(FLAPPING, "after six requested handovers", "30m", changes(*["requested"] * 6)),
+    quiet(
+        *(FLAPPING, "after three changes, and restarts of the agents", "15m"),
         {
             'raftq_leader_changes_total{pod="0"}': "7x4 8x4 0x4 1x4 2x60",
             'raftq_leader_changes_total{pod="1"}': "1x4 4x60",

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.api.verdict_metrics import Condition
+from raftq_k8s.verdict.condition import Condition
 from tests.support.deploy.dashboard_files import (
     DASHBOARDS,
     PLACEHOLDER,
@@ -18,7 +18,7 @@ from tests.support.deploy.dashboard_files import (
 from tests.support.deploy.promtool import RELEASE_LABELS, check_situations, with_labels
 from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, of_neighbour, relabelled
 from tests.support.prerequisites import PROMETHEUS
-from tools.grafana.panels import GOOD, NEUTRAL
+from tools.grafana.panels import BAD, GOOD, NEUTRAL
 
 pytestmark = PROMETHEUS.mark
 
@@ -129,8 +129,8 @@ def test_unready_leader_is_shown_in_the_table(shows, column, shown):
 
 def test_leader_endpoints_are_those_that_the_leader_sees(shows):
     outdated_follower = agent(1, "follower", raftq_leader_endpoints=0)
-    shows(UNREADY_LEADER, target(panel("Leader endpoints")), {"": 0})
-    shows(cluster(*THREE, raftq_leader_endpoints=1) | outdated_follower, target(panel("Leader endpoints")), {"": 1})
+    shows(UNREADY_LEADER, target(panel("Ready leaders")), {"": 0})
+    shows(cluster(*THREE, raftq_leader_endpoints=1) | outdated_follower, target(panel("Ready leaders")), {"": 1})
 
 
 @pytest.mark.parametrize(
@@ -138,8 +138,8 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
     [
         (cluster("leader", raftq_leader_endpoints=1), "healthy"),
         (cluster("leader", raftq_condition=Condition.NO_FAILURE_TOLERANCE), "no failure tolerance"),
-        (UNREADY_LEADER, "no leader endpoint"),
-        (agent(0, "leader") | agent(1, "follower", raftq_leader_endpoints=0), "no leader endpoint"),
+        (UNREADY_LEADER, "no Ready leader"),
+        (agent(0, "leader") | agent(1, "follower", raftq_leader_endpoints=0), "no Ready leader"),
         (cluster("leader", raftq_direct_route_endpoints=0), "direct route broken"),
         (cluster("candidate", raftq_leader_endpoints=0), "no leader"),
         (cluster(*THREE, last=20) | RULES, "all agents down"),
@@ -191,7 +191,7 @@ VANISHED = unmarked(agent(0, "leader", last=33, raftq_leaderless_seconds=0, raft
         ("Pods", "Readiness", by_pod(1, 1, 1)),
         ("Pods", "Uptime", {'pod="raftq-0",version="2"': 0}),
         ("Agents up", None, {"": 3}),
-        ("Leader endpoints", None, {"": 1}),
+        ("Ready leaders", None, {"": 1}),
     ],
 )
 def test_pod_that_was_replaced_while_prometheus_was_down_is_ignored(shows, title, column, shown):
@@ -269,9 +269,9 @@ def test_variable_offers_the_release(shows, series):
     shows(series, {"expr": variable["query"].removeprefix("query_result")}, {'raftq_release="raftq"': 1})
 
 
-def says(ordinal: int, sentence: str, *, first=0, last=SCRAPES) -> dict[str, str]:
+def says(ordinal: int, sentence: str, *, state=3, first=0, last=SCRAPES) -> dict[str, str]:
     labels = f'pod="raftq-{ordinal}",instance="{ordinal}-0",text="{sentence}"'
-    return {f"raftq_traffic_state{{{labels}}}": values(3, first, last)}
+    return {f"raftq_traffic_state{{{labels}}}": values(state, first, last)}
 
 
 def reports(ordinal: int, role: str, *, leader: int, term: int, labelled: int | None = None, **others):
@@ -325,7 +325,7 @@ def test_scrape_in_the_moment_in_which_the_label_moves_shows_no_outage(shows, el
     new_leader = {"raftq_leader_endpoints": 0, "raftq_last_failover_timestamp_seconds": elected_at}
     series = reports(0, "leader", leader=0, term=7) | NOT_YET_SCRAPED
     series |= reports(1, "leader", leader=1, term=8, labelled=NO_POD, **new_leader)
-    shows(series, target(panel("Leader endpoints")), {"": endpoints})
+    shows(series, target(panel("Ready leaders")), {"": endpoints})
     shows(series, target(panel("Pod with role=leader")), {'pod="unknown"': -1} if endpoints else {'pod="no pod"': 0})
     earlier = {name: each for name, each in series.items() if not name.startswith("raftq_traffic_state")}
     shows(earlier, {"expr": f"count(({target(panel('Traffic'))['expr']}) == 0)"}, {} if endpoints else {"": 1})
@@ -339,6 +339,25 @@ def verdict(sentence: str, colour: str) -> dict[str, int]:
 
 def test_traffic_is_unknown_if_no_agent_was_ever_scraped(shows):
     shows(RULES, target(panel("Traffic")), verdict("Traffic is unknown: Prometheus scrapes no agent", NEUTRAL))
+
+
+@pytest.mark.parametrize(
+    ("sentence", "state", "colour"),
+    [
+        ("Traffic is routed to the leader raftq-0, but nothing listens on its port 8080", 2, NEUTRAL),
+        ("The leader raftq-0 is not ready: no pod is ready", 0, BAD),
+    ],
+    ids=["closed port", "not ready"],
+)
+def test_followers_do_not_overrule_the_leaders_verdict(shows, sentence, state, colour):
+    """Only the leader sees its own ports."""
+    others = {name: each for name, each in routed().items() if not name.startswith('raftq_traffic_state{pod="raftq-0"')}
+    shows(others | says(0, sentence, state=state), target(panel("Traffic")), verdict(sentence, colour))
+
+
+def test_unready_leader_of_an_earlier_release_is_not_said_to_get_no_traffic(shows):
+    """A Service with `publishNotReadyAddresses` still routes to it."""
+    shows(UNREADY_LEADER, target(panel("Traffic")), verdict("No ready pod has the leader label", BAD))
 
 
 def without_endpoint(ordinal: int, role: str, seconds: int) -> dict[str, str]:
@@ -355,7 +374,7 @@ def without_endpoint(ordinal: int, role: str, seconds: int) -> dict[str, str]:
     ids=["a follower's watch lags", "the leader has restarted", "no agent is scraped"],
 )
 def test_time_without_an_endpoint_is_shown(shows, series, shown):
-    shows(series, target(panel("No leader endpoint for")), shown)
+    shows(series, target(panel("No Ready leader for")), shown)
 
 
 def test_request_graph_leaves_out_probes_and_polls(shows):

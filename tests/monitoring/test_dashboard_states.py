@@ -13,7 +13,7 @@ from tests.support.waiting import until
 
 pytestmark = [PROMETHEUS.mark, pytest.mark.slow]
 
-LABEL, OUTAGE = "Pod with role=leader", "No leader endpoint for"
+LABEL, OUTAGE = "Pod with role=leader", "No Ready leader for"
 
 
 class Overview(NamedTuple):
@@ -47,7 +47,7 @@ class Overview(NamedTuple):
 
 
 def routed_to(leader):
-    traffic = {"Traffic": f"Traffic reaches the leader {leader.name}", OUTAGE: "0 s", "Leader endpoints": "1"}
+    traffic = {"Traffic": f"Traffic reaches the leader {leader.name}", OUTAGE: "0 s", "Ready leaders": "1"}
     return traffic | {"Leader": leader.name, LABEL: leader.name, "No Raft leader for": "-"}
 
 
@@ -72,8 +72,8 @@ async def test_overview_names_each_state_of_a_cluster(tmp_path):
             await overview.until_shown({"State": "healthy", "Alerts": "No alerts are firing", **routed_to(first)})
 
             set_ready(False)
-            unready = {"State": "no leader endpoint", "Leader endpoints": "0", "Readiness": ["not ready"] * 3}
-            unready |= {"Traffic": "Traffic reaches no leader: no pod is ready", "Leader": first.name}
+            unready = {"State": "no Ready leader", "Ready leaders": "0", "Readiness": ["not ready"] * 3}
+            unready |= {"Traffic": f"The leader {first.name} is not ready: no pod is ready", "Leader": first.name}
             await overview.until_shown(unready | {LABEL: first.name, "No Raft leader for": "-"})
             assert float(await overview.read(OUTAGE)) > 0
             set_ready(True)
@@ -87,13 +87,13 @@ async def test_overview_names_each_state_of_a_cluster(tmp_path):
             await third.kill()
             lost = failover | {"State": "quorum lost", "Leader": "no leader", "Alerts": "RaftqQuorumLost is firing"}
             held = {"Traffic": f"Traffic reaches the former leader {second.name}: {second.name} reaches no quorum"}
-            await overview.until_shown(lost | held | {LABEL: second.name, "Leader endpoints": "1"})
+            await overview.until_shown(lost | held | {LABEL: second.name, "Ready leaders": "1"})
             assert await server.now("raftq_label_held == 1 and raftq_leaderless_seconds > 0")
 
             set_ready(False)  # which ends the hold
-            await overview.until_shown(lost | {LABEL: "no pod", "Leader endpoints": "0"})
+            await overview.until_shown(lost | {LABEL: "no pod", "Ready leaders": "0"})
 
             await second.kill()
-            down = {"State": "all agents down", "Leader": "no metrics", LABEL: "unknown", "Leader endpoints": "unknown"}
+            down = {"State": "all agents down", "Leader": "no metrics", LABEL: "unknown", "Ready leaders": "unknown"}
             await overview.until_shown(failover | down | {"Role": ["down"] * 3, "Alerts": "The alerts have no metrics"})
             assert float(await overview.read("No Raft leader for")) > 0

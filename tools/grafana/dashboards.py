@@ -77,6 +77,7 @@ def _rows_and_panels(built: dashboard.Dashboard) -> Iterator[dashboard.Panel | d
 
 def _variables(*, one_release: bool) -> list[Builder[dashboard.VariableModel]]:
     source = DatasourceVariable("datasource").id("datasource").label("Data source").type("prometheus")
+    source.current(dashboard.VariableOption(True, "default", "default"))  # otherwise Grafana takes the first by name
     namespace = _variable("namespace", "Namespace", "namespace", Scope('namespace!=""'))
     if not one_release:
         everything = dashboard.VariableOption(True, "All", "$__all")

@@ -48,7 +48,7 @@ def fleet() -> list[Section]:
         Column("Release", label=RELEASE),
         Column("Leader", 215, label="pod"),
         Column("Alerts", 75, query=alerts, states={-1: ("no rules", NEUTRAL)}, colours={1: WARNING}),
-        Column("Endpoints", 90, query=endpoints, states=dash | {0: ("0", BAD)}),
+        Column("Ready leaders", 115, query=endpoints, states=dash | {0: ("0", BAD)}),
         Column("Agents up", 90, query=agents, states={0: ("0", BAD)}),
         Column("Tolerance", 90, query=tolerance, states=dash | {0: ("0", WARNING)}),
         Column("Changes", 80, query=f"{leader_changes('1d')} and {RELEASES}"),
@@ -57,8 +57,8 @@ def fleet() -> list[Section]:
     ]
     releases = table(
         "Releases",
-        "The state of each Helm release, worst first, with its firing alerts, leader endpoints, failure tolerance and "
-        "leader changes in 24 hours. The version is that of the leader.",
+        "The state of each Helm release, worst first, with its firing alerts, Ready pods with the leader label, "
+        "failure tolerance and leader changes in 24 hours. The version is that of the leader.",
         columns,
     ).override_by_name("Release", [dashboard.DynamicConfigValue("links", [_TO_OVERVIEW])])
     history = timeline(

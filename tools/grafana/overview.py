@@ -64,7 +64,7 @@ def _verdict() -> Panels:
         {"{{text}}": TRAFFIC},
     )
     outage = number(
-        "No leader endpoint for",
+        "No Ready leader for",
         "The time since a Ready pod last had the leader label, at the latest scrape. If all agents have restarted "
         "since then, the outage has lasted longer than this. Agents before 0.6.0 do not report the time.",
         {"time": first_of(f"({ENDPOINTS} > 0) * 0", "max(raftq_no_leader_endpoint_seconds)")},
@@ -110,8 +110,9 @@ def _leadership() -> Panels:
         ).span(5),
         coloured(
             number(
-                "Leader endpoints",
-                "The number of Ready pods with the leader label. At 0, Services that select the label cannot route.",
+                "Ready leaders",
+                "The number of Ready pods with the leader label. At 0, a Service that selects the label refuses "
+                "connections, unless it has `publishNotReadyAddresses`, as `NAME-leader` does with `leaderPorts`.",
                 {"endpoints": ENDPOINTS},
             ),
             _RED_AT_ZERO | {2: BAD},
@@ -220,8 +221,8 @@ def _latest_changes() -> Table:
 
 def _roles() -> StateTimeline:
     description = (
-        "The Raft role of each pod. A leader whose pod is not Ready gets no traffic. A member is down if Prometheus "
-        "cannot scrape it. The band of a member stops when the member is removed from the cluster."
+        "The Raft role of each pod. A member is down if Prometheus cannot scrape it. The band of a member "
+        "stops when the member is removed from the cluster."
     )
     return timeline("Roles over time", description, {"{{pod}}": POD_ROLES}, ROLES, present="raftq_term").span(13)
 
@@ -274,7 +275,7 @@ def _routing() -> StateTimeline:
     counts = {
         "Raft leaders": f"count({LEADER_TERM}) or count(raftq_term) * 0",
         "labelled pods": f"sum(max by (member) ({LABELS})) or max(raftq_labelled_leaders)",
-        "leader endpoints": ENDPOINTS,
+        "Ready leaders": ENDPOINTS,
     }
     return timeline(
         "Leader routing",

@@ -1,12 +1,12 @@
 """The PromQL queries of the panels Traffic and State.
 
-The agents export both verdicts (see `raftq_k8s/api/verdict_metrics.py`). These queries choose the best-informed agent,
+The agents export both verdicts (see `raftq_k8s/verdict/condition.py`). These queries choose the best-informed agent,
 and add what no agent can report: missing agents and firing alerts. For agents before 0.6.0, they show only the outages
 that a single metric proves.
 """
 
-from raftq_k8s.api.traffic import REACHES_NO_LEADER, TrafficState
-from raftq_k8s.api.verdict_metrics import TRAFFIC_VALUES, Condition
+from raftq_k8s.verdict.condition import TRAFFIC_VALUES, Condition
+from raftq_k8s.verdict.traffic import NO_READY_LEADER, REACHES_NO_LEADER, TrafficState
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
 from tools.grafana.queries import (
     AGENT_RANK,
@@ -41,7 +41,7 @@ def _say(state: TrafficState, sentence: str, condition: str) -> str:
 _AGENT_TRAFFIC = first_of(
     # The series of an earlier text may lack a staleness marker.
     joined("raftq_traffic_state and topk without (text) (1, timestamp(raftq_traffic_state))"),
-    _say(TrafficState.DOWN, REACHES_NO_LEADER, _NO_ENDPOINT),
+    _say(TrafficState.DOWN, NO_READY_LEADER, _NO_ENDPOINT),
     _say(TrafficState.DOWN, f"{REACHES_NO_LEADER} through the direct route", _EMPTY_DIRECT_ROUTE),
     _say(TrafficState.UNKNOWN, "The leader is $1, and agents before 0.6.0 do not judge the traffic", KNOWN_LEADERS),
     _say(TrafficState.IMPAIRED, "Traffic is routed to a former leader", joined("raftq_leader_endpoints > 0")),
@@ -66,7 +66,7 @@ STATES: States = {
     _ALL_DOWN: ("all agents down", BAD),
     Condition.QUORUM_LOST: ("quorum lost", BAD),
     Condition.NO_LEADER: ("no leader", BAD),
-    Condition.NO_LEADER_ENDPOINT: ("no leader endpoint", BAD),
+    Condition.NO_LEADER_ENDPOINT: ("no Ready leader", BAD),
     Condition.DIRECT_ROUTE_BROKEN: ("direct route broken", BAD),
     Condition.DIRECT_PORT_MISSING: ("direct port missing", BAD),
     _NO_METRICS: ("no metrics", WARNING),

@@ -44,6 +44,13 @@ def test_each_variable_has_its_name_as_id(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", DASHBOARDS)
+def test_dashboard_opens_with_the_default_data_source(name: str) -> None:
+    """Unless both the text and the value are `default`, Grafana takes the first data source by name."""
+    [source] = [each for each in read(name)["templating"]["list"] if each["type"] == "datasource"]
+    assert source.get("current", {}).items() >= {"text": "default", "value": "default"}.items()
+
+
+@pytest.mark.parametrize("name", DASHBOARDS)
 def test_no_query_matches_metric_names_by_a_regular_expression(name: str) -> None:
     """Google's managed Prometheus rejects such a query."""
     assert "__name__=~" not in json.dumps(read(name))

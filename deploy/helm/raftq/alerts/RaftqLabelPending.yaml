@@ -6,6 +6,6 @@ labels:
 annotations:
   summary: The role labels of raftq cluster {{ $labels.namespace }}/$name cannot be updated
   description: An agent has been unable to confirm that the labels match the current leader, usually because the
-    Kubernetes API is not responding or is rejecting its requests. Services that select the leader label may route to
-    the former leader, or to no pod.
+    Kubernetes API is not responding or is rejecting its requests. Services that select the leader label may not follow
+    the current leader.
   runbook_url: docs/runbooks/RaftqLabelPending.md

@@ -1,6 +1,6 @@
 alert: RaftqLeaderPodNotReady
 # Counts the samples of whichever pod is the leader, so that handovers between unready pods do not reset the alert. The
-# severity is only `warning`, because RaftqNoLeaderEndpoint pages for the outage. Readiness is ignored while the
+# severity is only `warning`, because RaftqNoLeaderEndpoint pages for this case. Readiness is ignored while the
 # Kubernetes API is unavailable, because it is then out of date. The `offset` gives a new installation 5 minutes to
 # become Ready.
 expr: |

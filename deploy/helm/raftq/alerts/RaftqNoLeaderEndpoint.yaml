@@ -1,7 +1,7 @@
 alert: RaftqNoLeaderEndpoint
-# Either the leader sees no endpoint, or none of its followers sees one. Only members that reach the Kubernetes API
-# count, because agents before 0.4.0 keep exporting their last known value. RaftqNoLeader and RaftqLabelledLeadersNotOne
-# cover a missing leader or label, so that an outage pages only once.
+# Either the leader sees no Ready pod with the label, or none of its followers sees one. Only members that reach the
+# Kubernetes API count, because agents before 0.4.0 keep exporting their last known value. RaftqNoLeader and
+# RaftqLabelledLeadersNotOne cover a missing leader or label, so that an outage pages only once.
 #
 # Counts samples instead of using `for`, because a new leader that is briefly Ready would reset the `for` timer and page
 # again. The `offset` gives a new installation 5 minutes to become Ready.
@@ -33,8 +33,7 @@ expr: |
 labels:
   severity: critical
 annotations:
-  summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/$name have no
-    Ready endpoint
-  description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. New connections to Services
-    that select the label fail.
+  summary: The raftq cluster {{ $labels.namespace }}/$name has no Ready leader
+  description: For more than 1 of the last 3 minutes, no Ready pod had the leader label. Services that select the
+    label either refuse new connections, or route them to a pod that is not Ready.
   runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md

@@ -17,5 +17,5 @@ labels:
 annotations:
   summary: The raftq cluster {{ $labels.namespace }}/$name has no Ready standby pod
   description: For 10 minutes, no follower that may lead has had a Ready pod and a healthy application. If the leader's
-    pod fails or is evicted, Services that select the leader label have no working endpoint.
+    pod fails or is evicted, no healthy pod can take over its traffic.
   runbook_url: docs/runbooks/RaftqNoReadyStandby.md
