@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from raftq_k8s.handover import listeners
+from raftq_k8s.handover import listener_watch, listeners
 from raftq_k8s.handover.listeners import NEW_LEADER_S
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.models.change_reasons import describe_change
@@ -62,7 +62,8 @@ async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_r
         await until(lambda: cluster.api.labelled() == {first}, "the label on the pod whose application returned")
 
 
-async def test_port_that_listens_only_on_localhost_is_reported_and_causes_no_handover(applications):
+async def test_port_that_listens_only_on_localhost_is_reported_and_causes_no_handover(applications, monkeypatch):
+    monkeypatch.setattr(listener_watch, "STARTUP_S", MANY_CHECKS_S)
     applications.stop()
     with socket.create_server(("127.0.0.1", applications.port)):
         async with applications.agents() as cluster:

@@ -55,7 +55,7 @@ def direct(endpoints: int = 1, **faults) -> DirectRouteReport:
     return DirectRouteReport(DIRECT, endpoints, **faults)
 
 
-NO_ENDPOINT, BROKEN_ROUTE = "no leader endpoint", "direct route broken"
+NO_ENDPOINT, BROKEN_ROUTE = "no Ready leader", "direct route broken"
 QUORUM_ALERTS = ("NoLeader", "QuorumLost")
 FAILED_OVER = Stage(leader=B, labelled=(B,), cut_off=A)
 SITUATIONS = {

@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
-from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, ListenerHistory, Listeners, silent_ports
+from raftq_k8s.handover.listeners import FOLLOWER_INTERVAL_S, STARTUP_S, ListenerHistory, Listeners
 from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.util.control_loop import ControlLoop
 from raftq_k8s.util.socket_table import SocketTable
@@ -62,10 +62,13 @@ class ListenerWatch:
         return self._history.closed_for_s(port, self._clock())
 
     def report(self, serving_for_s: float) -> PortReport:
-        """Report the silent ports of a member that has been Ready and the leader for `serving_for_s`, if at all."""
-        unheard = self._history.unheard(self._is_open) if serving_for_s > 0 else set()
-        on_localhost = tuple(sorted(filter(self._listens_on_localhost, unheard)))
-        return PortReport(silent_ports(unheard, on_localhost, serving_for_s), on_localhost, self._is_table_offered)
+        """Report the silent ports of a member that has been Ready and the leader for `serving_for_s`."""
+        silent = sorted(self._history.silent(self._is_open)) if serving_for_s >= STARTUP_S else []
+        if silent:  # the last check may have missed a new listener on all addresses, which includes localhost
+            is_open = self._read()
+            silent = [port for port in silent if is_open.get(port) is False]
+        on_localhost = tuple(filter(self._listens_on_localhost, silent))
+        return PortReport(tuple(silent), on_localhost, self._is_table_offered)
 
     def _listens_on_localhost(self, port: int) -> bool:
         with contextlib.suppress(OSError):  # for example, the kernel has no IPv6

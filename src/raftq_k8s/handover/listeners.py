@@ -14,12 +14,12 @@ application's state, however, so these rules ignore a closed port that may have 
     after a crash the readiness probe has failed by then. That time starts again whenever another member reports a
     listener on the port to the leader, so that a blocked handover still happens later.
 
-`decision.py` says what follows from a lost port. A silent port is only reported to the user (see `silent_ports`). This
-module reads no clock. All times are seconds on the caller's.
+`decision.py` says what follows from a lost port. A *silent* port, which has never listened or has been forgotten, is
+only reported to the user. This module reads no clock. All times are seconds on the caller's.
 """
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -62,15 +62,6 @@ def counting_ports(members: Iterable[Listeners]) -> frozenset[int]:
 def open_ports(members: Iterable[Listeners]) -> frozenset[int]:
     """Return the ports on which any of the members listens (rule 4)."""
     return frozenset(port for member in members for port in member.open)
-
-
-def silent_ports(unheard: Iterable[int], on_localhost: Collection[int], serving_for_s: float) -> tuple[int, ...]:
-    """Return the ports about which a Ready leader warns, of those that have not listened or have been forgotten.
-
-    `serving_for_s` is the time for which the member has been both Ready and the leader. A listener on localhost shows
-    that the application has started.
-    """
-    return tuple(sorted(port for port in unheard if port in on_localhost or serving_for_s >= STARTUP_S))
 
 
 class _State(Enum):
@@ -176,7 +167,7 @@ class ListenerHistory:
             if self._ports[number].state is not _State.OPEN:
                 self._ports[number].forget_at = now + FORGET_AFTER_S
 
-    def unheard(self, numbers: Iterable[int]) -> set[int]:
+    def silent(self, numbers: Iterable[int]) -> set[int]:
         """Return those of the ports that have never listened, or have been forgotten."""
         return set(numbers) - self._ports.keys()
 

@@ -15,7 +15,7 @@ NO_ENDPOINT: Final = "no-leader-endpoint"
 DIRECT_ROUTE: Final = "direct-route-broken"
 
 _UNREADY_ENDPOINT: Final = (
-    "A Service routes to an unready pod only if it has publishNotReadyAddresses, as the Service of leaderPorts does."
+    "The unready leader gets traffic only from Services with publishNotReadyAddresses, the default of leaderPorts."
 )
 _NO_LABEL: Final = "Services that select the leader label may have no endpoint."
 

@@ -179,7 +179,9 @@ def _judge_outage(view: ClusterView) -> TrafficVerdict:
     unready = {member.name for member in view.members if member.pod_ready is False}
     cause = "no pod is ready" if len(unready) == len(view.members) > 0 and view.tolerates >= 0 else None
     if view.leader is None:
-        return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, cause or _explain_no_leader(view), view.outage)
+        may_miss_unready_leader = bool(unready) and may_be_cut_off(view)
+        headline = NO_READY_LEADER if may_miss_unready_leader else REACHES_NO_LEADER
+        return TrafficVerdict(TrafficState.DOWN, headline, cause or _explain_no_leader(view), view.outage)
     if view.leader in unready:
         return TrafficVerdict(TrafficState.DOWN, f"The leader {view.leader} is not ready", cause, view.outage)
     if view.has_problem(APPLICATION_UNHEALTHY):

@@ -37,6 +37,7 @@ def release(access: Access) -> Iterator[Release]:
 def install(release: Release, image: Image, address: str = "", port: int = PORT, delay_s: int = 0, **fields) -> None:
     """Install a server that listens after `delay_s`, without waiting for it. `fields` are those of its container."""
     command = ["python3", "-c", SERVER, address, str(port), str(delay_s)]
+    fields["securityContext"] = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
     containers = json.dumps([{"name": "web", "image": image.name, "command": command, **fields}])
     values = (f"--set-json=leaderPorts=[{PORT}]", f"--set-json=extraContainers={containers}")
     helm("install", NAME, CHART, "--namespace", release.namespace, *image.settings, *values)

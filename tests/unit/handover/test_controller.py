@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from raftq_k8s.handover.controller import HandoverController
+from raftq_k8s.handover.health_history import ReadinessHistory
 from raftq_k8s.handover.listener_watch import ListenerWatch
 from raftq_k8s.handover.listeners import STARTUP_S, Listeners
 from raftq_k8s.handover.peer_health import PeerHealth
@@ -224,6 +225,15 @@ def test_silent_port_is_reported_only_after_the_ready_leader_has_had_time_to_sta
     assert silent_after(10 * STARTUP_S) == ()  # the pod is not Ready
     leader.pods.show("raftq-0", True)
     assert [silent_after(STARTUP_S - 1), silent_after(1)] == [(), (8080,)]
+    monkeypatch.setattr(watch, "_read", lambda: dict.fromkeys(PORTS, True))
+    assert silent_after(0) == ()  # the application has begun to listen since the last check
+
+
+def test_time_as_a_ready_follower_is_no_time_to_start():
+    history = ReadinessHistory(0.0)
+    history.observe(0.0, ready=True, leads=False, pod_age_s=0.0)
+    history.observe(100.0, ready=True, leads=True, pod_age_s=100.0)
+    assert history.serving_for_s(101.0) == 1.0
 
 
 def test_closed_port_is_not_reported_as_silent_too(crashed):

@@ -49,7 +49,7 @@ def test_broken_service_is_named_although_the_agents_see_no_fault(web, state):
         pytest.param(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [routed("web")], id="outage"),
         pytest.param(cluster(leader_endpoints=(), outage=Outage(9.0, False)), [WORKING], id="unready leader"),
         pytest.param(
-            cluster(leader=None, label_holder="raftq-0"),
+            cluster(leader=None, label_holder="raftq-0", leader_endpoints=("raftq-0",)),
             [WORKING, routed("direct")._replace(is_direct=True)],
             id="held label",
         ),

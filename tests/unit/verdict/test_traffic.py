@@ -11,7 +11,7 @@ from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole
 from raftq_k8s.verdict.condition import Condition, find_condition, judge_scrape
 from raftq_k8s.verdict.facts import MOVING_S, HealthReport, LabelReport
-from raftq_k8s.verdict.traffic import TrafficState, judge_traffic
+from raftq_k8s.verdict.traffic import NO_READY_LEADER, TrafficState, judge_traffic
 
 NAMES = A, B, C = "web-0", "web-1", "web-2"
 LABELLED = LabelReport(leaders=(A,))
@@ -59,6 +59,11 @@ def test_agent_that_may_be_cut_off_claims_nothing(seen, snapshot):
 def test_older_agents_give_the_same_verdict_without_a_time(seen):
     older = replace(seen, leader_endpoints=None, outage=None)
     assert judge_traffic(older) == replace(judge_traffic(seen), outage=None)
+
+
+def test_unready_agent_that_may_be_cut_off_does_not_deny_the_traffic():
+    """With a wrong readiness probe, the others may have an unready leader that answers."""
+    assert judge_traffic(view((), leader=None, unready=NAMES, away=[A, C])).headline == NO_READY_LEADER
 
 
 def test_restarted_agent_does_not_shorten_the_outage():
