@@ -86,7 +86,7 @@ nav:
       - rbac.md
       - storage.md
       - examples/README.md
-      - Kustomize component: deploy/sidecar/README.md
+      - Details of the sidecar: deploy/sidecar/README.md
       - glossary.md
       - CHANGELOG.md
   - Optional features:
