@@ -30,7 +30,8 @@ class Manual:
 
     def __init__(self, release: Release, image: Image, folder: Path) -> None:
         self._namespace, self._folder = release.namespace, folder
-        self.save, self.stop, self.restore = map(_commands_with, ("snapshot save", "--replicas=0", "snapshot restore"))
+        self.save = _commands_with("snapshot save - > backup.raftq")
+        self.stop, self.restore = map(_commands_with, ("--replicas=0", "snapshot restore"))
         (pod,) = (each.text for each in blocks() if each.page == PAGE and each.language == "yaml")
         assert IMAGE in pod
         self._pod = pod.replace(IMAGE, image.name)
