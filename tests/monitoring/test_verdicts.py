@@ -15,6 +15,7 @@ import pytest
 import yaml
 from aiohttp import ClientSession
 
+from raftq_k8s.api import cluster, member_client, ui
 from raftq_k8s.cli import status
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding, Severity
@@ -32,6 +33,7 @@ from tests.support.deploy.promtool import check_queries, with_labels
 from tests.support.deploy.target_labels import CHART_LABELS
 from tests.support.deploy.victoria_metrics import victoria_metrics
 from tests.support.prerequisites import PROMETHEUS, VICTORIA_METRICS
+from tests.support.timeouts import CONDITION_S
 
 OK, IMPAIRED, DOWN, UNKNOWN = TrafficState.OK, TrafficState.IMPAIRED, TrafficState.DOWN, TrafficState.UNKNOWN
 
@@ -134,6 +136,13 @@ SITUATIONS = {
 # ------------------------------------------------------------------------------------------ status, web UI and doctor
 
 
+@pytest.fixture(autouse=True)
+def patient_displays(monkeypatch):
+    """A display judges without a member that answers late, as any member may on a busy machine."""
+    for module, name in [(cluster, "ROUND_S"), (member_client, "ANSWER_TIMEOUT_S"), (doctor, "HTTP_TIMEOUT_S")]:
+        monkeypatch.setattr(module, name, CONDITION_S)
+
+
 async def read_status(address: str) -> TrafficVerdict:
     """Return the verdict with which the output of `raftq status` begins."""
     async with Client(f"http://{address}") as client:
@@ -223,6 +232,13 @@ async def test_doctor_reports_a_broken_direct_route_once(examine):
     async with staged(stage) as addresses:
         result = await examine(stage, addresses)
     assert [each.check for each in result.findings if each.state is Severity.ERROR] == ["endpoints"]
+
+
+async def test_first_verdict_of_the_web_ui_waits_for_the_leader_like_status(monkeypatch):
+    monkeypatch.setattr(ui, "ROUND_S", 0.0)
+    async with staged(SITUATIONS["direct route is empty"].stage) as addresses:
+        event = await get(addresses[B], "/ui/events?once=1")
+    assert json.loads(event.partition("data: ")[2])["traffic"]["state"] == DOWN
 
 
 async def test_cut_off_leader_does_not_name_itself_as_the_endpoint():

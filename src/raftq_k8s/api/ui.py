@@ -17,7 +17,7 @@ import msgspec
 from aiohttp import hdrs, web
 
 import raftq_k8s
-from raftq_k8s.api import spec
+from raftq_k8s.api import cluster, spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster_view import Answer, Collector
 from raftq_k8s.api.events import Broadcast, EventStream
@@ -170,8 +170,10 @@ class PageApi:
     async def _feed(self) -> None:
         leadership = self._raftq.leadership()
         async with Collector(self._own_answer, self._parts.confirm_label, self._tls) as collector:
+            wait_s = cluster.ROUND_S  # the first verdict has no earlier report of the leader to fall back on
             while True:
-                view = await collector.collect(ROUND_S, self._credentials)
+                view = await collector.collect(wait_s, self._credentials)
+                wait_s = ROUND_S
                 operator = self._parts.operator
                 outages = None if operator is None else operator.readiness.outage_history()
                 self._latest = b"event: cluster\ndata: %s\n\n" % encode_json(describe_view(view, outages))
