@@ -122,7 +122,8 @@ async def test_unready_leader_is_not_green(agents, cluster, page):
         await expect(page.locator(".card.failing .about .bad")).to_have_count(1)
         await expect(page.locator(".card .about .warn")).to_have_count(2)
         await page.reload()
-        await expect(page.get_by_role("heading", level=1)).to_contain_text(re.compile(r"no leader for \d"))
+        headline = re.compile(rf"The leader {leader.name} is not ready for \d")
+        await expect(page.get_by_role("heading", level=1)).to_contain_text(headline)
         await expect(page.locator(".bands .no-traffic")).not_to_have_count(0)
     finally:
         for agent in (leader, *cluster.agents):
