@@ -13,10 +13,10 @@ import yaml
 
 from tests.support.cluster.admission import counted_writes
 from tests.support.cluster.agent_metrics import scrape, total
-from tests.support.cluster.cluster_access import Access, Image, Place
+from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image, Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import DIRECT, MEMBERS, NAME, Release
-from tests.support.cluster.route_history import bridged_pods, bridging, leaders, ready_pods_since, states
+from tests.support.cluster.route_history import bridging, leaders, ready_pods_since, states
 from tests.support.cluster.web_example import AGENT, EXAMPLE, HOLD_S, PORT, Visitors, WebExample
 from tests.support.waiting import Unanswered, eventually
 
@@ -87,11 +87,13 @@ def test_all_readers_have_the_leader_after_a_quick_return(release: Release) -> N
 
 
 def test_bridge_keeps_the_former_leader_and_not_the_new_one(release: Release) -> None:
+    """The leader's own endpoint for `leaderPorts` is a separate slice, which is meant to follow the leader."""
     former, start = release.wait_settled(), time.monotonic()
     new = release.wait_transferred(others(former.name)[0])
     assert release.wait_settled() == (new.name, former.term + 1), "an election disturbed the test"
     later = [state for event, state in states(release.watch.slices.history) if event.at > start]
-    assert {pod for state in later for pod in bridged_pods(state)} == {former.name}
+    copies = [part for state in later for part in bridging(state) if not part.has_bridged_ports]
+    assert {each.pod for part in copies for each in part.endpoints} == {former.name}
 
 
 @pytest.fixture
@@ -139,7 +141,7 @@ def test_label_and_direct_route_stay_while_both_followers_stall(
         while time.monotonic() < start + STALL_S:
             assert not claims_to_lead(release, leader)
             time.sleep(0.2)
-        assert release.json(release.services[DIRECT], "/v1/status")["member"] == leader
+        assert release.json(release.services[DIRECT]._replace(port=HTTP_PORT), "/v1/status")["member"] == leader
         assert_label_stayed(release, leader, start)
         assert ready_pods_since(release.watch.slices.history, DIRECT, start) == [{leader}]
     assert {each.pod for each in clients.attempts} == {leader}
