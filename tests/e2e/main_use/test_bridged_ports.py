@@ -89,7 +89,7 @@ def test_endpoint_follows_a_removed_port_a_lost_quorum_and_scaling_to_0(
     wait_published(release)
     assert set(own_slice(release).ports) == {17080, 17090}
     with visited(release, BY_LABEL, DIRECT) as failures:
-        release.upgrade(image)
+        release.upgrade(image, f"--set-json=leaderPorts=[{PORT}]")
         eventually(lambda: own_slice(release).ports == (17080,), "the removed port to go")
         release.wait_rolled_out()
     assert not any(failures.values())

@@ -13,7 +13,7 @@ import yaml
 
 from tests.support.cluster.admission import counted_writes
 from tests.support.cluster.agent_metrics import scrape, total
-from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image, Place
+from tests.support.cluster.cluster_access import Access, Image, Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import DIRECT, MEMBERS, NAME, Release
 from tests.support.cluster.route_history import bridging, leaders, ready_pods_since, states
@@ -141,7 +141,7 @@ def test_label_and_direct_route_stay_while_both_followers_stall(
         while time.monotonic() < start + STALL_S:
             assert not claims_to_lead(release, leader)
             time.sleep(0.2)
-        assert release.json(release.services[DIRECT]._replace(port=HTTP_PORT), "/v1/status")["member"] == leader
+        assert release.json(release.services[DIRECT], "/")["pod"] == leader
         assert_label_stayed(release, leader, start)
         assert ready_pods_since(release.watch.slices.history, DIRECT, start) == [{leader}]
     assert {each.pod for each in clients.attempts} == {leader}
