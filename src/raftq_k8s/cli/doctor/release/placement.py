@@ -201,7 +201,7 @@ _CURES = (
     (
         r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
         "no eligible node can get a volume for the pod. Add a node in the volume's zone. Alternatively, provide a "
-        "volume or more storage in a zone that has nodes",
+        "volume or more storage in a zone that has nodes, or request a smaller size",
     ),
     (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
 )
