@@ -80,10 +80,18 @@ def test_endpoint_follows_a_removed_port_a_lost_quorum_and_scaling_to_0(
     release: Release, image: Image, faults: Faults, figures: list[str]
 ) -> None:
     def seconds_after_kubernetes() -> float:
-        eventually(lambda: not release.watch.lasting_endpoints(BY_LABEL), "no labelled pod", timeouts.RECOVERY_S, 0.02)
-        start = time.monotonic()
-        eventually(lambda: not own_slice(release), "the leader's own endpoint to go", every_s=0.02)
-        return time.monotonic() - start
+        """Wait until both slices are empty. Kubernetes' slice alone is also empty for a moment in a handover."""
+        labelled_at = time.monotonic()
+
+        def are_both_empty() -> bool:
+            nonlocal labelled_at
+            if release.watch.lasting_endpoints(BY_LABEL):
+                labelled_at = time.monotonic()
+                return False
+            return not own_slice(release)
+
+        eventually(are_both_empty, "the labelled pod and its own endpoint to go", timeouts.RECOVERY_S, 0.02)
+        return time.monotonic() - labelled_at
 
     WebExample(release, image, leader_ports=(PORT, 9090))
     wait_published(release)
