@@ -44,7 +44,7 @@ from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, watch_serving_role
-from raftq_k8s.raft.types import MemberId, Term
+from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util import log_markers
 from raftq_k8s.util.control_loop import all_completed, backoff, loop_time
 
@@ -164,6 +164,8 @@ class LabelController(Reconciler):
         """Whether this agent's pod may have the leader label, according to the latest API responses."""
         self._releasing = False
         self._fence_expected_until = 0.0
+        self._handed_over_in = NO_TERM
+        """The term of the last transfer. Watch events may be late, so only one with a higher term shows the fence."""
         self._fenced = asyncio.Event()
         self._lock = asyncio.Lock()
         self._must_list = True
@@ -221,6 +223,7 @@ class LabelController(Reconciler):
         """
         if self._application is None and self._may_be_labelled:
             self._fence_expected_until = loop_time() + self._timings.fence
+            self._handed_over_in = self._node.leadership().term
             self._fenced.clear()
 
     async def _wait_for_fence(self) -> None:
@@ -251,7 +254,7 @@ class LabelController(Reconciler):
             self.labelled.pop(name, None)
         else:
             self.labelled[name] = pod.role == LEADER
-        if name == self._member and (pod is None or pod.role != LEADER):
+        if name == self._member and (pod is None or pod.annotations.term > self._handed_over_in):
             self._fenced.set()
         self._loop.enqueue()
 

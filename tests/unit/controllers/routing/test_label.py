@@ -561,6 +561,27 @@ async def test_leader_that_shuts_down_leaves_its_label_until_the_successor_remov
     await releasing
 
 
+@pytest.mark.parametrize("earlier_term", [0, 4, 5])
+async def test_late_watch_event_from_before_the_label_is_not_taken_for_the_fence(api, members, earlier_term):
+    member = members("raftq-0", msgspec.structs.replace(PATIENT, fence=600)).start()
+    await member.node.lead(5)
+    await api.until(lambda: api.labelled() and not member.controller.pending)
+    member.controller.leave_label_to_successor()
+    labelled = shown(api, "raftq-0")
+
+    def show_as_follower(term):
+        annotations = msgspec.structs.replace(labelled.annotations, term=term)
+        pod = msgspec.structs.replace(labelled, role="follower", annotations=annotations)
+        member.controller.pod_changed("raftq-0", pod)
+
+    waiting = asyncio.create_task(member.controller.throttle())
+    show_as_follower(earlier_term)
+    await asyncio.wait([waiting], timeout=0.05)
+    assert not waiting.done()
+    show_as_follower(6)
+    await waiting
+
+
 @pytest.mark.parametrize(("fence_s", "has_application"), [(0.05, False), (600, True)])
 async def test_label_is_not_left_for_long_nor_beside_a_stopped_application(api, members, fence_s, has_application):
     application = FakeApplication()
