@@ -1,9 +1,9 @@
 """The direct route: the Service `NAME-leader-direct`, whose endpoints the leader writes itself.
 
 No pod has all labels that this Service selects, so Kubernetes adds no endpoints. A new leader replaces the address in
-an EndpointSlice with its own. That is a single change to a single object, and traffic moves within 0.1 seconds. Routing
-by label takes over a second: the old label is removed before the new one is added, and kube-proxy applies the second
-change one second after the first.
+an EndpointSlice with its own. That is a single change to a single object, so kube-proxy needs only one update. Routing
+by label needs two: the old label is removed before the new one is added, and kube-proxy applies the second change one
+second after the first.
 
 There is one EndpointSlice for each IP family of the pods. `slice_rules.py` has the rules for writing them, and proves
 that a former leader never overwrites a newer one. The leader reads the slices every 12 seconds, and repairs them if
