@@ -85,7 +85,11 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 @pytest.mark.parametrize(
     ("main", "target"),
-    [released(main, target) for main in ("97e02f09", "fac4dfe9", "3adc9378") for target in ("web", "web-proxy")],
+    [
+        released(main, target)
+        for main in ("97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e")
+        for target in ("web", "web-proxy")
+    ],
 )
 def test_upgrade_fails_no_request_to_the_application_through_the_direct_route(
     access: Access, extra_image: Image, image: Image, main: str, target: str, figures: list[str]

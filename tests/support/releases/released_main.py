@@ -18,7 +18,7 @@ from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT, HISTORY
 from tools.release.archive import unpack
 
-RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378")
+RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e")
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
 """The releases that have `raftq run --election` and uploads."""
