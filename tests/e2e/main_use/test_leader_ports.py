@@ -16,7 +16,7 @@ import pytest
 
 from tests.support import timeouts
 from tests.support.cluster import images
-from tests.support.cluster.cluster_access import CHART, Access, CommandFailed, Image, Place, helm
+from tests.support.cluster.cluster_access import CHART, Access, Image, Place, helm
 from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, Release, namespace
 from tests.support.cluster.web_example import PatientVisitors
 from tests.support.paths import REPOSITORY
@@ -219,8 +219,6 @@ def test_older_values_move_to_leader_ports_without_a_failed_request(
     application.add_service("control", "web")
     application.add_service("own", "web-proxy", role="leader")
     with application.visited(BY_LABEL, DIRECT, "own", "control") as failures:
-        with pytest.raises(CommandFailed, match="port: 80, targetPort: 8080"):
-            application.apply(leaderPorts=[8080])
         application.apply(leaderPorts=[WEB], podAnnotations={"version": "2"})
     figures.append(f"failures in {application.requests} requests each during the move to leaderPorts: {failures}")
     assert not any(failures.values())

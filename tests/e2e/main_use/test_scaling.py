@@ -1,6 +1,6 @@
 """The number of pods changes: members join and leave, no pod restarts, and no acknowledged write is lost.
 
-The tests that upgrade come first: after `kubectl scale` the chart rejects another `replicaCount`.
+The tests that upgrade come first: after `kubectl scale` Helm 4 reports a conflict for another `replicaCount`.
 """
 
 import time
@@ -8,7 +8,7 @@ import time
 import pytest
 
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
-from tests.support.cluster.cluster_access import CommandFailed, Image
+from tests.support.cluster.cluster_access import Image, helm
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, names
 from tests.support.waiting import eventually
 
@@ -81,12 +81,12 @@ def test_pods_that_are_killed_while_scaled_down_are_removed_by_the_leader(releas
 
 
 @pytest.mark.long
-def test_upgrade_after_kubectl_scale_keeps_the_number_or_changes_nothing(release: Release, image: Image) -> None:
+def test_upgrade_after_kubectl_scale_keeps_the_number_or_takes_it_back(release: Release, image: Image) -> None:
     release.scale(1)
     release.wait_settled()
-    with pytest.raises(CommandFailed, match="externalScaling: true"):
-        release.upgrade(image)
     release.upgrade(image, "--set", "externalScaling=true")
     assert release.get("statefulset", NAME)["spec"]["replicas"] == 1
-    release.scale(3)
+    is_helm_3 = helm("version", "--short").startswith("v3.")
+    release.members = names(3)
+    release.upgrade(image, *([] if is_helm_3 else ["--force-conflicts"]))
     release.wait_settled()

@@ -126,4 +126,5 @@ def test_pending_claims_are_deleted_after_the_statefulset_is_replaced(deployment
 def test_upgrade_that_shrinks_a_claim_is_rejected(deployment: Deployment) -> None:
     said = refusal(deployment, installed(deployment, claim()), claim(size="1G"))
     assert "1Gi" in said
+    assert REPLACE in said.partition("Pending")[2]
     assert "kubectl patch" not in said

@@ -27,12 +27,17 @@ def install(deployment: Deployment, **values: Any) -> Objects:
         return deployment.template(cluster=cluster, **{"extraContainers": [WEB], **values})
 
 
+def pod(ordinal: int, spec: Object, *, is_ready: bool) -> Object:
+    status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
+    return {"kind": "Pod", "metadata": {"name": f"raftq-{ordinal}"}, "spec": spec, "status": status}
+
+
 def running(chart: Objects, *, pods_of: Objects | None = None, ready: int = 3) -> list[Object]:
     """Return the objects that the chart looks up. With `pods_of`, the rollout has not replaced those pods yet."""
     revisions = {"currentRevision": "1", "updateRevision": "2" if pods_of else "1"}
     statefulset = chart.one("StatefulSet") | {"status": {"readyReplicas": ready, **revisions}}
     spec = (pods_of or chart).pod()["spec"]
-    pods = [{"kind": "Pod", "metadata": {"name": f"raftq-{each}"}, "spec": spec} for each in range(3)]
+    pods = [pod(each, spec, is_ready=each < ready) for each in range(3)]
     services = [chart.one("Service", name) for name in ("raftq", "raftq-leader")]
     objects = [statefulset, *services, chart.one("NetworkPolicy", "raftq")]
     owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
@@ -90,30 +95,42 @@ def test_running_number_stays_when_a_lower_port_is_added_or_removed(deployment: 
         ({"leaderPorts": [SITE, 8080]}, [8080]),
         ({"leaderPorts": [SITE]}, [SITE | {"proxy": False}]),
         (UNPROXIED, [SITE | {"proxy": False}]),
-        ({"leaderPorts": [{"port": 80, "targetPort": 8008}]}, [SITE]),
     ],
-    ids=["port removed", "proxy removed", "no proxy", "typo corrected"],
+    ids=["port removed", "proxy removed", "no proxy"],
 )
 def test_harmless_change_passes(deployment: Deployment, before: Object, after: list[object]) -> None:
     upgrade(deployment, running(install(deployment, **before)), leaderPorts=after)
 
 
-@pytest.mark.parametrize(
-    ("entry", "remedy"),
-    [
-        (8080, "{port: 80, targetPort: 8080, protocol: TCP}"),
-        (SITE | {"name": "other"}, "Keep that name"),
-        ({"port": 80, "targetPort": "admin"}, "another `port`"),
-        ({"port": 80, "targetPort": 9080, "proxy": False}, "another `port`"),
-    ],
-)
-def test_change_that_would_fail_requests_is_rejected_while_pods_serve(
-    deployment: Deployment, entry: object, remedy: str
+@pytest.mark.parametrize("ports", [[], PORTS], ids=["undeclared", "declared"])
+def test_mistaken_entries_can_be_corrected_while_the_pods_are_ready(
+    deployment: Deployment, ports: list[Object]
 ) -> None:
-    before = install(deployment, leaderPorts=[SITE])
-    assert remedy in rejection(deployment, running(before), leaderPorts=[entry])
-    upgrade(deployment, running(before), leaderPorts=[entry], replicaCount=0)
-    upgrade(deployment, running(before, ready=0), leaderPorts=[entry])
+    corrections: list[tuple[Object, Object]] = [
+        ({"port": 80}, {"targetPort": 8080}),
+        ({"port": 81, "targetPort": 9080}, {"targetPort": 8080}),
+        ({"port": 82, "targetPort": 9080, "proxy": False}, {"targetPort": 8080}),
+        ({"port": 38, "targetPort": 8083}, {"port": 83}),
+        ({"port": 84, "name": "stie"}, {"name": "site"}),
+    ]
+    containers = [WEB | {"ports": ports}]
+    before = install(deployment, extraContainers=containers, leaderPorts=[entry for entry, _ in corrections])
+    corrected = [entry | change for entry, change in corrections]
+    after = targets(upgrade(deployment, running(before), extraContainers=containers, leaderPorts=corrected))
+    assert [after[port][1] for port in range(80, 84)] == ["raftq-tcp-8080", "raftq-tcp-8080", 8080, "raftq-tcp-8083"]
+    assert after[84][0] == "site"
+
+
+def test_stalled_rollout_that_removes_the_proxy_can_be_undone(deployment: Deployment) -> None:
+    before, broken = (install(deployment, leaderPorts=[entry]) for entry in (SITE, SITE | {"proxy": False}))
+    objects = [*running(broken, pods_of=before, ready=2)[:-1], pod(2, broken.pod()["spec"], is_ready=False)]
+    assert upgrade(deployment, objects, leaderPorts=[SITE]).pod() == before.pod()
+
+
+def test_proxy_is_added_in_one_step_if_no_pod_is_ready_or_all_stop(deployment: Deployment) -> None:
+    before = install(deployment, **UNPROXIED)
+    upgrade(deployment, running(before), leaderPorts=[SITE], replicaCount=0)
+    upgrade(deployment, running(before, ready=0), leaderPorts=[SITE])
 
 
 def test_unproxied_port_can_change_its_number_or_its_name_by_using_the_other(deployment: Deployment) -> None:
@@ -179,13 +196,16 @@ def test_policy_in_extra_objects_is_not_defeated(deployment: Deployment) -> None
     assert not any(allowed(each.one("NetworkPolicy", "raftq"), 17080, {}) for each in (installed, upgraded))
 
 
-def test_named_port_gets_a_new_number_only_beside_the_old_one(deployment: Deployment) -> None:
+def test_mistyped_number_of_a_named_port_can_be_corrected(deployment: Deployment) -> None:
     objects = running(install(deployment, leaderPorts=["web"]))
     moved = [WEB | {"ports": [PORTS[0] | {"containerPort": 8090}]}]
-    message = rejection(deployment, objects, leaderPorts=["web"], extraContainers=moved)
-    [entry] = re.findall(r"\{port: .*?\}", message)
-    after = upgrade(deployment, objects, leaderPorts=["web", yaml.safe_load(entry)], extraContainers=moved)
-    upgrade(deployment, running(after), leaderPorts=["web"], extraContainers=moved)
+    assert targets(upgrade(deployment, objects, leaderPorts=["web"], extraContainers=moved)).keys() == {7480, 8090}
+
+
+@pytest.mark.parametrize("helm", ["helm3"], indirect=True)
+def test_helm_3_corrects_the_only_protocol_of_a_port(deployment: Deployment) -> None:
+    objects = running(install(deployment, leaderPorts=[8080, 53]))
+    upgrade(deployment, objects, leaderPorts=[8080, {"port": 53, "protocol": "UDP"}])
 
 
 @pytest.mark.parametrize("helm", ["helm3"], indirect=True)

@@ -81,6 +81,7 @@ def test_equal_sizes_in_other_units_pass(deployment: Deployment, created: str, s
 def test_smaller_volumes_are_refused(deployment: Deployment, size: str | float) -> None:
     said = refusal(deployment, installed(deployment), persistence={"size": size})
     assert "`size: 1Gi` under `persistence`" in said
+    assert "--cascade=orphan" in said.partition("Pending")[2]
     assert "kubectl patch" not in said
 
 
@@ -125,16 +126,11 @@ def test_with_external_scaling_an_upgrade_keeps_the_number_of_pods(deployment: D
     assert upgraded.one("StatefulSet")["spec"]["replicas"] == len(ready)
 
 
-def test_upgrade_does_not_fight_with_kubectl_scale(deployment: Deployment, snapshot: Callable[..., None]) -> None:
-    """Helm 4 would fail at the StatefulSet, after it has changed other objects."""
+def test_replica_count_can_change_after_kubectl_scale(deployment: Deployment) -> None:
     objects = installed(deployment, ready="yyyyy")
     owned = {"manager": "kubectl", "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}}
     objects[0]["metadata"]["managedFields"] = [{"manager": "helm", "fieldsV1": {"f:spec": {}}}, owned]
-    said = refusal(deployment, objects, replicaCount=3)
-    snapshot(said)
-    assert "kubectl scale statefulset raftq --replicas=3 --namespace here" in said
-    assert refusal(deployment, objects, replicaCount=5) == ""
-    assert refusal(deployment, objects, externalScaling=True) == ""
+    assert refusal(deployment, objects, replicaCount=3) == ""
 
 
 def test_another_name_is_refused(deployment: Deployment, snapshot: Callable[..., None]) -> None:
@@ -187,7 +183,7 @@ def test_upgrade_in_which_1_37_would_delete_voters_of_the_quorum_together_is_ref
         pytest.param("ay", {}, id="one-of-two-pods"),
         pytest.param("aayyy", {}, id="quorum-remains"),
         pytest.param("nny", {}, id="no-quorum"),
-        pytest.param("aaa", {}, id="nothing-serves"),
+        pytest.param("aaa", {}, id="no-pod-is-ready"),
         pytest.param("yaa", {"updateStrategy": {"type": "OnDelete"}}, id="by-hand"),
         pytest.param("yaa", {"updateStrategy": {"rollingUpdate": {"partition": 2}}}, id="partition"),
     ],
@@ -267,7 +263,7 @@ def web_values(target: str | int, *, proxy: bool, port: int = 80) -> dict[str, A
     }
 
 
-def serving(deployment: Deployment, target: str, *, proxy: bool) -> list[Object]:
+def serving(deployment: Deployment, target: str | int, *, proxy: bool) -> list[Object]:
     """Return a StatefulSet, its pods, of which raftq-1 is the leader, and the leader's Service."""
     values = web_values(target, proxy=proxy)
     statefulset, *pods = installed(deployment, **values)
@@ -306,10 +302,16 @@ def test_proxy_port_can_be_removed_only_if_the_services_stop_using_it(deployment
     assert refusal(deployment, objects, **web_values(8080, proxy=False)) == ""
 
 
-def test_role_label_can_change_only_while_no_agent_runs(deployment: Deployment) -> None:
-    assert "`roleLabel: role`" in refusal(deployment, installed(deployment), roleLabel="duty")
-    assert refusal(deployment, installed(deployment), roleLabel="duty", replicaCount=0) == ""
+def test_mistyped_target_can_be_corrected_to_a_new_port_of_the_proxy(deployment: Deployment) -> None:
+    assert refusal(deployment, serving(deployment, 8008, proxy=False), **web_values("web-proxy", proxy=True)) == ""
+
+
+def test_role_label_can_change_only_while_no_pod_has_the_leader_label(deployment: Deployment) -> None:
+    labelled = serving(deployment, "web", proxy=False)
+    assert "`roleLabel: role`" in refusal(deployment, labelled, roleLabel="duty")
+    assert refusal(deployment, labelled, roleLabel="duty", replicaCount=0) == ""
     assert refusal(deployment, installed(deployment, ready=""), roleLabel="duty") == ""
+    assert refusal(deployment, installed(deployment, ready="nnn"), roleLabel="duty") == ""
 
 
 def test_upgrade_passes_if_a_person_stops_the_pods(deployment: Deployment) -> None:
@@ -318,6 +320,12 @@ def test_upgrade_passes_if_a_person_stops_the_pods(deployment: Deployment) -> No
 
 def test_upgrade_that_would_take_the_secret_from_running_members_is_refused(deployment: Deployment) -> None:
     """The first 0.1.0 release created the Secret NAME-peers."""
-    earlier = installed(deployment, peers={"secretName": "raftq-peers"})
+    secret = {"kind": "Secret", "metadata": {"name": "raftq-peers"}}
+    earlier = [*installed(deployment, peers={"secretName": "raftq-peers"}), secret]
     assert "`secretName: raftq-peers` under `peers`" in refusal(deployment, earlier, peers={"secretName": "mine"})
     assert refusal(deployment, earlier, peers={"secretName": "raftq-peers"}) == ""
+
+
+def test_name_of_a_missing_secret_can_be_corrected(deployment: Deployment) -> None:
+    mistaken = installed(deployment, ready="ppp", peers={"secretName": "raftq-peers"})
+    assert refusal(deployment, mistaken, peers={"secretName": "mine"}) == ""

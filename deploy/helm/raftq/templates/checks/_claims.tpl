@@ -26,7 +26,7 @@ objects. Arguments: context, running StatefulSet.
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
-{{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set `size: %[2]s` under `persistence`. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set `size: %[2]s` under `persistence`. To get smaller volumes, install another Helm release and restore a backup there. If the PVCs are still Pending, they hold no data: %[3]s. Then delete the Pending PVCs and their pods" $wanted $size $steps) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $wanted -}}
 {{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. Change the existing PVCs with kubectl, then %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}
@@ -35,7 +35,7 @@ objects. Arguments: context, running StatefulSet.
 {{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, %s. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $steps) -}}
 {{- end -}}
 {{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
-{{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. To change it for new volumes only, %s. Existing PVCs keep their access mode, and you can change their annotations with kubectl" $steps) -}}
+{{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. To change it for new volumes only, %s. Existing PVCs keep their access mode, and you can change their annotations with kubectl. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" $steps) -}}
 {{- end -}}
 {{- end -}}
 
@@ -69,7 +69,7 @@ Arguments: context, running StatefulSet.
 {{- $oldSize := include "raftq.text" $old.spec.resources.requests.storage -}}
 {{- $growth := sub (include "raftq.bytes" $size | int64) (include "raftq.bytes" $oldSize | int64) -}}
 {{- if lt $growth 0 -}}
-{{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and cannot shrink to %s. Set the size back to %[2]s" $claim $oldSize $size) -}}
+{{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and cannot shrink to %s. Set the size back to %[2]s. If their PVCs are still Pending, they hold no data: %[4]s. Then delete the Pending PVCs and their pods" $claim $oldSize $size $steps) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $size -}}
 {{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and an upgrade does not resize them. Resize the PVC of each pod, for example with `kubectl patch pvc %[1]s-%[3]s-0 --namespace %[4]s --patch '%[5]s'`. Then %[6]s" $claim $oldSize $name $root.Release.Namespace $patch $steps) -}}

@@ -50,15 +50,16 @@ rollout would stop one of them. Arguments: context, pods.
 {{/*
 Check a rollout from Kubernetes 1.37 on. It begins by deleting all unavailable pods at once, even if their agents vote
 (kubernetes/kubernetes#137666). A pod is unavailable until it has been Ready for minReadySeconds. The upgrade passes if
-it cannot make things worse: if there is no quorum, if no pod is Ready to serve clients, or if only one pod is
-unavailable, which any rollout has to replace. Arguments: context, pods, partition.
+there is no quorum, or if only one pod is unavailable, which any rollout has to replace. It also passes if no pod is
+Ready, as after a mistyped probe, because it is then probably the repair. That interrupts the clients whom NAME-leader
+still sends to an unready leader. Arguments: context, pods, partition.
 */}}
 {{- define "raftq.validateUnavailableFirst" -}}
 {{- $root := index . 0 -}}
 {{- $pods := index . 1 -}}
 {{- $quorum := add1 (div (len $pods) 2) -}}
 {{- $minReady := int $root.Values.minReadySeconds -}}
-{{- $serves := false -}}
+{{- $hasReadyPod := false -}}
 {{- $voters := 0 -}}
 {{- $deletedVoters := list -}}
 {{- $deletedOthers := list -}}
@@ -66,7 +67,7 @@ unavailable, which any rollout has to replace. Arguments: context, pods, partiti
 {{- $isAvailable := false -}}
 {{- range $pod.status.conditions -}}
 {{- if and (eq .type "Ready") (eq .status "True") -}}
-{{- $serves = true -}}
+{{- $hasReadyPod = true -}}
 {{- $since := toDate "2006-01-02T15:04:05Z07:00" (.lastTransitionTime | default "") | unixEpoch -}}
 {{- $isAvailable = or (not $minReady) (ge (sub (now | unixEpoch) $since) $minReady) -}}
 {{- end -}}
@@ -77,7 +78,7 @@ unavailable, which any rollout has to replace. Arguments: context, pods, partiti
 {{- end -}}
 {{- end -}}
 {{- $deleted := concat $deletedOthers $deletedVoters -}}
-{{- if and $serves (gt (len $deleted) 1) (ge $voters $quorum) (lt (sub $voters (len $deletedVoters)) $quorum) -}}
+{{- if and $hasReadyPod (gt (len $deleted) 1) (ge $voters $quorum) (lt (sub $voters (len $deletedVoters)) $quorum) -}}
 {{- $state := $minReady | empty | ternary "are not Ready" (printf "have not been Ready for %d seconds (minReadySeconds)" $minReady) -}}
 {{- fail (printf "the pods %s %s, and if this upgrade changes the pods, Kubernetes would delete them all at once, so the members would lose their quorum. Wait for these pods, or repair them (`kubectl describe pod %s --namespace %s` shows the state of the first). If this upgrade is the repair, set `type: OnDelete` under `updateStrategy`, upgrade, and then delete the pods one at a time, beginning with %[3]s" (join ", " $deleted) $state (first $deleted) $root.Release.Namespace) -}}
 {{- end -}}

@@ -1,72 +1,49 @@
 {{/*
-Compares the routes of leaderPorts with the running Service NAME-leader and its pods. An upgrade changes the Services at
-once, but the pods one at a time, so each port that has clients must work with both the old and the new pods.
+Compares the routes with the running Service NAME-leader and its pods. An upgrade changes the Services at once, but the
+pods one at a time. A change of a port's number, name or target always passes, because it may correct a mistake: the
+chart cannot see where the application listens, or what the clients use.
 */}}
 
-{{/*
-Reject a change of leaderPorts with which requests would fail. Without a Ready pod, there are no requests to protect,
-and the upgrade may be the repair. Arguments: context, running StatefulSet.
-*/}}
+{{/* Check each route of leaderPorts against the Ready pods. Arguments: context, running StatefulSet. */}}
 {{- define "raftq.validateRoutesUpgrade" -}}
 {{- $root := index . 0 -}}
-{{- $statefulSet := index . 1 -}}
-{{- if and $root.Values.routes (include "raftq.replicas" $root | int) (dig "status" "readyReplicas" 0 $statefulSet) -}}
-{{- $pods := list $statefulSet.spec.template.spec -}}
-{{- $revision := $statefulSet.status.updateRevision | default "" -}}
-{{- if ne $revision ($statefulSet.status.currentRevision | default "") -}}
-{{- range until (int $statefulSet.spec.replicas) -}}
-{{- $name := printf "%s-%d" $statefulSet.metadata.name (add . (dig "ordinals" "start" 0 $statefulSet.spec)) -}}
-{{- with (include "raftq.lookUpPod" (list $root $name) | fromJson).spec }}{{ $pods = append $pods . }}{{ end -}}
+{{- $status := (index . 1).status | default dict -}}
+{{- if and $root.Values.routes (include "raftq.replicas" $root | int) $status.readyReplicas -}}
+{{- $pods := list $root.Values.running.pod -}}
+{{- if ne ($status.updateRevision | default "") ($status.currentRevision | default "") -}}
+{{- $pods = list -}}
+{{- range $pod := include "raftq.lookUpPods" $root | fromJsonArray -}}
+{{- range (.status).conditions -}}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $pods = append $pods $pod.spec }}{{ end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- range $route := $root.Values.routes -}}
 {{- with $running := include "raftq.runningServicePort" (list $root $route) | fromJson -}}
 {{- range $pods }}{{ include "raftq.validateKeptPort" (list $route $running .) }}{{ end -}}
-{{- else -}}
-{{- include "raftq.validateNewPort" (list $root $route) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
 {{/*
-Reject a route that would interrupt a port which a running pod serves. Arguments: route, port of the running Service,
-spec of the pod.
+Reject a route that already reaches its target in a pod, and would now use a port name that this pod lacks. Arguments:
+route, port of the running Service, spec of the pod.
 */}}
 {{- define "raftq.validateKeptPort" -}}
 {{- $route := index . 0 -}}
-{{- $running := index . 1 -}}
 {{- $pod := index . 2 -}}
-{{- $before := include "raftq.reachedPort" (list $pod $running.targetPort) | int -}}
+{{- $before := include "raftq.reachedPort" (list $pod (index . 1).targetPort) | int -}}
 {{- $after := include "raftq.reachedPort" (list $pod $route.targetPort) | int -}}
 {{- $change := printf "leaderPorts: the entry %s" $route.given -}}
-{{- $outage := "To accept an outage instead, set `replicaCount: 0` for this upgrade, and restore it afterwards" -}}
-{{- $declared := list -}}
-{{- range concat $pod.containers ($pod.initContainers | default list) -}}
-{{- range .ports }}{{ $declared = append $declared (int .containerPort) }}{{ end -}}
-{{- end -}}
-{{- $correctsTypo := and (not (has $before $declared)) (has (int $route.target) $declared) -}}
-{{- if and $before (not $correctsTypo) -}}
-{{- if ne $running.name $route.name -}}
-{{- fail (printf
-  "%s renames the Service port %q, which would refuse connections for a moment. Keep that name. %s"
-  $change $running.name $outage) -}}
-{{- end -}}
-{{- /* Each pod resolves a name for itself, but a proxy forwards to the same number in old and new pods. */ -}}
-{{- $isSameName := and (not $route.hasProxy) (eq $after $before) -}}
-{{- if and (ne $before (int $route.target)) (not $isSameName) -}}
-{{- fail (printf (print
-  "%s moves the Service port %d from your application's port %d to %d, so requests would fail during the rollout. Keep "
-  "this port as it is, add the new one with another `port`, and remove the old one when its clients have moved. %s"
-) $change (int $route.port) $before (int $route.target) $outage) -}}
-{{- end -}}
-{{- if and (not $after) $route.hasProxy -}}
+{{- if and (eq $before (int $route.target)) (not $after) -}}
+{{- if $route.hasProxy -}}
 {{- fail (printf (print
   "%s sends the clients of the Service port %d to the proxy's port %s, which not all running pods have, so requests "
   "would fail during the rollout. First upgrade with your previous values and {name: %[3]s, port: %[4]d, targetPort: "
   "%[5]d} in proxy.ports, wait for the rollout, and then repeat this upgrade"
 ) $change (int $route.port) $route.targetPort (int $route.podPort) (int $route.target)) -}}
-{{- else if not $after -}}
+{{- else -}}
 {{- fail (printf (print
   "%s uses the port name %s, which not all running pods have, so requests would fail during the rollout. Use the "
   "number %d instead"
@@ -76,42 +53,8 @@ spec of the pod.
 {{- end -}}
 
 {{/*
-Reject a new Service port that replaces another one for the same port of the application, by number or by name, because
-the clients still use the old one. A port that is only removed passes, because that is deliberate. Arguments: context,
-route.
-*/}}
-{{- define "raftq.validateNewPort" -}}
-{{- $values := (index . 0).Values -}}
-{{- $route := index . 1 -}}
-{{- $kept := list -}}
-{{- range concat $values.routes ($values.service.extraPorts | default list) -}}
-{{- if eq $route.protocol (.protocol | default "TCP") }}{{ $kept = append $kept (int .port) }}{{ end -}}
-{{- end -}}
-{{- $former := 0 -}}
-{{- with $route.targetName }}{{ $former = include "raftq.reachedPort" (list $values.running.pod .) | int }}{{ end -}}
-{{- range $values.running.leaderPorts -}}
-{{- $reached := include "raftq.reachedPort" (list $values.running.pod .targetPort) | int -}}
-{{- $isRemoved := and (eq $route.protocol (.protocol | default "TCP")) (not (has (int .port) $kept)) -}}
-{{- if and $isRemoved (eq $reached (int $route.target)) -}}
-{{- fail (printf (print
-  "leaderPorts: the entry %s replaces the Service port %d with %d, so the requests of its clients would fail. Add "
-  "{port: %[2]d, targetPort: %[4]d, protocol: %[5]s} to leaderPorts. You can remove that entry in a later upgrade, "
-  "when the clients have moved"
-) $route.given (int .port) (int $route.port) $reached $route.protocol) -}}
-{{- else if and $isRemoved $former (eq $reached $former) -}}
-{{- fail (printf (print
-  "leaderPorts: the entry %s replaces the Service port %d with %d, because the container's port %s has a new number, "
-  "so the requests of its clients would fail. Let your application also listen on %d, and add {port: %[2]d, "
-  "targetPort: %[5]d, protocol: %[6]s} to leaderPorts until the clients have moved. To accept an outage instead, set "
-  "`replicaCount: 0` for this upgrade, and restore it afterwards"
-) $route.given (int .port) (int $route.port) $route.targetName $reached $route.protocol) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/*
-Under Helm 3, reject a change of the protocols of a Service port whose number stays. Helm 3 merges the ports by number
-alone, so it would remove both protocols instead of one, or add none.
+Under Helm 3, reject adding or removing a second protocol of a Service port. Helm 3 merges the ports by number alone,
+so it would remove both protocols instead of one, or add none.
 */}}
 {{- define "raftq.validateProtocols" -}}
 {{- if and .Values.routes (hasPrefix "v3." .Capabilities.HelmVersion.Version) -}}
@@ -119,7 +62,7 @@ alone, so it would remove both protocols instead of one, or add none.
 {{- $ports := include "raftq.ports" (list . "leader") | fromYamlArray -}}
 {{- range $number, $wanted := include "raftq.protocolsByPort" $ports | fromJson -}}
 {{- $current := get $running $number -}}
-{{- if and $current (not (deepEqual $current $wanted)) -}}
+{{- if and $current (not (deepEqual $current $wanted)) (gt (max (len $current) (len $wanted)) 1) -}}
 {{- fail (printf (print
   "leaderPorts: the Service port %s would change from %s to %s, which Helm 3 cannot apply, because it merges ports by "
   "number alone. Use Helm 4, or remove all entries for the port %[1]s in one upgrade, and add them in the next"
@@ -158,7 +101,7 @@ declare. Arguments: context, running StatefulSet.
 {{- range $port := $root.Values.service.extraPorts -}}
 {{- $target := toString .targetPort -}}
 {{- if eq "raftq-proxy" (get $wanted $target) -}}
-{{- include "raftq.validateLeaderPort" (list $root $spec $port) -}}
+{{- include "raftq.validateLeaderPort" (list $root $port) -}}
 {{- else if and (eq "raftq-proxy" (get $running $target)) (ne $target "proxy-metrics") (not (hasKey $wanted $target)) -}}
 {{- fail (printf "proxy.ports no longer has the port %q, but it is still the targetPort of %q in service.extraPorts, which would lose all its endpoints. Set that targetPort to your application's port, or keep the proxy's port" $target .name) -}}
 {{- end -}}
@@ -167,27 +110,21 @@ declare. Arguments: context, running StatefulSet.
 {{- end -}}
 
 {{/*
-Reject a new targetPort that the leader's pod lacks. Arguments: context, spec of the running StatefulSet, entry of
-service.extraPorts.
+Reject a port of the proxy that the leader's pod lacks, if the Service already reaches the same port of the application
+there. Arguments: context, entry of service.extraPorts.
 */}}
 {{- define "raftq.validateLeaderPort" -}}
 {{- $root := index . 0 -}}
-{{- $spec := index . 1 -}}
-{{- $port := index . 2 -}}
+{{- $port := index . 1 -}}
 {{- $target := toString $port.targetPort -}}
-{{- $moves := false -}}
-{{- range include "raftq.lookUpLeaderService" $root | fromJson | dig "spec" "ports" list -}}
+{{- $wanted := 0 -}}
+{{- range $root.Values.proxy.ports }}{{ if eq .name $target }}{{ $wanted = int .targetPort }}{{ end }}{{ end -}}
+{{- range $running := include "raftq.lookUpLeaderService" $root | fromJson | dig "spec" "ports" list -}}
 {{- if and (eq (int .port) (int $port.port)) (eq "TCP" (.protocol | default "TCP")) (ne (toString .targetPort) $target) -}}
-{{- $moves = true -}}
-{{- end -}}
-{{- end -}}
-{{- if $moves -}}
-{{- range until (int $spec.replicas) -}}
-{{- $name := printf "%s-%d" (include "raftq.name" $root) (add . (dig "ordinals" "start" 0 $spec)) -}}
-{{- $pod := include "raftq.lookUpPod" (list $root $name) | fromJson -}}
-{{- if eq "leader" (dig "metadata" "labels" $root.Values.roleLabel "" $pod) -}}
-{{- if not (hasKey (include "raftq.portOwners" (concat $pod.spec.containers ($pod.spec.initContainers | default list)) | fromJson) $target) -}}
-{{- fail (printf "service.extraPorts moves the port %q to the proxy's port %q, which the leader's pod %s does not have yet, so clients could not reach the leader during the rollout. Add the port to proxy.ports first, wait for the rollout, and change the targetPort in a second upgrade" $port.name $target $pod.metadata.name) -}}
+{{- with include "raftq.lookUpLeaderPod" (list $root $root.Values.roleLabel) | fromJson -}}
+{{- $before := include "raftq.reachedPort" (list .spec $running.targetPort) | int -}}
+{{- if and (eq $before $wanted) (not (include "raftq.reachedPort" (list .spec $target) | int)) -}}
+{{- fail (printf "service.extraPorts moves the port %q to the proxy's port %q, which the leader's pod %s does not have yet, so clients could not reach the leader during the rollout. Add the port to proxy.ports first, wait for the rollout, and change the targetPort in a second upgrade" $port.name $target .metadata.name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

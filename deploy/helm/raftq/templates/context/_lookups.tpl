@@ -41,6 +41,26 @@ StatefulSet has been deleted to change its volumes.
 {{- lookup "v1" "Pod" (index . 0).Release.Namespace (index . 1) | toJson -}}
 {{- end -}}
 
+{{/* Look up the pods of the running StatefulSet by name, which needs no permission to list pods. */}}
+{{- define "raftq.lookUpPods" -}}
+{{- $spec := .Values.running.statefulSet.spec -}}
+{{- $pods := list -}}
+{{- range until (int $spec.replicas) -}}
+{{- $name := printf "%s-%d" (include "raftq.name" $) (add . (dig "ordinals" "start" 0 $spec)) -}}
+{{- with include "raftq.lookUpPod" (list $ $name) | fromJson }}{{ $pods = append $pods . }}{{ end -}}
+{{- end -}}
+{{- toJson $pods -}}
+{{- end -}}
+
+{{/* Arguments: context, key of the leader label. */}}
+{{- define "raftq.lookUpLeaderPod" -}}
+{{- $leader := dict -}}
+{{- range include "raftq.lookUpPods" (index . 0) | fromJsonArray -}}
+{{- if eq "leader" (dig "metadata" "labels" (index $ 1) "" .) }}{{ $leader = . }}{{ end -}}
+{{- end -}}
+{{- toJson $leader -}}
+{{- end -}}
+
 {{- define "raftq.lookUpLeaderService" -}}
 {{- lookup "v1" "Service" .Release.Namespace (printf "%s-leader" (include "raftq.name" .)) | toJson -}}
 {{- end -}}
