@@ -221,9 +221,12 @@ class LabelController(Reconciler):
 
         Do nothing if the agent manages an application. It has already been stopped, so it must not get traffic.
         """
+        leadership = self._node.leadership()
+        if leadership.role != "leader":
+            return  # an earlier transfer has succeeded, and no fence will exceed its successor's term
         if self._application is None and self._may_be_labelled:
             self._fence_expected_until = loop_time() + self._timings.fence
-            self._handed_over_in = self._node.leadership().term
+            self._handed_over_in = leadership.term
             self._fenced.clear()
 
     async def _wait_for_fence(self) -> None:
@@ -319,6 +322,7 @@ class LabelController(Reconciler):
             await self._send(() if self._holds_label() else self._removal(), NotLeading())
         must_list = refresh or self._member not in self.state.pods
         for _ in range(_MAX_ROUNDS):
+            await self._wait_for_fence()  # a transfer may have begun during the previous step
             role = self._current_role()
             if isinstance(role, Leading):
                 self._report_election(role)

@@ -542,6 +542,19 @@ async def test_released_label_is_not_written_again(api, members):
     assert not api.labelled()
 
 
+async def test_shutdown_ends_the_hold_even_if_the_first_removal_fails(api, members, monkeypatch):
+    member = members("raftq-0").start()
+    await member.node.lead(5)
+    await api.until(api.labelled)
+    monkeypatch.setattr(NoHold, "is_holding", True)
+    await member.node.follow(5)
+    api.refuse = lambda request: 403
+    await member.controller.release()
+    assert api.labelled() == {"raftq-0"}
+    api.refuse = lambda request: None
+    await api.until(lambda: not api.labelled())
+
+
 def shown(api, name):
     return PodSet("raftq", "app=raftq").pod(msgspec.convert(api.pods[name]["metadata"], ObjectMeta))
 
@@ -559,6 +572,39 @@ async def test_leader_that_shuts_down_leaves_its_label_until_the_successor_remov
     assert (old.controller.writes.total(), releasing.done()) == (written, False)
     old.controller.pod_changed("raftq-0", shown(api, "raftq-0"))
     await releasing
+
+
+async def test_transfer_during_a_slow_list_leaves_the_label_to_the_successor(api, members):
+    member = members("raftq-0", msgspec.structs.replace(PATIENT, fence=600, endpoints=600)).start()
+    await member.node.lead(5)
+    await api.until(lambda: api.events and not member.controller.pending)
+    lists = len(member.listed)
+    requests = len(api.accepts)
+    api.freeze()
+    api.condemn("raftq-0")
+    member.controller.pod_changed("raftq-0", shown(api, "raftq-0"))
+    await api.until(lambda: len(api.accepts) > requests)
+
+    member.controller.leave_label_to_successor()
+    await member.node.follow(6, "raftq-1")
+    written = member.controller.writes.total()
+    api.thaw()
+    await api.until(lambda: len(member.listed) > lists or member.client.requests["GET", "none"])
+    await members("raftq-1", PATIENT).start().node.lead(6)
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+    assert member.controller.writes.total() == written
+
+
+async def test_transfer_that_begins_after_another_has_succeeded_needs_no_second_fence(api, members):
+    member = members("raftq-0", msgspec.structs.replace(PATIENT, fence=600)).start()
+    await member.node.lead(5)
+    await api.until(lambda: api.labelled() and not member.controller.pending)
+    member.controller.leave_label_to_successor()
+    await member.node.follow(6, "raftq-1")
+    member.controller.leave_label_to_successor()
+    api.touch("raftq-0", labels={"role": "follower"}, annotations={"raftq.io/term": "6"})
+    member.controller.pod_changed("raftq-0", shown(api, "raftq-0"))
+    await api.until(asyncio.create_task(member.controller.release()).done)
 
 
 @pytest.mark.parametrize("earlier_term", [0, 4, 5])
@@ -745,6 +791,33 @@ async def test_deposed_leader_does_not_wait_for_a_busy_api(api, members, overloa
     overload.begin("PATCH", "raftq-0", seconds=3600)
     await member.node.follow(6)
     await api.until(lambda: overload.refused and not api.labelled())
+
+
+async def test_election_ends_a_followers_wait_for_a_busy_api(api, members, overload):
+    member = members("raftq-0").start()
+    await api.until(lambda: api.role("raftq-0") == "follower" and not member.controller.pending)
+    overload.begin("GET", "pods", seconds=3600)
+    await api.until(lambda: member.client.requests["GET", "429"])
+    await member.node.lead(5)
+    await api.until(api.labelled)
+
+
+async def test_deposed_leader_with_an_unanswered_label_write_does_not_wait_for_a_busy_api(api, members, monkeypatch):
+    def hang_up(request, body):
+        api.lose_answers = request.method == "PATCH" and body["metadata"]["labels"]["role"] == "leader"
+
+    member = members("raftq-0", PATIENT).start()
+    await api.until(lambda: api.role("raftq-0") == "follower" and not member.controller.pending)
+    api.before = hang_up
+    monkeypatch.setattr("raftq_k8s.kube.timeouts.LONGEST_RETRY_AFTER_S", 3600)
+    api.retry_after = "3600"
+    api.refuse = lambda request: 429 if api.labelled() else None
+    await member.node.lead(5)
+    await api.until(lambda: member.client.requests["GET", "429"])
+    await member.node.follow(6)
+    await api.until(lambda: member.client.requests["GET", "429"] > 1)
+    api.refuse = lambda request: None
+    await api.until(lambda: not api.labelled())
 
 
 async def test_deposed_leader_does_not_wait_for_a_slow_list(api, members, monkeypatch):
