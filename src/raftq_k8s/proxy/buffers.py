@@ -49,6 +49,8 @@ if sys.platform == "linux":
         HANDSHAKE_OPTIONS += [
             (socket.SOL_SOCKET, socket.SO_RCVBUF, BASE_BYTES // 2),  # Linux doubles the value
             (socket.SOL_SOCKET, _SO_BUF_LOCK, 0),
+            # Since Linux 7.1, SO_RCVBUF also bounds the window, so the handshake would rule out windows above 64 KiB.
+            (socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, 0),
         ]
     LEADER_OPTIONS = [(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1460)]
     """Linux sizes a send buffer in segments, and those within a pod have 64 KiB. The application could then queue
@@ -82,8 +84,8 @@ if sys.platform == "linux":
     def resize(connection: socket.SocketType, size_bytes: int) -> int:
         """Give the receive buffer about `size_bytes`, unlock it, and return its actual size."""
         if usage(connection).size_bytes < size_bytes:
-            # SO_RCVBUF leaves the bound on the window as it is, but a low-water mark raises it. TCP_WINDOW_CLAMP would
-            # too, but on Linux 5.15 it keeps a window that is zero at that moment from ever opening again.
+            # Before Linux 7.1, SO_RCVBUF leaves the bound on the window as it is, but a low-water mark raises it.
+            # TCP_WINDOW_CLAMP would too, but on Linux 5.15 a window that is zero at that moment never opens again.
             set_locked(connection, False)
             _make_space_for(connection, size_bytes)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes // 2)

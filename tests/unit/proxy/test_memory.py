@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftq_k8s.proxy import buffers
+from raftq_k8s.proxy import buffers, sockets
 from raftq_k8s.proxy.forwarder import DropReason
 from raftq_k8s.proxy.memory_rules import BASE_BYTES, MAX_CHUNK_BYTES, MIN_CHUNK_BYTES, STALLED_S, USUAL_BYTES
 from raftq_k8s.proxy.metrics import render_metrics
@@ -94,6 +94,28 @@ async def test_round_trip_within_a_machine_is_measured(scene):
 async def test_small_buffers_do_not_rule_out_window_scaling(scene):
     for peer in await scene.connect_sockets():
         assert peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[6] & 0xF > 0  # tcpi_snd_wscale
+
+
+class ClampingSocket(socket.socket):
+    """Imitates Linux 7.1, where the size of the receive buffer also sets the bound on the window."""
+
+    def setsockopt(self, level, option, value):
+        super().setsockopt(level, option, value)
+        if (level, option) == (socket.SOL_SOCKET, socket.SO_RCVBUF):
+            super().setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, value)
+
+
+def test_windows_are_scaled_even_if_the_kernel_bounds_them_by_the_first_buffer():
+    with ClampingSocket() as listener, ClampingSocket() as caller:
+        sockets.configure(listener)
+        sockets.configure(caller, sockets.LEADER_OPTIONS)
+        listener.bind(("127.0.0.1", 0))
+        listener.listen()
+        caller.setblocking(True)
+        caller.connect(listener.getsockname())
+        scales = caller.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[6]
+    assert scales & 0xF > 0  # tcpi_snd_wscale
+    assert scales >> 4 > 0  # tcpi_rcv_wscale
 
 
 @scenario(["linux"])
