@@ -36,6 +36,7 @@ class DirectPorts(Reconciler):
         self._wanted: tuple[ServicePort, ...] | None = None
         """The ports of the Service when it was last seen, or `None` if this agent has never seen it."""
         self._matched: dict[ClientPort, EndpointPort] = {}
+        self._ip_families: tuple[str, ...] | None = None
         self._is_fresh = False
         """Whether the Service has been listed or watched since the last call of `expire`."""
         self._is_forbidden = False
@@ -56,7 +57,7 @@ class DirectPorts(Reconciler):
         return self._watch.is_open or self._is_fresh
 
     def subscribe(self, listener: Callable[[], object]) -> None:
-        """Call `listener` whenever the result of `for_slice`, or `requests_bridged_ports`, may have changed."""
+        """Call `listener` whenever `for_slice`, `has_family` or `requests_bridged_ports` may have changed."""
         self._listeners.append(listener)
 
     def for_slice(self, published: tuple[EndpointPort, ...]) -> tuple[EndpointPort, ...]:
@@ -66,6 +67,10 @@ class DirectPorts(Reconciler):
             return self._pod.configured if self._is_forbidden else keep_names(published, self._pod, None)
         matched = tuple(self._matched.values())
         return matched if self._is_current else keep_names(published, self._pod, matched)
+
+    def has_family(self, address_type: str) -> bool:
+        """Return whether the Service has the IP family `IPv4` or `IPv6`. Until it has been seen, assume both."""
+        return not self._ip_families or address_type in self._ip_families
 
     def missing_from(self, published: tuple[EndpointPort, ...]) -> tuple[int, ...]:
         """Return the Service's ports that a slice with the ports `published` lacks, as far as that is certain."""
@@ -126,7 +131,8 @@ class DirectPorts(Reconciler):
         self._wanted = service.spec.ports or ()
         self._match()
         is_requested = service.metadata.annotations.get(BRIDGE_PORTS_ANNOTATION, "").strip().lower() == "true"
-        if is_requested != self.requests_bridged_ports:
+        if is_requested != self.requests_bridged_ports or service.spec.ip_families != self._ip_families:
+            self._ip_families = service.spec.ip_families
             self.requests_bridged_ports = is_requested
             self._notify()
 

@@ -9,6 +9,9 @@ There is one EndpointSlice for each IP family of the pods. `slice_rules.py` has 
 that a former leader never overwrites a newer one. The leader reads the slices every 12 seconds, and repairs them if
 somebody has changed or deleted them. `direct_ports.py` keeps their ports in step with the Service.
 
+*IP families.* The slices of a family that the Service lacks stay empty, because some readers, such as Traefik, use
+every slice. `NAME-leader` is assumed to have the same families. In any further family, it relies on the bridge.
+
 *Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
 meantime, and an empty slice would delay the switch by another second. It removes the address if no leader has been
 known for 5 seconds and it no longer holds the label (see `hold.py`), if it shuts down without a successor, or if its
@@ -26,7 +29,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.own_address import OwnRoute
+from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
@@ -144,7 +147,7 @@ class DirectRouteController(Reconciler):
     def addresses(self) -> int | None:
         """The number of addresses that the leader last saw in its emptiest slice. `None` on other members.
 
-        A slice without a port routes nothing, so it counts as empty.
+        A slice without a port routes nothing, so it counts as empty. Only the Service's IP families count.
         """
         return None if isinstance(self._role(), Following) else self._addresses
 
@@ -288,18 +291,21 @@ class DirectRouteController(Reconciler):
 
     async def _decide(self, slices: Slices) -> list[RouteDecision]:
         observed = [slices.get(own.slice_name) for own in self._own.endpoints]
-        self._addresses = min(len(each.endpoints or ()) if each and each.ports else 0 for each in observed)
+        used = [slices.get(own.slice_name) for own in self._own.endpoints if self._ports.has_family(own.address_type)]
+        self._addresses = min((len(each.endpoints or ()) if each and each.ports else 0 for each in used), default=0)
         self._observed = [each for each in observed if each is not None]
         role, ports = await self._role_for(observed), self._direct_ports(slices)
-        return [
-            decide_route_write(each, replace(own, ports=ports), role)
-            for each, own in zip(observed, self._own.endpoints, strict=True)
-        ]
+        return [self._decide_slice(slices, replace(own, ports=ports), role) for own in self._own.endpoints]
 
     async def _decide_bridged(self, slices: Slices) -> list[RouteDecision]:
         role = await self._role_for(slices.get(name) for name in self.bridged.slice_names)
         endpoints = self.bridged.endpoints(self._direct_ports(slices))
-        return [decide_route_write(slices.get(own.slice_name), own, role) for own in endpoints]
+        return [self._decide_slice(slices, own, role) for own in endpoints]
+
+    def _decide_slice(self, slices: Slices, own: OwnEndpoint, role: RouteRole) -> RouteDecision:
+        if isinstance(role, Serving) and not self._ports.has_family(own.address_type):
+            role = Withholding(role.leader)
+        return decide_route_write(slices.get(own.slice_name), own, role)
 
     def _direct_ports(self, slices: Slices) -> tuple[EndpointPort, ...]:
         observed = (slices.get(own.slice_name) for own in self._own.endpoints)

@@ -24,7 +24,8 @@ UNPROXIED = [
 def services(api, monkeypatch):
     monkeypatch.setattr(bridge, "FIRST_POLL_S", 0.01)
     monkeypatch.setattr(bridge, "LONGEST_POLL_S", 0.02)
-    api.create_service(DIRECT, selector={"raftq.io/direct": "written-by-the-leader"}, ports=[WEB, *UNPROXIED])
+    selector = {"raftq.io/direct": "written-by-the-leader"}
+    api.create_service(DIRECT, selector=selector, ports=[WEB, *UNPROXIED], ipFamilies=["IPv4", "IPv6"])
     api.create_service(LEADER)
 
 
@@ -45,6 +46,25 @@ async def first_leader(api, members):
 async def test_leader_service_gets_only_the_listed_ports_in_each_ip_family(api, members):
     await first_leader(api, members)
     await api.until(lambda: published(api, LEADER) == {"10.0.0.0", "fd00::0"})
+
+
+@pytest.mark.parametrize(("family", "address"), [("IPv4", "10.0.0.0"), ("IPv6", "fd00::0")])
+async def test_single_stack_services_get_no_address_of_the_other_family(api, members, family, address):
+    api.services[DIRECT]["spec"]["ipFamilies"] = [family]
+    member = await members(0, **OLD)
+    await api.until(lambda: member.operator.manager.get(DirectPorts).metrics.count)
+    await member.take_the_label(5)
+    await api.until(lambda: published(api, LEADER) and not member.operator.direct_route.pending)
+    assert published(api, DIRECT) == published(api, LEADER) == {address}
+    assert member.operator.direct_route.report.endpoints == 1
+
+
+async def test_addresses_follow_a_change_of_the_ip_families(api, members):
+    await first_leader(api, members)
+    for families, addresses in (["IPv4"], {"10.0.0.0"}), (["IPv4", "IPv6"], {"10.0.0.0", "fd00::0"}):
+        api.services[DIRECT]["spec"]["ipFamilies"] = families
+        api.announce("services", api.services[DIRECT])
+        await api.until(lambda wanted=addresses: published(api, DIRECT) == published(api, LEADER) == wanted)
 
 
 async def test_each_leader_publishes_the_port_of_its_own_pod_under_the_name_in_the_service(api, members):
