@@ -8,6 +8,7 @@ other calls. A hook that exceeds its timeout is cancelled, which kills its comma
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -31,7 +32,7 @@ from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import UNKNOWN_HOLDER
 from raftq_k8s.util.boottime import boottime
-from raftq_k8s.util.control_loop import ControlLoop
+from raftq_k8s.util.control_loop import ControlLoop, backoff
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +40,9 @@ _COMMIT_TIMEOUT_S: Final = 2.0
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.1
 """Seconds to wait before retrying a Raft command that could not be committed."""
+_FIRST_NOTICE_RETRY_S: Final = 1.0
+_LONGEST_NOTICE_RETRY_S: Final = 30.0
+"""Limits of the delay before a follower repeats a failed announcement of the leader."""
 _CANCEL_TIMEOUT_S: Final = 2.0
 _HOLDER_POLL_MS: Final[Milliseconds] = 50.0
 """Interval in milliseconds at which a new leader checks whether the previous application lease was released."""
@@ -113,7 +117,7 @@ class ApplicationController:
         self._waits_in = NO_TERM
         """Latest term in which this leader warned that it is waiting for an earlier cluster's application."""
         self._start_task: asyncio.Task[None] | None = None
-        self._notify_task: asyncio.Task[None] | None = None
+        self._notify_task: asyncio.Task[object] | None = None
         """Background task that passes a lease renewal or a leader change to the hooks."""
         self.hook_calls = self._hooks.calls
 
@@ -422,12 +426,24 @@ class ApplicationController:
         if self._notify_task is not None:
             self._notify_task.cancel()
         notice = self._notice("follower", raft.term)
-        self._notify_task = asyncio.create_task(self._notify(lambda hook: hook.announce_leader(notice)))
+        self._notify_task = asyncio.create_task(self._announce_until_accepted(notice))
 
-    async def _notify(self, call: HookCall) -> None:
-        with contextlib.suppress(HookFailed, TimeoutError):
+    async def _announce_until_accepted(self, notice: RoleNotice) -> None:
+        for attempt in itertools.count(1):
+            status = self._node.status()
+            is_current = (status.leader, status.term) == (notice.leader, notice.term)
+            if is_current and await self._notify(lambda hook: hook.announce_leader(notice)):
+                return
+            await asyncio.sleep(backoff(attempt, _FIRST_NOTICE_RETRY_S, _LONGEST_NOTICE_RETRY_S))
+
+    async def _notify(self, call: HookCall) -> bool:
+        """Call the hooks, and return whether all have succeeded in time."""
+        try:
             async with _hook_timeout(self._timeouts.announce, _NOTICE_TIMED_OUT):
                 await self._hooks.call(call)
+        except (HookFailed, TimeoutError):
+            return False
+        return True
 
     async def _cancel_hooks(self) -> None:
         tasks = [task for task in (self._start_task, self._notify_task) if task is not None]

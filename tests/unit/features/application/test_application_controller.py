@@ -56,6 +56,40 @@ async def test_deposed_leader_stops_the_application_and_releases_the_lease():
         await until(lambda: scene.calls("tell") == [("tell", "raftq-1", 4)])
 
 
+@pytest.fixture
+def quick_notices(monkeypatch):
+    monkeypatch.setattr(controller, "backoff", lambda *_: 0.005)
+
+
+@pytest.mark.usefixtures("quick_notices")
+@pytest.mark.parametrize("fault", ["failing", "slow"])
+async def test_follower_repeats_its_hook_until_it_succeeds(fault):
+    async with Scene() as scene:
+        getattr(scene.hook, fault).add("tell")
+        scene.node.follow("raftq-1", 4)
+        await until(lambda: scene.calls("tell"))
+        getattr(scene.hook, fault).clear()
+        failures = len(scene.calls("tell"))
+        await until(scene.controller._notify_task.done)
+        assert scene.calls("tell") == [("tell", "raftq-1", 4)] * (failures + 1)
+
+
+@pytest.mark.usefixtures("quick_notices")
+@pytest.mark.parametrize("successor", [None, "raftq-0", "raftq-2"])
+async def test_failed_hook_is_not_repeated_for_a_former_leader(successor):
+    async with Scene() as scene:
+        scene.hook.failing.add("tell")
+        scene.node.follow("raftq-1", 4)
+        await until(lambda: scene.calls("tell"))
+        if successor == "raftq-0":
+            scene.node.lead(5)
+        else:
+            scene.node.follow(successor, 5)
+        scene.log.clear()
+        await asyncio.sleep(0.1)
+        assert scene.log.count(("tell", "raftq-1", 4)) <= 1, "only a call that had already begun"
+
+
 async def test_stop_interrupts_a_slow_start():
     async with Scene() as scene:
         scene.hook.slow.add("start")
