@@ -42,10 +42,8 @@ def _parse_followed_port(text: str, ports: list[int]) -> tuple[int, str]:
 
 @commands.command(
     rich_help_panel=Panel.SETUP,
-    epilog="A database:       [bold]raftq proxy --listen 127.0.0.1:5432 --port 5432 "
-    "--server http://db-0:7480[/]\n\n"
-    "The HTTP API:     [bold]raftq proxy --listen 127.0.0.1:8080 --port 7480[/]\n\n"
-    "Any local port:   [bold]raftq proxy --listen 127.0.0.1:0 --port 5432 --json[/]\n\n"
+    epilog="The HTTP API:     [bold]raftq proxy --listen 127.0.0.1:8080 --port 7480[/]\n\n"
+    "Any local port:   [bold]raftq proxy --listen 127.0.0.1:0 --port 1883 --json[/]\n\n"
     "A sidecar:        [bold]raftq proxy --listen :16379 --port 6379 --close-after 1 "
     "--follow-held-label[/]",
 )
