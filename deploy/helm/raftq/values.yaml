@@ -194,8 +194,9 @@ proxy:
 # Seconds for which a terminating pod keeps serving, so that traffic can move to another pod. Set it to at least 2 s
 # more than kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and the proxy. On Kubernetes
 # 1.30 or later, it also applies to `extraContainers` and native sidecars: the chart adds a `preStop` sleep to those
-# that have no `preStop` hook, unless the agent starts the application. With 0, the chart adds no hook to them, and the
-# agent and the proxy drain for 3 s. With `leaderPorts`, the proxy serves 2 s longer, to allow for the handover.
+# that have no `preStop` hook, unless the agent starts the application without an exec hook or a webhook. With 0, the
+# chart adds no hook to them, and the agent and the proxy drain for 3 s. With `leaderPorts`, the proxy serves 2 s
+# longer, to allow for the handover.
 drainSeconds: 3
 
 # Seconds for which a leader that has lost its quorum keeps the leader label, and thus its traffic, while its pod is

@@ -13,11 +13,12 @@
 {{/*
 Return the names of the containers that need a preStop hook, as a JSON list. Without a hook they get SIGTERM while
 kube-proxy still sends them new connections. An application that the agent starts needs none, because the agent stops it
-before it transfers leadership.
+before it transfers leadership. But if an exec hook or a webhook stops the application, it must outlive that call.
 */}}
 {{- define "raftq.containersToDrain" -}}
 {{- $names := list -}}
-{{- if and (int .Values.drainSeconds) (not (include "raftq.agentStartsApplication" .)) -}}
+{{- $calls := without (pick (include "raftq.givenSettings" . | fromJson) "application_exec" "application_webhook" | values) "" -}}
+{{- if and (int .Values.drainSeconds) (or $calls (not (include "raftq.agentStartsApplication" .))) -}}
 {{- range include "raftq.applicationContainers" . | fromJsonArray -}}
 {{- if not (.lifecycle).preStop }}{{ $names = append $names .name }}{{ end -}}
 {{- end -}}
