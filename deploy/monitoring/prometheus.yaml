@@ -21,8 +21,8 @@ scrape_configs:
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
     regex: raftq
     action: keep
-  - source_labels: [__meta_kubernetes_pod_container_port_name]
-    regex: http
+  - source_labels: [__meta_kubernetes_pod_container_port_number]
+    regex: '7480'
     action: keep
   - source_labels: [__meta_kubernetes_namespace]
     target_label: namespace

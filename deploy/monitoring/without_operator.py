@@ -92,7 +92,10 @@ def _targets(labels: Mapping[str, str], port: str) -> Iterator[dict[str, Any]]:
     for label, value in labels.items():
         name = re.sub(r"\W", "_", label)
         yield {"source_labels": [f"{meta}pod_label_{name}"], "regex": value, "action": "keep"}
-    yield {"source_labels": [f"{meta}pod_container_port_name"], "regex": port, "action": "keep"}
+    if port == "http":  # unlike the PodMonitor, this file stays as it is when an application takes that name
+        yield {"source_labels": [f"{meta}pod_container_port_number"], "regex": "7480", "action": "keep"}
+    else:
+        yield {"source_labels": [f"{meta}pod_container_port_name"], "regex": port, "action": "keep"}
     yield {"source_labels": [f"{meta}namespace"], "target_label": "namespace"}
     yield {"source_labels": [f"{meta}pod_name"], "target_label": "pod"}
 

@@ -74,14 +74,14 @@ class Application:
         self._image = image
         self._file = folder / "values.json"
 
-    def apply(self, *, is_rendered: bool = False, **values: object) -> None:
+    def apply(self, *, is_rendered: bool = False, port_name: str = "web", **values: object) -> None:
         """With `is_rendered`, render the chart without access to the cluster and apply the result, as Argo CD does."""
         container = {
             "name": "web",
             "image": self._own_image.name,
             "command": ["python3", "-c", SERVER],
-            "ports": [{"name": "web", "containerPort": 8080}],
-            "readinessProbe": {"httpGet": {"port": "web"}, "periodSeconds": 1, "timeoutSeconds": 3},
+            "ports": [{"name": port_name, "containerPort": 8080}],
+            "readinessProbe": {"httpGet": {"port": port_name}, "periodSeconds": 1, "timeoutSeconds": 3},
             "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
             "volumeMounts": [{"name": "files", "mountPath": "/files"}],
         }
@@ -223,6 +223,21 @@ def test_older_values_move_to_leader_ports_without_a_failed_request(
     figures.append(f"failures in {application.requests} requests each during the move to leaderPorts: {failures}")
     assert not any(failures.values())
     assert application.user() == 65532
+
+
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_port_takes_and_returns_the_name_http_without_a_failed_request(
+    application: Application, release: Release, figures: list[str]
+) -> None:
+    application.apply(leaderPorts=[WEB])
+    application.add_service("control", 8080)
+    for name in ("http", "web"):
+        with application.visited(BY_LABEL, DIRECT, "control") as failures:
+            application.apply(port_name=name, leaderPorts=[WEB | {"targetPort": name}])
+        figures.append(f"failures in {application.requests} requests each, with a port named {name}: {failures}")
+        assert not any(failures.values())
+        release.kubectl("exec", f"service/{BY_LABEL}", "--container=agent", "--", "raftq", "doctor")
+        helm("test", NAME, "--namespace", release.namespace)
 
 
 def test_exposed_services_have_no_port_of_the_agents(application: Application, release: Release) -> None:

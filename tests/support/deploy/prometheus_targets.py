@@ -43,5 +43,6 @@ def _ports(pod: Mapping[str, Any]) -> Iterator[Labels]:
                 "__address__": f"{pod['status']['podIP']}:{port['containerPort']}",
                 "__meta_kubernetes_pod_container_name": container["name"],
                 "__meta_kubernetes_pod_container_port_name": port.get("name", ""),
+                "__meta_kubernetes_pod_container_port_number": str(port["containerPort"]),
                 **labels,
             }

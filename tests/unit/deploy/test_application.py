@@ -97,22 +97,24 @@ def test_hook_needs_kubernetes_1_30(deployment: Deployment, version: str, has_ho
     ],
     ids=str,
 )
-def test_hook_is_added_unless_the_agent_starts_the_application(
+def test_hook_is_added_unless_the_agent_stops_the_application_without_a_call(
     deployment: Deployment, environment: list[Object], arguments: list[str]
 ) -> None:
     chart = deployment.template(extraContainers=[WEB], extraEnv=environment, extraArgs=arguments)
     config = agent_config(chart)
-    assert lifecycles(chart) == ({} if manages_application(config) else {"web": sleep(3)})
+    is_called = config.application_exec or config.application_webhook
+    assert lifecycles(chart) == ({} if manages_application(config) and not is_called else {"web": sleep(3)})
 
 
 @pytest.mark.parametrize(
     ("unknown", "known", "has_hook"),
     [
-        ("APPLICATION_WEBHOOK", [], False),
+        ("APPLICATION_FILE", [], False),
+        ("APPLICATION_WEBHOOK", variables(application_file="/shared/role"), True),
         ("APPLICATION_SIGNAL", [], False),
         ("APPLICATION_MODE", variables(application_file="/shared/role"), False),
         ("APPLICATION_MODE", [], True),
-        ("APPLICATION_WEBHOOK", [{"name": "RAFTQ_APPLICATION_MODE", "value": False}], True),
+        ("APPLICATION_FILE", [{"name": "RAFTQ_APPLICATION_MODE", "value": False}], True),
     ],
     ids=str,
 )
@@ -317,3 +319,13 @@ def test_min_ready_seconds_reaches_the_statefulset_and_restarts_no_pod(deploymen
     chart = deployment.template(minReadySeconds=30)
     assert chart.one("StatefulSet")["spec"]["minReadySeconds"] == 30
     assert chart.pod() == deployment.template().pod()
+
+
+@pytest.mark.parametrize("value", ["extraContainers", "extraInitContainers"])
+def test_probes_and_prometheus_find_the_agent_beside_a_port_named_http(deployment: Deployment, value: str) -> None:
+    container = WEB | {"ports": [{"name": "http", "containerPort": 8080}]}
+    chart = deployment.template(monitoring={"podMonitor": {"enabled": True}}, **{value: [container]})
+    agent = chart.agent()
+    assert {each["name"]: each["containerPort"] for each in agent["ports"]} == {"raft": 7400, "raftq-http": 7480}
+    probes = [agent[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
+    assert {each["port"] for each in probes + chart.one("PodMonitor")["spec"]["podMetricsEndpoints"]} == {"raftq-http"}

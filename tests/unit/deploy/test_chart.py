@@ -862,8 +862,8 @@ def test_a_digest_pins_the_image(deployment: Deployment) -> None:
         ({"nofailover": [0], "replicaCount": 2}, "nofailover"),
         ({"nofailover": [2], "leaderPriority": {"2": 1}}, "leaderPriority"),
         *(
-            ({"extraContainers": [{"name": "x", "ports": [{"name": port, "containerPort": 1}]}]}, port)
-            for port in ("http", "raft")
+            ({"extraContainers": [{"name": "x", "ports": [{"name": "http"}, {"name": port}]}]}, port)
+            for port in ("raftq-http", "raft")
         ),
     ],
 )

@@ -255,3 +255,27 @@ def test_removal_does_not_expose_the_agents(deployment: Deployment, exposed: Obj
     assert f"service.{field}" in rejection(deployment, objects, extraContainers=[], service=exposed)
     removed = upgrade(deployment, objects, extraContainers=[])
     upgrade(deployment, running(removed), extraContainers=[], service=exposed)
+
+
+def test_services_reach_the_same_ports_while_the_name_http_changes_its_owner(deployment: Deployment) -> None:
+    def values(name: str) -> Object:
+        return {
+            "extraContainers": [WEB | {"ports": [{"name": name, "containerPort": 8080}]}],
+            "leaderPorts": [name, {"port": 80, "targetPort": name, "proxy": False}],
+            "service": {"extraPorts": [{"name": "extra", "port": 81, "targetPort": name}]},
+        }
+
+    def reached(services: Objects, pods: Objects) -> dict[tuple[str, int], object]:
+        declared = [port for each in pods.pod()["spec"]["containers"] for port in each["ports"]]
+        numbers = {each["name"]: each["containerPort"] for each in declared}
+        assert len(numbers) == len(declared)
+        names = [name for kind, name in services.names() if kind == "Service"]
+        return {
+            (name, port): numbers.get(to, to) for name in names for port, (_, to) in targets(services, name).items()
+        }
+
+    before = install(deployment, **values("web"))
+    named = upgrade(deployment, running(before), **values("http"))
+    assert reached(named, before) == reached(named, named) == reached(before, before)
+    renamed = upgrade(deployment, running(named), leaderPorts=[8080])
+    assert reached(renamed, named) == reached(renamed, renamed)

@@ -49,6 +49,16 @@ def test_each_pod_is_scraped_once_even_with_an_application_in_it(deployment: Dep
     assert {each["raftq_cluster"] for each in targets} == {"orders"}
 
 
+@PROMETHEUS.mark
+def test_plain_file_scrapes_the_agent_beside_a_port_named_http(deployment: Deployment, tmp_path: Path) -> None:
+    application = {"name": "application", "image": "x", "ports": [{"name": "http", "containerPort": 80}]}
+    pod = deployment.template(extraContainers=[application]).pod()
+    pod["metadata"] |= {"name": "raftq-0", "namespace": "raftq"}
+    pod["status"] = {"phase": "Running", "podIP": "10.0.0.1"}
+    agents, _ = yaml.safe_load((REPOSITORY / "deploy/monitoring/prometheus.yaml").read_text())["scrape_configs"]
+    assert [each["__address__"] for each in scraped(agents, [pod], tmp_path)] == ["10.0.0.1:7480"]
+
+
 def test_network_policy_lets_prometheus_in(deployment: Deployment) -> None:
     chart = deployment.template(monitoring=ALL_ON)
     [endpoint] = chart.one("PodMonitor")["spec"]["podMetricsEndpoints"]

@@ -14,7 +14,7 @@
 {{- /* The user's relabelings get the CRD's default action too. */ -}}
 {{- $relabelings := pick . "relabelings" "metricRelabelings" | deepCopy -}}
 {{- range $relabelings }}{{ range . }}{{ $_ := set . "action" (.action | default "replace") }}{{ end }}{{ end -}}
-# Only the agent's container has a port named `http`, so Prometheus scrapes each agent once.
+# Only the agent's container has a port named `{{ include "raftq.apiPortName" $ }}`, so Prometheus scrapes each agent once.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -27,7 +27,7 @@ spec:
     matchLabels:
       {{- include "raftq.selector" $ | nindent 6 }}
   podMetricsEndpoints:
-    - port: http
+    - port: {{ include "raftq.apiPortName" $ }}
       path: /metrics
       scheme: {{ $.Values.tls.enabled | ternary "https" .scheme }}
       {{- with .interval }}

@@ -22,7 +22,7 @@ spec:
       appProtocol: tcp
     - name: http
       port: 7480
-      targetPort: http
+      targetPort: {{ include "raftq.apiTargetPort" . }}
       appProtocol: {{ include "raftq.appProtocol" . }}
     {{- $targets := list }}
     {{- range .Values.proxy.ports }}{{ $targets = append $targets (int .targetPort) }}{{ end }}

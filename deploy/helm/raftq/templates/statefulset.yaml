@@ -1,6 +1,7 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.loadContext" . -}}
 {{- include "raftq.validate" . -}}
+{{- $apiPort := include "raftq.apiPortName" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -109,27 +110,27 @@ spec:
           ports:
             - name: raft
               containerPort: 7400
-            - name: http
+            - name: {{ $apiPort }}
               containerPort: 7480
           {{- with .Values.startupProbe }}
           startupProbe:
             httpGet:
               path: /startupz
-              port: http
+              port: {{ $apiPort }}
             {{- toYaml . | nindent 12 }}
           {{- end }}
           {{- with .Values.livenessProbe }}
           livenessProbe:
             httpGet:
               path: /livez
-              port: http
+              port: {{ $apiPort }}
             {{- toYaml . | nindent 12 }}
           {{- end }}
           {{- with .Values.readinessProbe }}
           readinessProbe:
             httpGet:
               path: /readyz
-              port: http
+              port: {{ $apiPort }}
             {{- toYaml . | nindent 12 }}
           {{- end }}
           {{- with .Values.resources }}

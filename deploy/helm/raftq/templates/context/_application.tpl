@@ -24,6 +24,15 @@ extraInitContainers with `restartPolicy: Always`.
 {{- toJson $ports -}}
 {{- end -}}
 
+{{/* Return the name of the agent's port 7480, which leaves the name `http` to a container of the user that has it. */}}
+{{- define "raftq.apiPortName" -}}
+{{- $name := "http" -}}
+{{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
+{{- range .ports }}{{ if eq "http" (toString .name) }}{{ $name = "raftq-http" }}{{ end }}{{ end -}}
+{{- end -}}
+{{- $name -}}
+{{- end -}}
+
 {{/*
 Return "true" if the agent starts and stops the application, or else nothing. This mirrors `ApplicationOptions.is_enabled`
 in features/application/options.py. If the chart cannot know the value of a setting (`valueFrom` or `$(VARIABLE)`), a hook counts as

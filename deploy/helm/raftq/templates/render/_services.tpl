@@ -34,13 +34,25 @@ annotations:
 {{- end -}}
 
 {{/*
+Return the targetPort of the agents' HTTP API. It is a number if `http` is the application's port in the new pods or in
+the running ones, because a Service reaches both during a rollout.
+*/}}
+{{- define "raftq.apiTargetPort" -}}
+{{- $names := list (include "raftq.apiPortName" .) -}}
+{{- range .Values.running.pod.containers -}}
+{{- if eq .name "agent" }}{{ range .ports }}{{ $names = append $names .name }}{{ end }}{{ end -}}
+{{- end -}}
+{{- has "raftq-http" $names | ternary 7480 "http" -}}
+{{- end -}}
+
+{{/*
 Render the ports of a Service that clients use. Arguments: context, and the Service's component, which is `members`,
 `followers`, `leader` or `direct`.
 */}}
 {{- define "raftq.ports" -}}
 {{- $root := index . 0 -}}
 {{- $component := index . 1 -}}
-{{- $ports := $root.Values.service.extraPorts | default list -}}
+{{- $ports := $root.Values.service.extraPorts | default list | deepCopy -}}
 {{- if eq $component "direct" -}}
 {{- $ports = include "raftq.numberedPorts" $root | fromJsonArray -}}
 {{- else if eq $component "leader" -}}
@@ -51,10 +63,18 @@ Render the ports of a Service that clients use. Arguments: context, and the Serv
 {{- if include "raftq.leadsToProxy" (list $root .) }}{{ $ports = without $ports . }}{{ end -}}
 {{- end -}}
 {{- end -}}
+{{- /* In a pod that a rollout has yet to replace, the name `http` can still lead to the agent. */ -}}
+{{- range $port := $ports -}}
+{{- if eq "http" (toString .targetPort) -}}
+{{- range include "raftq.applicationPorts" $root | fromJsonArray -}}
+{{- if eq .name "http" }}{{ $_ := set $port "targetPort" .number }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 {{- if include "raftq.hasApiPort" . -}}
 - name: http
   port: {{ $root.Values.service.port }}
-  targetPort: {{ eq $component "direct" | ternary 7480 "http" }}
+  targetPort: {{ eq $component "direct" | ternary 7480 (include "raftq.apiTargetPort" $root) }}
   appProtocol: {{ include "raftq.appProtocol" $root }}
 {{- if $ports }}{{ "\n" }}{{ end -}}
 {{- else if not $ports -}}
@@ -111,7 +131,7 @@ Arguments: context, component.
 
 {{/* Return the application's Service ports as a JSON list, with a number in place of each named targetPort. */}}
 {{- define "raftq.numberedPorts" -}}
-{{- $named := dict "http" 7480 "raft" 7400 -}}
+{{- $named := dict (include "raftq.apiPortName" .) 7480 "raft" 7400 -}}
 {{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
 {{- range .ports -}}
 {{- $_ := set $named (.name | default "") .containerPort -}}
