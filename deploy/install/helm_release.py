@@ -32,10 +32,14 @@ class HelmRelease(NamedTuple):
     context: Context
     namespace: str
     values: dict[str, Any]
-    """All values, including the chart's defaults."""
+    """All values, including the chart's defaults. Helm omits a key that a values file leaves empty."""
     statefulset: str
     spec: dict[str, Any]
     """The `spec` of the StatefulSet."""
+
+    @property
+    def _role_label(self) -> str:
+        return self.values.get("roleLabel") or "role"
 
     def replace_stuck_pods(self) -> None:
         """Delete the pods of earlier revisions whose agent does not run, for example because of a wrong image.
@@ -97,7 +101,7 @@ class HelmRelease(NamedTuple):
 
     def pods_with_roles(self) -> str:
         """Wait until the agents have labelled their pods with their roles, and return kubectl's table of the pods."""
-        label = self.values["roleLabel"]
+        label = self._role_label
         for _ in _polls():
             roles = [pod["metadata"]["labels"].get(label) for pod in self._pods()]
             if all(roles) and ("leader" in roles or not roles):
@@ -116,8 +120,8 @@ class HelmRelease(NamedTuple):
     def next_steps(self) -> str:
         """Return commands that the user can copy."""
         place = KubeContext(self.namespace, self.context.name)
-        kubectl, name, label = place.kubectl("").rstrip(), self.statefulset, self.values["roleLabel"]
-        port = self.values["service"]["port"]
+        kubectl, name, label = place.kubectl("").rstrip(), self.statefulset, self._role_label
+        port = int((self.values.get("service") or {}).get("port") or 7480)
         scheme = "https" if (self.values.get("tls") or {}).get("only") else "http"
         instance = self.spec["selector"]["matchLabels"]["app.kubernetes.io/instance"]
         service = f"{name}-followers" if self.spec["replicas"] > 1 else name  # outlives the deletion of the leader

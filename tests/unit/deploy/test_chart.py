@@ -205,38 +205,8 @@ def test_what_is_optional_may_be_null(deployment: Deployment) -> None:
     assert chart.agent().keys().isdisjoint(OPTIONAL)
 
 
-NEEDED_PARTS = {
-    "image": ["repository"],
-    "log": ["format", "level"],
-    "service": ["port", "type", "leaderType"],
-    "persistence": ["size", "accessMode"],
-    "serviceAccount": ["create"],
-    "rbac": ["create"],
-    "peers": ["authentication"],
-    "podDisruptionBudget": ["enabled", "maxUnavailable"],
-}
-
-
-def test_what_is_needed_may_not_be_null(deployment: Deployment) -> None:
-    """Helm reports all missing values, with one line for each map."""
-    needed = [*NEEDED_PARTS.keys() - set(OPTIONAL), "replicaCount", "roleLabel"]
-    with pytest.raises(Refused) as refusal:
-        deployment.template(**dict.fromkeys(needed))
-    assert [name for name in needed if not re.search(rf"\b{name}\b", str(refusal.value))] == []
-    with pytest.raises(Refused) as refusal:
-        deployment.template(**{whole: dict.fromkeys(parts) for whole, parts in NEEDED_PARTS.items()})
-    for whole, parts in NEEDED_PARTS.items():
-        for part in parts:
-            assert re.search(rf"\b{whole}\b.*\b{part}\b", str(refusal.value))
-
-
 EARLIER = {"birth", "token"}
 """Deprecated values of earlier charts."""
-
-
-def test_every_value_may_be_null_or_is_needed() -> None:
-    schema = yaml.safe_load((CHART / "values.schema.json").read_text())
-    assert {*OPTIONAL, *schema["required"]} == set(schema["properties"]) - EARLIER
 
 
 @pytest.mark.parametrize("file", [CHART / "values.yaml", *ALL_VALUES], ids=lambda path: path.stem)

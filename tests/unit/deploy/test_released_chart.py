@@ -49,6 +49,7 @@ def metadata(chart: bytes) -> dict[str, Any]:
     [
         ({}, f"{IMAGE}@{DIGEST}"),
         ({"repository": IMAGE}, f"{IMAGE}@{DIGEST}"),
+        ({"repository": None}, f"{IMAGE}@{DIGEST}"),
         ({"tag": None}, f"{IMAGE}@{DIGEST}"),
         ({"tag": "1"}, f"{IMAGE}:1"),
         ({"digest": OTHER}, f"{IMAGE}@{OTHER}"),
@@ -75,7 +76,12 @@ def test_chart_has_the_files_that_helm_packs(helm: str, chart: Path, tmp_path: P
     assert ours.keys() == by_helm.keys() | {"raftq/LICENSE"}
     assert "raftq/values-hardened.yaml" in ours
     changed = {name for name in by_helm if ours[name] != by_helm[name]}
-    assert changed == {"raftq/Chart.yaml", "raftq/README.md", "raftq/values.yaml"}
+    assert changed == {
+        "raftq/Chart.yaml",
+        "raftq/README.md",
+        "raftq/values.yaml",
+        "raftq/templates/context/_earlier.tpl",
+    }
 
 
 def test_helm_finds_no_fault_in_the_chart(helm: str, chart: Path) -> None:

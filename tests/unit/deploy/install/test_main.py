@@ -138,6 +138,14 @@ def test_image_is_loaded_into_a_local_cluster_without_a_question(machine, contex
     assert machine.calls("docker push") == []
 
 
+def test_empty_keys_of_the_values_file_mean_their_defaults(machine, monkeypatch, capsys):
+    make_deploy()
+    expected = capsys.readouterr().out.partition("raftq-0 leader")[2]
+    monkeypatch.setenv("VALUES", "{}")
+    make_deploy()
+    assert capsys.readouterr().out.endswith(expected)
+
+
 def test_chart_gets_the_unique_tag_and_keeps_earlier_values(machine, capsys):
     make_deploy(NAMESPACE="shop", ARGS="--set profile=steady")
     [upgrade] = machine.calls("helm upgrade")

@@ -40,6 +40,14 @@ Return the defaults of the values that the templates need but may not get: those
 lacked, and those that Helm removes if a values file has an empty key such as `service:`.
 */}}
 {{- define "raftq.laterValues" -}}
+image: {repository: localhost/raftq}
+replicaCount: 3
+roleLabel: role
+log: {format: json, level: info}
+persistence: {size: 1Gi, accessMode: ReadWriteOnce}
+podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+peers: {authentication: secret}
+serviceAccount: {create: true}
 externalScaling: false
 ordinalsStart: 0
 leaseReads: false
@@ -52,7 +60,7 @@ service: {port: 7480, type: ClusterIP, leaderType: ClusterIP, directType: Cluste
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
 tls: {enabled: false, only: false}
 limits: {}
-rbac: {cli: {create: false}}
+rbac: {create: true, cli: {create: false}}
 networkPolicy:
   egress: {enabled: false, apiServerPorts: [443, 6443, 8443]}
 leaderPorts: []

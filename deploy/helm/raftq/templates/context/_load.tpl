@@ -17,6 +17,7 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- if not (hasKey .Values "running") -}}
 {{- include "raftq.lookUp" . -}}
 {{- include "raftq.completeValues" . -}}
+{{- include "raftq.completeNumbers" . -}}
 {{- if .Values.leaderPorts }}{{ include "raftq.lookUpRoutes" . }}{{ end -}}
 {{- include "raftq.deriveRoutes" . -}}
 {{- include "raftq.completeMonitoring" . -}}
@@ -24,6 +25,17 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- /* The checksum must describe the data that Helm applies, even if a template generates it at random. */ -}}
 {{- $_ := set .Values "extraManifests" (include "raftq.renderExtraObjects" .) -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Convert the numbers that were given in quotes. The patterns in values.schema.json have checked their ranges. */}}
+{{- define "raftq.completeNumbers" -}}
+{{- include "raftq.unquote" (list .Values
+  "replicaCount" "ordinalsStart" "nofailover" "leaderPriority" "limits" "drainSeconds" "minReadySeconds"
+  "terminationGracePeriodSeconds" "startupProbe" "livenessProbe" "readinessProbe") -}}
+{{- include "raftq.unquote" (list .Values.service "port") -}}
+{{- include "raftq.unquote" (list .Values.proxy "ports" "metricsPort") -}}
+{{- include "raftq.unquote" (list .Values.podDisruptionBudget "maxUnavailable") -}}
+{{- include "raftq.unquote" (list .Values.networkPolicy.egress "apiServerPorts") -}}
 {{- end -}}
 
 {{/* Apply monitoring.enabled and monitoring.labels to each kind of object, whose own labels take precedence. */}}

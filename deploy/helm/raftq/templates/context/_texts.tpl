@@ -8,6 +8,16 @@ number and an unquoted off as a boolean, and both users and tools often omit the
 {{- kindIs "string" . | ternary . (toJson .) -}}
 {{- end -}}
 
+{{/* Convert each string of digits to its number, at any depth below some keys of a map. Arguments: map, keys. */}}
+{{- define "raftq.unquote" -}}
+{{- $map := first . -}}
+{{- range $key := rest . -}}
+{{- $given := index $map $key | list | toJson -}}
+{{- $unquoted := regexReplaceAll `"(-?[0-9]+)"([,}\]])` $given "${1}${2}" -}}
+{{- if ne $unquoted $given }}{{ $_ := set $map $key (fromJsonArray $unquoted | first) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/*
 Render a list of environment variables with string values. A boolean becomes `on` or `off` in a RAFTQ_ variable, and
 `true` or `false` in any other.
