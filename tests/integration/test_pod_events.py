@@ -1,4 +1,4 @@
-"""Adding and removing a pod dispatches `ackNode`. The agents are real, and the Kubernetes API and DNS are fakes."""
+"""`ackNode` starts and stops the dialling of a pod. The agents are real, and the Kubernetes API and DNS are fakes."""
 
 import contextlib
 import math
@@ -106,6 +106,13 @@ async def test_added_and_deleted_pod_is_reported_and_remains_a_member(pods):
     await pods.kill(NEW)
     await until(lambda: {"id": NEW, "time": 0} in pods.events, "ackNode for the deleted pod")
     assert NEW in pods.members()
+
+
+async def test_transport_dials_an_added_pod_until_it_is_deleted(pods):
+    peer = pods.agents[LEADER]._transport._peers[NEW]
+    assert peer.address is not None
+    await pods.kill(NEW)
+    await until(lambda: peer.address is None and peer.dialer is None, "the leader to stop dialling")
 
 
 async def test_pod_that_a_scale_down_deletes_is_reported_with_leave_and_removed(pods):

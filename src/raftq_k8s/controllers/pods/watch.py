@@ -3,9 +3,8 @@
 From a new pod to a member:
 
  1. On each running agent, the handler `pod_added` wakes discovery (`discovery/poller.py`).
- 2. Discovery looks the pod up in the DNS of the headless Service, and gives its address to the transport, which
-    connects (`peer_discovered` in `transport/websocket.py`). Discovery then dispatches `ackNode`, the event that tells
-    the node's listeners about a peer. The new agent discovers the others in the same way.
+ 2. Discovery looks the pod up in the DNS of the headless Service, and dispatches `ackNode` with its address. The
+    transport is subscribed to that event (`agent/agent.py`), and connects. The new agent finds the others likewise.
  3. The new agent asks the members to let it join, and they refer it to the leader (`JoinClient` in `raft/joining.py`).
     The leader adds it as a learner (`on_join_request`). Neither DNS nor a pod event adds a member.
  4. When the learner has caught up, the leader promotes it to a voter (`manage_members`), unless the cluster is paused
@@ -14,7 +13,7 @@ From a new pod to a member:
 From a removed pod to one member less:
 
  1. The handler `pod_removed` wakes the label controller, which lists the pods again. If the pod is missing from that
-    list, discovery stops dialling it and dispatches `ackNode` with the time 0.
+    list, discovery dispatches `ackNode` with the time 0, and the transport stops dialling the pod.
  2. The handler also wakes the member controller (`members.py`). Only if the StatefulSet was scaled down does that
     controller dispatch `ackNode` with `leave`, which removes the member. A deleted pod usually returns with its volume.
 
