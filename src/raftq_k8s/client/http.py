@@ -87,16 +87,16 @@ class HttpResponse(NamedTuple):
 
 
 class BearerToken:
-    """An API token, given directly or as the first word of a file. The file is reloaded when it changes."""
+    """An API token, given as the first word of a string or of a file. The file is reloaded when it changes."""
 
     def __init__(self, source: str | Path | None) -> None:
         """Take the token from a string or a file. Raises `ValueError` if a string is not a valid token."""
         self._source = source
-        self._token = trim(source) if isinstance(source, str) else None
-        if self._token is not None and not _is_token(self._token):
-            raise ValueError("invalid API token: it must consist of visible ASCII characters, without spaces")
+        self._token = _first_token(source) if isinstance(source, str) else None
         self._file = (
-            ReloadingFile("API token", [source], lambda: _read_token(source)) if isinstance(source, Path) else None
+            ReloadingFile("API token", [source], lambda: _first_token(read_text(source)))
+            if isinstance(source, Path)
+            else None
         )
 
     def copy(self) -> "BearerToken":
@@ -112,15 +112,12 @@ class BearerToken:
         return {} if token is None else {"Authorization": f"Bearer {token}"}
 
 
-def _read_token(file: Path) -> str:
-    words = read_text(file).split()
-    if not words or not _is_token(words[0]):
-        raise ValueError("the file contains no valid token")
+def _first_token(text: str) -> str:
+    """Return the token to send. During a rotation, the Secret has a second one on the next line."""
+    words = trim(text).split()
+    if not words or not all("!" <= letter <= "~" for letter in words[0]):
+        raise ValueError("found no valid token: an API token consists of visible ASCII characters")
     return words[0]
-
-
-def _is_token(text: str) -> bool:
-    return text != "" and all("!" <= letter <= "~" for letter in text)
 
 
 class HttpTransport:

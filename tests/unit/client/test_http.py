@@ -53,7 +53,12 @@ async def test_changed_token_file_is_loaded_again(tmp_path):
     assert [request.headers["authorization"] for request in server.received] == ["Bearer first", "Bearer third"]
 
 
-@pytest.mark.parametrize("token", ["two\nlines", "", " ", "t\u00f6ken"])
+@pytest.mark.parametrize("text", ["old\nnew", "\ufeff old\r\nnew\r\n"])
+def test_string_with_the_two_tokens_of_a_rotation_sends_the_first(text):
+    assert BearerToken(text).headers() == {"Authorization": "Bearer old"}
+
+
+@pytest.mark.parametrize("token", ["nul\0byte", "", " ", "t\u00f6ken"])
 def test_invalid_token_is_rejected(token):
     with pytest.raises(ValueError, match=r"(?i)token"):
         Client(token=token)
