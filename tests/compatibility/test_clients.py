@@ -11,6 +11,7 @@ import pytest_asyncio
 from aiohttp import ClientSession
 
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
+from raftq_k8s.client import Client, RequestRejected
 from tests.support.agents.agent_process import run_python, running_command
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, run_by, variables_of
@@ -115,6 +116,13 @@ async def test_documented_calls_of_the_python_client(pair: Pair) -> None:
 async def test_calls_since_d7d610c(pair: Pair) -> None:
     if pair.released in WITH_ELECTIONS:
         await output_of(pair.program, "-c", CALLS_SINCE_D7D610C, f"http://{HOST}:{pair.agent.http_port}")
+
+
+async def test_agent_never_ignores_the_term_of_a_write(pair: Pair) -> None:
+    client = Client(pair.agent.url)
+    with pytest.raises(RequestRejected):
+        await client.put("late", 1, term=(await client.leader()).term + 1)
+    assert await client.get("late") is None
 
 
 async def printed_by(pair: Pair, *command: str) -> str:

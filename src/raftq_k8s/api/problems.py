@@ -129,6 +129,12 @@ def key_too_long(error: errors.KeyTooLong, status: int) -> Problem:
 def from_error(error: Exception) -> Problem:
     """Convert an exception raised by `Raftq` to an HTTP error. An unexpected exception becomes status 500."""
     match error:
+        case errors.WrongTerm():
+            detail = (
+                f"{error}, so this attempt wrote nothing. Ask your own pod's agent for /v1/leader, and if it leads, "
+                "read the data again before you write in its term"
+            )
+            return Problem(409, "not-leader-in-term", "Not the leader in this term", detail)
         case errors.NoLeader() | errors.NotLeader() | errors.NotStarted():
             return no_leader(
                 "no leader handled the request, so nothing was done: retry later. The leader may be unavailable or "

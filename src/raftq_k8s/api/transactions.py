@@ -8,6 +8,9 @@ get the same revision:
 
 A condition without `key` applies to the whole document, whose revision is that of its last change.
 
+A transaction with `"term": 7` is applied only if the agent that receives it leads in term 7. It is never forwarded or
+redirected. Its log entry therefore has that term, and precedes everything that the leader of a later term reads.
+
 To make each write take effect exactly once, a client opens a session and sends `Idempotency-Key: SESSION/SEQUENCE` with
 each write, using increasing sequence numbers. A write that is retried on any node gets the original response again, as
 long as the session still stores that response. Idle sessions expire, so a client that lost the response to
@@ -15,7 +18,7 @@ long as the session still stores that response. Idle sessions expire, so a clien
 """
 
 import re
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 import msgspec
 from aiohttp import web
@@ -26,7 +29,7 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import BodyReader, json_response, path_parameter, redirect_if_asked, route
 from raftq_k8s.api.problems import Problem, from_document_rejection, not_json
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.raft.types import NO_INDEX, MemberId
+from raftq_k8s.raft.types import NO_INDEX, MemberId, Term
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
@@ -59,6 +62,7 @@ class OperationBody(msgspec.Struct, forbid_unknown_fields=True):
 class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
     do: list[OperationBody]
     conditions: list[ConditionBody] = msgspec.field(name="if", default_factory=list)
+    term: Annotated[int, msgspec.Meta(ge=1, le=MAX_INTEGER)] | UnsetType = UNSET
 
 
 _decode = msgspec.json.Decoder(TransactionBody).decode
@@ -75,7 +79,10 @@ class DocumentWriter:
         self._leader_header: dict[str, str] = {}
 
     async def submit(
-        self, request: web.BaseRequest, command: commands.DocumentCommand | commands.UploadCommand
+        self,
+        request: web.BaseRequest,
+        command: commands.DocumentCommand | commands.UploadCommand,
+        only_in: Term | None = None,
     ) -> commands.Applied | commands.TransactionApplied:
         """Submit a write to the document, and wait until it is committed. A follower may not have applied it yet.
 
@@ -91,7 +98,7 @@ class DocumentWriter:
             raise Problem(400, "bad-idempotency-key", "Invalid idempotency key", detail)
         else:
             submitted = command
-        result = await self._raftq.submit(submitted, self._timeout_s)
+        result = await self._raftq.submit(submitted, self._timeout_s, only_in=only_in)
         if isinstance(result, (commands.Applied, commands.TransactionApplied)):
             return result
         raise from_document_rejection(result, command)
@@ -119,6 +126,12 @@ _OPERATIONS = [
 _TRANSACTION: spec.Json = {
     "type": "object",
     "properties": {
+        "term": {
+            **spec.NUMBER,
+            "minimum": 1,
+            "description": "Term in which the agent that receives the request must be the leader. Otherwise, nothing "
+            "changes. A transaction with a term is never forwarded or redirected.",
+        },
         "if": {
             "description": "Conditions that must all hold. Otherwise, nothing changes.",
             "type": "array",
@@ -160,15 +173,17 @@ class TransactionApi:
         | spec.REDIRECTED,
         spec.WRITE_PROBLEMS
         | spec.INVALID_WRITE
+        | {409: f"this agent is not the leader in `term`, or {spec.WRITE_PROBLEMS[409]}"}
         | {413: f"the transaction has too many conditions or operations, {spec.EXPENSIVE_PATCH[413]}"},
         (spec.REDIRECT, spec.IDEMPOTENCY_KEY),
         spec.body(_TRANSACTION),
     )
     async def post_transaction(self, request: web.BaseRequest) -> web.StreamResponse:
         """Apply several changes atomically if all conditions are met."""
-        redirect_if_asked(self._raftq, request)
-        transaction = parse_transaction(await self._bodies.read(request))
-        result = await self._writer.submit(request, transaction)
+        transaction, term = parse_transaction(await self._bodies.read(request))
+        if term is None:
+            redirect_if_asked(self._raftq, request)
+        result = await self._writer.submit(request, transaction, term)
         assert isinstance(result, commands.TransactionApplied)
         body = {"revision": result.revision, "existed": result.existed}
         return json_response(body, headers=self._writer.leader_header())
@@ -235,8 +250,8 @@ def _in_session(
     return commands.SessionCommand(session, sequence, commands.encode(command))
 
 
-def parse_transaction(body: bytes) -> commands.Transaction:
-    """Parse a request body as a transaction. Raise `Problem` if it is invalid or too large."""
+def parse_transaction(body: bytes) -> tuple[commands.Transaction, Term | None]:
+    """Return the transaction in a request body, and its term. Raise `Problem` if it is invalid or too large."""
     try:
         transaction = _decode(body)
     except msgspec.ValidationError as error:
@@ -251,7 +266,10 @@ def parse_transaction(body: bytes) -> commands.Transaction:
             f"{commands.MAX_TRANSACTION_SIZE} operations; nothing was done"
         )
         raise Problem(413, "transaction-too-large", "Transaction too large", detail)
-    return commands.Transaction(tuple(map(_condition, transaction.conditions)), tuple(map(_operation, transaction.do)))
+    conditions = tuple(map(_condition, transaction.conditions))
+    operations = tuple(map(_operation, transaction.do))
+    term = None if transaction.term is UNSET else Term(transaction.term)
+    return commands.Transaction(conditions, operations), term
 
 
 def _condition(body: ConditionBody) -> commands.RevisionCondition:

@@ -106,6 +106,13 @@ class PreconditionFailed(RequestRejected):
         return self.problem.condition
 
 
+class NotLeaderInTerm(RequestRejected):
+    """A write was rejected because the agent that received it is not the leader in the write's `term`.
+
+    Discard the state that the write was based on. If the agent leads again, read the data before you write.
+    """
+
+
 class NotAnObject(RequestRejected):
     """The document is not a JSON object, so it has no keys. Replace the whole document with an object first."""
 

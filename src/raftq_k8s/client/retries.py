@@ -116,6 +116,7 @@ AttemptOutcome: TypeAlias = Succeeded | Redirected | NotExecuted | PossiblyExecu
 _ERRORS_BY_TYPE: dict[str, type[RequestRejected]] = {
     "precondition-failed": errors.PreconditionFailed,
     "not-an-object": errors.NotAnObject,
+    "not-leader-in-term": errors.NotLeaderInTerm,
     "compacted": errors.Compacted,
     "tls-required": RequestRejected,  # its status is 403, but no token would help
 }

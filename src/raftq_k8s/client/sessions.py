@@ -17,6 +17,7 @@ from enum import Enum
 from typing import Any, TypeAlias
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raftq_k8s.client.errors import ClientError, InvalidResponse, RequestRejected
 from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse, fits_in_url, key_path
@@ -95,23 +96,31 @@ class WriteMethods(ABC):
     A value is anything that JSON can represent. `msgspec.Raw(text)` is treated as JSON and sent unchanged. All methods
     raise `ClientError` if the request fails, in particular `PreconditionFailed` if a condition does not hold when the
     write is applied. NaN and infinity raise `ValueError`, because JSON cannot represent them.
+
+    A write with `term` is applied only if the agent that receives it is the leader in that term, and otherwise raises
+    `NotLeaderInTerm`. Connect only to the agent in your own pod, and take the term from `Client.leader` before you read
+    the data. A `term` that is not a positive integer, such as `None`, raises `ValueError`.
     """
 
     @abstractmethod
     async def send(self, request: HttpRequest) -> HttpResponse: ...
 
-    async def put(self, key: str, value: Any, *, if_revision: ExpectedRevision = None) -> WriteResult:
+    async def put(
+        self, key: str, value: Any, *, if_revision: ExpectedRevision = None, term: int | UnsetType = UNSET
+    ) -> WriteResult:
         """Set a key to a JSON value. Returns the new revision and whether the key existed before."""
-        if not fits_in_url(path := key_path(key)):
-            done = await self.transact([Put(key, value)], _key_conditions(key, if_revision))
+        path = key_path(key)
+        if term is not UNSET or not fits_in_url(path):
+            done = await self.transact([Put(key, value)], _conditions(key, if_revision), term=term)
             return WriteResult(done.revision, done.existed[0])
         headers = _key_condition_headers(if_revision)
         return _write_result(await self.send(HttpRequest("PUT", path, headers=headers, body=encode_value(value))))
 
-    async def delete(self, key: str, *, if_revision: ExpectedRevision = None) -> bool:
+    async def delete(self, key: str, *, if_revision: ExpectedRevision = None, term: int | UnsetType = UNSET) -> bool:
         """Delete a key. Returns whether the key existed."""
-        if not fits_in_url(path := key_path(key)):
-            return (await self.transact([Delete(key)], _key_conditions(key, if_revision))).existed[0]
+        path = key_path(key)
+        if term is not UNSET or not fits_in_url(path):
+            return (await self.transact([Delete(key)], _conditions(key, if_revision), term=term)).existed[0]
         try:
             await self.send(HttpRequest("DELETE", path, headers=_key_condition_headers(if_revision)))
         except RequestRejected as error:
@@ -120,8 +129,10 @@ class WriteMethods(ABC):
             raise
         return True
 
-    async def patch(self, patch: Any, *, if_revision: int | None = None) -> int:
+    async def patch(self, patch: Any, *, if_revision: int | None = None, term: int | UnsetType = UNSET) -> int:
         """Apply a JSON merge patch (RFC 7396) to the document. Returns the new revision."""
+        if term is not UNSET:
+            return (await self.transact([Patch(patch)], _conditions(None, if_revision), term=term)).revision
         return await self._write_document("PATCH", patch, if_revision)
 
     async def replace(self, document: Any, *, if_revision: int | None = None) -> int:
@@ -137,10 +148,13 @@ class WriteMethods(ABC):
         return _write_result(response).revision
 
     async def transact(
-        self, operations: Sequence[Operation], conditions: Sequence[Condition] = ()
+        self, operations: Sequence[Operation], conditions: Sequence[Condition] = (), *, term: int | UnsetType = UNSET
     ) -> TransactionResult:
         """Run a transaction. If all conditions hold, apply all operations atomically. Otherwise apply none."""
-        body = {"if": list(map(_encode_condition, conditions)), "do": operations}
+        body: dict[str, Any] = {"if": list(map(_encode_condition, conditions)), "do": operations}
+        if term is not UNSET:
+            # Agents before 0.8.0 reject this field, whereas they would ignore a header and write without the check.
+            body["term"] = _valid_term(term)
         return await self.transact_json(encode_value(body))
 
     async def transact_json(self, text: bytes) -> TransactionResult:
@@ -163,7 +177,13 @@ def revision_of(response: HttpResponse) -> int:
     return int(etag[1])
 
 
-def _key_conditions(key: str, expected: ExpectedRevision) -> list[Condition]:
+def _valid_term(term: object) -> int:
+    if not isinstance(term, int) or isinstance(term, bool) or term < 1:
+        raise ValueError(f"the term must be a positive integer, not {term!r}: pass the `term` of `Client.leader()`")
+    return int(term)
+
+
+def _conditions(key: str | None, expected: ExpectedRevision) -> list[Condition]:
     return [] if expected is None else [Condition(key, expected)]
 
 
@@ -175,6 +195,8 @@ def _key_condition_headers(expected: ExpectedRevision) -> dict[str, str]:
             return {"If-None-Match": "*"}
         case int() | None:
             return document_condition_headers(expected)
+        case _:
+            raise TypeError(f"if_revision must be an integer, such as a result's `revision`, not {expected!r}")
 
 
 def document_condition_headers(expected: int | None) -> dict[str, str]:

@@ -290,17 +290,21 @@ class Raftq:
 
     @overload
     async def submit(
-        self, command: commands.Operation | commands.PutKeyIf, timeout_s: float | None
+        self, command: commands.Operation | commands.PutKeyIf, timeout_s: float | None, *, only_in: Term | None = None
     ) -> commands.Applied | commands.DocumentRejection: ...
 
     @overload
     async def submit(
-        self, command: commands.Transaction, timeout_s: float | None
+        self, command: commands.Transaction, timeout_s: float | None, *, only_in: Term | None = None
     ) -> commands.TransactionApplied | commands.DocumentRejection: ...
 
     @overload
     async def submit(
-        self, command: commands.DocumentCommand | commands.SessionCommand, timeout_s: float | None
+        self,
+        command: commands.DocumentCommand | commands.SessionCommand,
+        timeout_s: float | None,
+        *,
+        only_in: Term | None = None,
     ) -> commands.DocumentResult: ...
 
     @overload
@@ -324,6 +328,7 @@ class Raftq:
 
         JSON values in the command must be valid UTF-8 JSON without surrounding whitespace, and a new key must not
         exceed 512 bytes. If `only_in` is set, the command is accepted only if this node is the leader in that term.
+        Otherwise it is not forwarded, and the call raises `NoLeader` without waiting for a leader.
 
         Raises `NoLeader`, `Overloaded`, `TooLarge`, `VolumeFull`, `BadMessage` or `NotStarted` if this call had no
         effect. Raises `OutcomeUnknown` if it may have had one, for example after `timeout_s` seconds without a result.
@@ -340,6 +345,11 @@ class Raftq:
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise arguments.invalid("command", command, _EXPECTED_COMMAND) from error
         running = self._running or errors.raise_not_started()
+        if only_in is not None:
+            # The driver decides when it appends the command, but it would first wait for a cluster or the read below.
+            leadership = running.driver.leadership
+            if leadership.role != "leader" or leadership.term != only_in:
+                raise errors.WrongTerm(only_in)
         if find_new_long_key(encoded, self.state.document) is not None:
             began = self._clock()
             await self.read(timeout_s)  # the key may be stored, although this node has not applied it yet
@@ -348,8 +358,11 @@ class Raftq:
             timeout_s = max(0.0, timeout_s - (self._clock() - began) / 1000.0)
         token, deadline, outcome = running.new_call(timeout_s, ProposalUnknown())
         running.submit(Proposal(token, encoded, deadline, only_in))
+        decided = await outcome
+        if only_in is not None and decided == ProposalRejected("not-leader"):
+            raise errors.WrongTerm(only_in)
         try:
-            result = errors.result_of(await outcome)
+            result = errors.result_of(decided)
         except errors.BadMessage:  # look for the cause only now, so that a valid write does not pay for it
             arguments.convert("command", command, commands.Command, _EXPECTED_COMMAND)
             raise
@@ -579,6 +592,11 @@ class Raftq:
         if rule is None:
             present = (*(peer.id for peer in self.get_followers()), node.id) if self.options.bootstrap else ()
             rule = BootstrapRule(present, proposer=node.id if self.options.bootstrap else None)
+            if not self.options.bootstrap and restored.bootstrap_record is None:
+                self._log(
+                    "this node can only join an existing cluster; to create a cluster, set bootstrap=True in the "
+                    "RaftqOptions of exactly one node"
+                )
         limits = stream_limits(self.options) if self._event_bus_transport is None else event_bus_limits(self.options)
         config = NodeConfig(
             restored=restored,

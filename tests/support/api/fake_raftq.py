@@ -152,7 +152,7 @@ class FakeRaftq:
         self.wake()
         return result
 
-    async def submit(self, command: Command, timeout_s: float) -> Any:
+    async def submit(self, command: Command, timeout_s: float, *, only_in: int | None = None) -> Any:
         if (key := find_new_long_key(commands.encode(command), self.state.document)) is not None:
             raise KeyTooLong(key)
         self.submitted.append(command)

@@ -223,3 +223,11 @@ async def test_nesting_depth_is_limited(http: ClientSession, raftq: FakeRaftq) -
             await problem(response, 400)
         async with http.post("/v1/transactions", data=b'{"do": [%s]}' % (operation % deep[1:-1])) as response:
             assert response.status == 200
+
+
+@pytest.mark.parametrize("term", [None, 0, -1, 1.5, "7", True, 1 << 63])
+async def test_term_that_is_not_a_positive_integer_is_refused(http: ClientSession, raftq: FakeRaftq, term) -> None:
+    async with http.post("/v1/transactions", json={"term": term, "do": [{"delete": "a"}]}) as response:
+        assert response.status == 422
+        assert "term" in (await response.json())["detail"]
+    assert raftq.submitted == []

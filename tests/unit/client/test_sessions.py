@@ -1,8 +1,17 @@
 import asyncio
+import json
 
 import pytest
 
-from raftq_k8s.client import Client, InvalidResponse, PreconditionFailed, Presence, Put, RequestOutcomeUnknown
+from raftq_k8s.client import (
+    Client,
+    InvalidResponse,
+    NotLeaderInTerm,
+    PreconditionFailed,
+    Presence,
+    Put,
+    RequestOutcomeUnknown,
+)
 from raftq_k8s.client.http import HttpResponse
 from raftq_k8s.client.sessions import REPLY_WINDOW, WriteSession
 from tests.support.api.scripted_server import CloseConnection, Reply, ScriptedServer, json_reply, problem
@@ -164,3 +173,51 @@ async def test_number_that_json_does_not_have_is_not_sent():
             with pytest.raises(ValueError, match="not JSON compliant"):
                 await send
     assert server.received == []
+
+
+WRONG_TERM = problem(409, "not-leader-in-term")
+
+
+async def test_each_write_with_a_term_is_a_transaction():
+    async with ScriptedServer(json_reply(200, {"revision": 9, "existed": [False]})) as server:
+        client = Client(server.url)
+        assert (await client.put("a", 1, if_revision=0, term=7)).revision == 9
+        assert await client.delete("a", term=7) is False
+        assert await client.patch({"a": 2}, if_revision=8, term=7) == 9
+    assert set(server.requests) == {"POST /v1/transactions"}
+    assert [json.loads(request.body) for request in server.received] == [
+        {"term": 7, "if": [{"key": "a", "revision": 0}], "do": [{"put": "a", "value": 1}]},
+        {"term": 7, "if": [], "do": [{"delete": "a"}]},
+        {"term": 7, "if": [{"revision": 8}], "do": [{"patch": {"a": 2}}]},
+    ]
+
+
+@pytest.mark.parametrize("term", [None, 0, -1, True, "7"])
+@pytest.mark.parametrize("call", [("put", "a", 1), ("delete", "a"), ("patch", {}), ("transact", [])])
+async def test_write_with_an_invalid_term_is_not_sent(call, term):
+    method, *arguments = call
+    async with ScriptedServer(DONE) as server:
+        with pytest.raises(ValueError, match="term"):
+            await getattr(Client(server.url), method)(*arguments, term=term)
+    assert server.requests == []
+
+
+async def test_refusal_of_a_term_is_not_retried():
+    async with ScriptedServer(WRONG_TERM, DONE) as server:
+        with pytest.raises(NotLeaderInTerm):
+            await Client(server.url).put("a", 1, term=7)
+    assert len(server.requests) == 1
+
+
+async def test_refusal_of_a_term_after_possible_execution_leaves_outcome_unknown():
+    script = OPENED, CloseConnection(), WRONG_TERM, CLOSED
+    async with ScriptedServer(*script) as server, Client([server.url]) as client, client.session() as session:
+        with pytest.raises(RequestOutcomeUnknown):
+            await session.put("a", 1, term=7)
+
+
+async def test_result_in_place_of_its_revision_is_named_as_the_mistake():
+    async with ScriptedServer(DONE) as server, Client([server.url]) as client:
+        written = await client.put("a", 1)
+        with pytest.raises(TypeError, match="if_revision"):
+            await client.put("a", 2, if_revision=written)

@@ -23,6 +23,7 @@ from raftq_k8s.node.errors import (
     TooLarge,
     TransferFailed,
     UnknownEvent,
+    WrongTerm,
 )
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.running_node import RunningNode
@@ -799,3 +800,44 @@ def test_ineligible_node_never_leads() -> None:
         await cluster.stop()
 
     run(scenario())
+
+
+def test_write_that_waits_for_a_transfer_is_refused_only_if_it_names_the_term() -> None:
+    async def scenario() -> None:
+        cluster, leader, name = await three()
+        await until(lambda: len(leader.status().connected) == 2)
+        transfer = asyncio.create_task(leader.transfer_leadership(followers(cluster, name)[0], 5))
+        await until(lambda: leader.status().transferring, every_s=0)
+        assert leader.leadership().role == "leader"
+        forwarded = asyncio.create_task(leader.submit(PutKey("plain", b"1"), 5))
+        with pytest.raises(WrongTerm):
+            await leader.submit(PutKey("guarded", b"1"), 5, only_in=leader.leadership().term)
+        await asyncio.gather(transfer, forwarded)
+        await leader.read(5)
+        assert leader.get_data() == {"plain": 1}
+        await cluster.stop()
+
+    run(scenario())
+
+
+async def test_node_without_a_cluster_refuses_a_term_instead_of_waiting() -> None:
+    raft = Raftq(RaftqOptions(), volume=MemoryVolume(MemberId("a")))
+    await raft.dispatch("serviceStarted", JUST_ME)
+    with pytest.raises(NoLeader) as raised:
+        await raft.submit(PutKey("a", b"1"), 5, only_in=Term(1))
+    assert isinstance(raised.value, WrongTerm)
+    await raft.destroy()
+
+
+@pytest.mark.parametrize("has_cluster", [False, True])
+async def test_log_names_the_bootstrap_option_only_without_a_cluster(has_cluster: bool) -> None:
+    volume = MemoryVolume(MemberId("a"))
+    if has_cluster:
+        await (await leading(alone(volume))).destroy()
+    raft = Raftq(RaftqOptions(), volume=volume)
+    lines: list[str] = []
+    raft.subscribe("log", lambda message: lines.append(message["message"]))
+    await raft.dispatch("serviceStarted", JUST_ME)
+    await until(lambda: lines)
+    assert any("bootstrap=True" in line for line in lines) is not has_cluster
+    await raft.destroy()
