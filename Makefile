@@ -15,7 +15,8 @@ PER_PROCESSOR = 2
 PYTEST_PARALLEL = $(PYTEST) --dist loadgroup --no-loadscope-reorder --maxprocesses 20 \
     --numprocesses $$(( $(PROCESSORS) * $(PER_PROCESSOR) ))
 LINT = .venv/bin/ruff check . && .venv/bin/ruff format --check . && .venv/bin/lint-imports --no-logo && .venv/bin/mypy \
-    && .venv/bin/mypy examples/three_nodes.py examples/four_nodes/main.py examples/fastapi_service/app.py
+    && .venv/bin/mypy examples/three_nodes.py examples/four_nodes/main.py examples/fastapi_service/app.py \
+    examples/tickets/server.py
 LINT_MACOS = .venv/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin --package raftq_k8s
 # Without its bytecode files, Python compiles all modules again in every process that a test starts.
 unexport PYTHONDONTWRITEBYTECODE
@@ -23,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help demo deploy check test test-all test-extended tools soak lint unit coverage format docs lock e2e \
     e2e-full soak-cluster soak-routing soak-agents soak-programs soak-lead soak-services soak-leases bench image \
-    cluster-up cluster-down manifests release clean bench-failover
+    soak-tickets cluster-up cluster-down manifests release clean bench-failover
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -97,6 +98,9 @@ soak-routing: .venv/dev.stamp ## test the web example's Service under 200 faults
 
 soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault-injecting cluster (MINUTES=10)
 	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)
+
+soak-tickets: .venv/dev.stamp ## test the ticket example through 50 changes of leader on the fault-injecting cluster (15 minutes)
+	.venv/bin/python -m tests.soak.soak_tickets $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)
 	.venv/bin/python -m tests.soak.soak_programs $(ARGS)

@@ -1,0 +1,84 @@
+"""Clients of `examples/tickets`, and the check that no ticket was lost or sold twice."""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from itertools import count
+from typing import Any, NamedTuple
+
+import aiohttp
+
+from tests.support import timeouts
+from tests.support.paths import REPOSITORY
+
+EXAMPLE = REPOSITORY / "examples" / "tickets"
+_RETRY_S = 0.05
+
+
+def server_source(*, term: bool = True, conditions: bool = True) -> str:
+    """Return the example's code. For a control, leave out one of its guards, or both."""
+    source = (EXAMPLE / "server.py").read_text()
+    for is_kept, guard in (term, ", term=term"), (conditions, ", both_are_new"):
+        assert source.count(guard) == 1
+        if not is_kept:
+            source = source.replace(guard, "")
+    return source
+
+
+class Sale(NamedTuple):
+    order: str
+    ticket: int
+    pod: str
+    answered_at: float
+
+
+class Audit(NamedTuple):
+    lost: int = 0
+    """Confirmed sales that the document lacks or contradicts."""
+    sold_twice: int = 0
+    """Tickets that belong to several orders, according to the answers or the document."""
+
+
+def audit(sales: list[Sale], document: Mapping[str, Any]) -> Audit:
+    confirmed = {(sale.order, sale.ticket) for sale in sales}
+    stored = {(key.removeprefix("order/"), ticket) for key, ticket in document.items() if key.startswith("order/")}
+    kept = {(order, ticket) for order, ticket in stored if document.get(f"ticket/{ticket}") == order}
+    buyers = Counter(ticket for _, ticket in confirmed | stored)
+    return Audit(len(confirmed - kept), sum(number > 1 for number in buyers.values()))
+
+
+@asynccontextmanager
+async def buying(address: Callable[[], str], *, clients: int = 16, pause_s: float = 0.0) -> AsyncIterator[list[Sale]]:
+    """Place orders until the block ends, and yield the growing list of answers.
+
+    Each client repeats its order until it has a ticket, and then waits for `pause_s`.
+    """
+    sales: list[Sale] = []
+    numbers = count()
+    ended = asyncio.Event()
+
+    async def buy(http: aiohttp.ClientSession, order: str) -> Sale:
+        while True:
+            with suppress(aiohttp.ClientError, TimeoutError):
+                async with http.put(f"{address()}/orders/{order}") as response:
+                    assert response.status in (200, 503), await response.text()
+                    if response.status == 200:
+                        return Sale(**await response.json(), answered_at=time.monotonic())
+            await asyncio.sleep(_RETRY_S)
+
+    async def client(number: int) -> None:
+        await asyncio.sleep(pause_s * number / clients)
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(1.0)) as http:
+            while not ended.is_set():
+                sales.append(await asyncio.wait_for(buy(http, f"o{next(numbers)}"), timeouts.RECOVERY_S))
+                await asyncio.sleep(pause_s)
+
+    async with asyncio.TaskGroup() as group:
+        for number in range(clients):
+            group.create_task(client(number))
+        try:
+            yield sales
+        finally:
+            ended.set()
