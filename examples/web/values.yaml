@@ -6,7 +6,7 @@ extraContainers:
     image: localhost/raftq:0.8.0
     command: [/opt/raftq/bin/python, /app/server.py]
     ports:
-      - name: web # the agent uses the names `http` and `raft`
+      - name: web
         containerPort: 8080
     # If this probe fails in the leader's pod, the leader hands over to a pod that is Ready.
     readinessProbe:
