@@ -16,7 +16,7 @@ import msgspec
 
 from raftq_k8s.node.actions import ReadOutcome, Token
 from raftq_k8s.node.transport import ProposalOutcome, ProposalRejected, ProposalUnknown
-from raftq_k8s.raft.types import Instant, Milliseconds, Term
+from raftq_k8s.raft.types import Index, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import (
     Applied,
     RevisionMismatch,
@@ -42,7 +42,8 @@ BURST_SIZES = (1, 1, 1, 1, 8)
 SESSION_BURST_SIZES = (1, 1, 1, 5)
 
 CommandCallback = Callable[[ProposalOutcome], None]
-ReadCallback = Callable[[], None]
+ReadCallback = Callable[[Index | None], None]
+"""Receives the log index up to which the read reflects the writes, or `None` if the read failed."""
 
 
 class _PendingRead:
@@ -77,16 +78,18 @@ class SimulatedReaders:
         read = self._pending.pop(token, None)
         if read is None:
             raise Violation(Invariant.EXACTLY_ONCE, f"{machine.name} responds to a read that is not pending")
-        if not isinstance(outcome, ProposalRejected):
-            self.reads += 1
-            self._record(read.key, machine, read.sent_at)
-        read.callback()
+        if isinstance(outcome, ProposalRejected):
+            read.callback(None)
+            return
+        self.reads += 1
+        self._record(read.key, machine, read.sent_at)
+        read.callback(machine.state.document.applied_index)
 
     def crashed(self, machine: SimulatedMachine) -> None:
         for token, read in list(self._pending.items()):
             if read.machine is machine:
                 del self._pending[token]
-                read.callback()
+                read.callback(None)
 
     def lease_read(self, key: str, machine: SimulatedMachine) -> None:
         if machine.can_read_by_lease():
@@ -155,7 +158,7 @@ class SimulatedClients:
             self.schedule(client)
             return
         if reads:
-            self.readers.read(key, machine, rng, partial(self.schedule, client))
+            self.readers.read(key, machine, rng, lambda _: self.schedule(client))
             return
         for waits in [True] + [False] * (rng.choice(BURST_SIZES) - 1):
             client.sent += 1

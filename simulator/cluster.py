@@ -4,6 +4,7 @@ from raftq_k8s.raft.bootstrap import BootstrapRule, lowest_name_rule
 from raftq_k8s.raft.election import MAX_DISK_ALLOWANCE
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
+from simulator.applications import SimulatedApplication, TermHistory
 from simulator.clients import SimulatedClient, SimulatedClients, SimulatedSessionClient
 from simulator.determinism import EventRecorder, SimulationRng
 from simulator.election import SimulatedElection
@@ -32,6 +33,7 @@ class SimulatedCluster:
         """The same as `nodes`, for the clients."""
         self.nodes: list[SimulatedNode] = []
         self.clients = SimulatedClients(self.events, self.observer, self.machines, plan.keys)
+        self.term_history = TermHistory(self.observer)
         names = tuple(MemberId(f"n{number}") for number in range(len(plan.configs)))
         initial = names[: plan.initial_members]
         self._bootstrap_rule, self._join_rule = lowest_name_rule(initial), BootstrapRule(initial, None)
@@ -88,6 +90,10 @@ class SimulatedCluster:
             ).schedule()
         if plan.candidates:
             SimulatedElection(plan, self.events, self.nodes, self.clients, SimulationRng(plan.seed, 400)).start()
+        if plan.applications:
+            for node in self.nodes:
+                rng = SimulationRng(plan.seed, 500 + node.number)
+                SimulatedApplication(node, self.machines, rng, self.clients, self.term_history, self.events).schedule()
 
     # ---------------------------------------------------------------------------------------------------------- members
 

@@ -47,6 +47,8 @@ class FaultPlan(msgspec.Struct, frozen=True):
     faults: tuple[Fault, ...]
     candidates: int = 0
     """Number of containers that compete to run one singleton."""
+    applications: bool = False
+    """Whether each machine has an application whose writes name a term."""
 
 
 FAULT_KINDS = {
@@ -177,12 +179,16 @@ def scripted_plan(seed: int, kind: str, duration: Milliseconds = 20_000.0) -> Fa
     )
 
 
+def with_applications(plan: FaultPlan) -> FaultPlan:
+    return msgspec.structs.replace(plan, applications=True)
+
+
 def plan_for_seed(seed: int, kinds: tuple[str, ...], duration: Milliseconds) -> FaultPlan:
     """Return a plan with random faults of `kinds`, or with one scripted scenario if all `kinds` are scripted."""
     if all(kind in SCRIPTED_KINDS for kind in kinds):
         kind = kinds[seed % len(kinds)]
         return election_plan(seed, duration) if kind == "programs" else scripted_plan(seed, kind, duration)
-    return swarm_plan(seed, kinds, duration)
+    return with_applications(swarm_plan(seed, kinds, duration))
 
 
 def calm_plan(

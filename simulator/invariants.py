@@ -1,7 +1,8 @@
 """The invariants that must hold in every simulation, and the exception that reports a violation.
 
 The modules `*_checks.py` and `observer.py` check invariants 1 to 6, 8 to 10 and 12 after every step, and `election.py`
-checks invariant 13. At the end of a run, `workload.py` checks linearizability and `cluster.py` checks liveness.
+checks invariant 13. At the end of a run, `workload.py` checks linearizability, `cluster.py` checks liveness, and
+`applications.py` checks invariant 14.
 """
 
 from enum import StrEnum
@@ -45,6 +46,10 @@ class Invariant(StrEnum):
     minus one vote refusal period. The application lease depends on this invariant."""
     ONE_PROGRAM = "13 one program"
     """At most one instance of a singleton runs at any moment."""
+    WRITES_IN_TERM = "14 writes in a term"
+    """A write that names a term takes effect only if the node that receives it leads in that term. Once an application
+    has learned that its node leads in a term, and has then read the document, no write that names an earlier term takes
+    effect."""
     NO_EXCEPTION = "no exception"
     """The simulated code never raises an unhandled exception."""
 

@@ -96,6 +96,7 @@ class Simulation:
         self.cluster.check_recovery()
         self.cluster.clients.check_all_answered()
         self.cluster.clients.history.check()
+        self.cluster.term_history.check()
 
     # ----------------------------------------------------------------------------------------------------------- faults
 

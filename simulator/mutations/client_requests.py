@@ -1,9 +1,9 @@
-"""Bugs in the handling of client requests: replies to commands, client sessions, transactions and reads."""
+"""Bugs in the handling of client requests: replies to commands, client sessions, transactions, terms and reads."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftq_k8s.node.proposals import ForwardOrigin, PendingProposals
+from raftq_k8s.node.proposals import ForwardOrigin, PendingProposals, Proposal
 from raftq_k8s.node.reads import PendingReads
 from raftq_k8s.node.transport import ForwardRequest, ProposalRejected
 from raftq_k8s.raft import reads
@@ -14,6 +14,7 @@ from raftq_k8s.state.commands import Applied, CommandResult, DocumentResult, Ses
 from raftq_k8s.state.document import Document
 from raftq_k8s.state.sessions import ClientSession, SessionTable, StoredReply
 from raftq_k8s.state.transaction import DocumentDraft
+from simulator.faults import with_applications
 from simulator.invariants import Invariant
 from simulator.mutations.fault_plans import datagrams, deposed_unaware
 from simulator.mutations.registry import mutation
@@ -142,6 +143,56 @@ def _first_step_only(self: Document, index: Index, draft: DocumentDraft) -> None
 )
 def _ignore_conditions(self: Document, index: Index, transaction: Transaction) -> DocumentResult:
     return _transact(self, index, Transaction((), transaction.operations))
+
+
+# ---------------------------------------------------------------------------------------------- writes that name a term
+
+_add, _reject_outside_of_term = PendingProposals.add, PendingProposals._reject_outside_of_term
+
+
+@mutation(
+    "write-ignores-term",
+    Invariant.WRITES_IN_TERM,
+    "a write that names a term is handled like any other write",
+    PendingProposals.add,
+    faults=("transfer",),
+    frequency=3.0,
+    adjust_plan=with_applications,
+    seed=2,
+)
+def _ignore_term(self: PendingProposals, proposals: Sequence[Proposal]) -> None:
+    _add(self, [Proposal(each.token, each.command, each.deadline) for each in proposals])
+
+
+@mutation(
+    "write-checks-only-role",
+    Invariant.WRITES_IN_TERM,
+    "a leader accepts a write that names an earlier term",
+    PendingProposals._reject_outside_of_term,
+    faults=("transfer",),
+    frequency=3.0,
+    adjust_plan=with_applications,
+    seed=2,
+)
+def _check_only_role(self: PendingProposals, term: Term | None) -> None:
+    if term is None:
+        _reject_outside_of_term(self, term)
+
+
+@mutation(
+    "refused-write-stays-queued",
+    Invariant.EXACTLY_ONCE,
+    "a write that is rejected because of its term still reaches the log",
+    PendingProposals._reject_outside_of_term,
+    faults=("transfer",),
+    frequency=3.0,
+    adjust_plan=with_applications,
+    seed=2,
+)
+def _keep_refused(self: PendingProposals, term: Term | None) -> None:
+    waiting = dict(self._waiting)
+    _reject_outside_of_term(self, term)
+    self._waiting.update(waiting)
 
 
 # ---------------------------------------------------------------------------------------------------------------- reads

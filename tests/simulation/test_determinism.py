@@ -5,15 +5,16 @@ import sys
 from pathlib import Path
 
 from simulator.determinism import SimulationRng
-from simulator.faults import swarm_plan
+from simulator.faults import swarm_plan, with_applications
 from simulator.simulation import simulate
 from tests.support import processes
 
 SEED = 5
 DURATION = 4000.0
 PRINT_DIGEST = (
-    "from simulator.simulation import simulate; from simulator.faults import swarm_plan; "
-    f"result = simulate(swarm_plan({SEED}, duration={DURATION})); print(result.steps, result.history_digest)"
+    "from simulator.simulation import simulate; from simulator.faults import swarm_plan, with_applications; "
+    f"result = simulate(with_applications(swarm_plan({SEED}, duration={DURATION}))); "
+    "print(result.steps, result.history_digest)"
 )
 
 
@@ -28,7 +29,7 @@ def digest_in_new_process(hash_seed: str) -> str:
 
 
 def test_seed_gives_same_history_in_every_process() -> None:
-    here = simulate(swarm_plan(SEED, duration=DURATION))
+    here = simulate(with_applications(swarm_plan(SEED, duration=DURATION)))
     assert digest_in_new_process("4711") == f"{here.steps} {here.history_digest}\n"
 
 

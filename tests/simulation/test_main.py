@@ -16,7 +16,7 @@ from raftq_k8s.raft.persistence import HardState, Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, MemberId, Term
 from raftq_k8s.state.machine import StateMachine
 from simulator.__main__ import fault_kinds, main
-from simulator.faults import FAULT_KINDS, swarm_plan
+from simulator.faults import FAULT_KINDS, plan_for_seed
 from simulator.mutations import MUTATIONS, apply_mutation
 from simulator.simulation import simulate
 
@@ -35,7 +35,7 @@ def test_violation_exits_with_1_and_can_be_replayed(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     with apply_mutation(MUTATIONS["acknowledge-unsynced"]):
-        seed = next(seed for seed in range(20) if simulate(swarm_plan(seed, duration=5000.0)).violation)
+        seed = next(seed for seed in range(20) if simulate(plan_for_seed(seed, tuple(FAULT_KINDS), 5000.0)).violation)
         assert main(["--seeds", "1", "--seed", str(seed), "--seconds", "5"]) == 1
         output = capsys.readouterr().out
         assert f"python -m simulator --seed {seed} --seeds 1" in output

@@ -29,6 +29,7 @@ QUICK = (
     "never-campaign",
     "quorum-counted-too-long",
     "next-program-does-not-wait",
+    "write-ignores-term",
 )
 """At least one mutation for each invariant."""
 

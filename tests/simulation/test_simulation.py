@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.raft.config import RaftConfig
 from simulator.cluster import SimulatedCluster
-from simulator.faults import calm_plan, describe_fault, election_plan, swarm_plan
+from simulator.faults import FAULT_KINDS, calm_plan, describe_fault, election_plan, plan_for_seed, swarm_plan
 from simulator.simulation import simulate
 
 KNOWN_SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (3, 4, 5))]
@@ -17,15 +17,19 @@ SLOW_DISK_SEED = 268424734258
 
 
 def assert_no_violation(seed: int) -> None:
-    plan = swarm_plan(seed, duration=8_000.0)
+    plan = plan_for_seed(seed, tuple(FAULT_KINDS), 8_000.0)
     violation = simulate(plan).violation
     faults = "\n".join(map(describe_fault, plan.faults))
     assert violation is None, f"python -m simulator --seed {seed} --seeds 1 --seconds 8\n{violation}\n{faults}"
 
 
-@pytest.mark.parametrize("seed", [*KNOWN_SEEDS, SLOW_DISK_SEED])
+@pytest.mark.parametrize("seed", KNOWN_SEEDS)
 def test_known_seed_breaks_no_invariant(seed: int) -> None:
     assert_no_violation(seed)
+
+
+def test_liveness_allows_for_the_timeout_of_a_disk_that_was_slow() -> None:
+    assert simulate(swarm_plan(SLOW_DISK_SEED, duration=8_000.0)).violation is None
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
