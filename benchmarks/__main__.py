@@ -23,6 +23,7 @@ from benchmarks.peers import INSTALL, installed_peers
 from benchmarks.programs import measure_programs
 from benchmarks.resources import measure_idle, measure_memory, measure_restart, measure_scrape
 from benchmarks.throughput import measure
+from benchmarks.transactions import measure_transactions
 from raftq_k8s.cli.bench import LoadFailed
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed
 
@@ -69,6 +70,11 @@ _MEASUREMENTS = {
         "linearizable gets of 256 bytes",
         _LOAD_COLUMNS,
         lambda options: measure("gets", options.clients[-1:], options.seconds, options.peers),
+    ),
+    "transactions": _Measurement(
+        "durable transactions that put 256 bytes, with and without a check of leadership",
+        ("workload", "clients", "per second", "% of no term", "slowest round", "fastest round", "p99 ms", "load tool"),
+        lambda options: measure_transactions(options.clients, options.seconds, options.peers),
     ),
     "failover": _Measurement(
         "failover: seconds from killing the leader until another member accepts a write",
@@ -160,7 +166,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         type=_numbers,
         default=(1, 16, 64),
         metavar="N,N",
-        help="numbers of concurrent clients for puts; gets uses only the last number (default: 1,16,64)",
+        help="numbers of concurrent clients for puts and transactions; gets uses only the last (default: 1,16,64)",
     )
     parser.add_argument(
         "--seconds", type=float, default=10.0, metavar="S", help="duration of each load test in seconds (default: 10)"

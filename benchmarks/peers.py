@@ -1,6 +1,7 @@
 """Starts the systems that raftq is compared with: three etcd or PySyncObj processes on the loopback interface."""
 
 import asyncio
+import base64
 import json
 import os
 import shutil
@@ -49,6 +50,11 @@ async def three_etcds() -> AsyncIterator[int]:
                 process.terminate()
             for process in processes:
                 await asyncio.to_thread(process.wait)
+
+
+def etcd_bytes(text: str) -> str:
+    """Encode a key or a value for etcd's HTTP gateway."""
+    return base64.b64encode(text.encode()).decode()
 
 
 def _start_etcd(folder: Path, number: int, client: int, peer: int, initial: str) -> subprocess.Popen[bytes]:

@@ -6,7 +6,6 @@ raftq and etcd sync each write to disk before they respond, but PySyncObj does n
 through 1,000 keys.
 """
 
-import base64
 import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -16,7 +15,7 @@ import msgspec
 
 from benchmarks.agents import running_agents
 from benchmarks.load import MeasuredLoad, load
-from benchmarks.peers import three_etcds, three_pysyncobjs
+from benchmarks.peers import etcd_bytes, three_etcds, three_pysyncobjs
 from raftq_k8s.cli.bench import KEYS, VALUE, BenchRequest, Server, fill, get_requests, put_requests
 from raftq_k8s.cli.demo.local_cluster import HOST
 
@@ -86,11 +85,7 @@ async def _running(name: str) -> AsyncIterator[Contender]:
 
 
 def _etcd_requests() -> tuple[list[BenchRequest], list[BenchRequest]]:
-    keys = [_base64(f"raftq-bench-{number:04d}") for number in range(KEYS)]
-    value = _base64(json.dumps(VALUE))
+    keys = [etcd_bytes(f"raftq-bench-{number:04d}") for number in range(KEYS)]
+    value = etcd_bytes(json.dumps(VALUE))
     puts = [BenchRequest("POST", "/v3/kv/put", json.dumps({"key": key, "value": value})) for key in keys]
     return puts, [BenchRequest("POST", "/v3/kv/range", json.dumps({"key": key})) for key in keys]
-
-
-def _base64(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
