@@ -33,6 +33,7 @@ nav:
       - Overview: overview.md
       - quick-start.md
       - route-to-leader.md
+      - keep-state.md
       - change-your-application.md
       - caveats.md
       - monitoring.md

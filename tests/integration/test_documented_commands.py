@@ -83,6 +83,8 @@ async def cluster(tmp_path_factory):
 @pytest.mark.parametrize("page", [pytest.param(page, marks=HELM.mark if page in NEED_HELM else ()) for page in SCRIPTS])
 async def test_commands_of_the_page_work(page, cluster, tmp_path):
     ports = {7480: cluster.agents[0].http_port}
+    if page == "docs/keep-state.md":  # runs in the leader's pod
+        ports = {7480: (await cluster.leader()).http_port}
     if page == "docs/optional/without-kubernetes.md":  # starts agents of its own
         ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482), free_ports(6), strict=True))
     for name in (".venv", "examples", "deploy"):
@@ -164,6 +166,18 @@ async def test_examples_of_the_client_work(cluster):
                 pass
             finally:
                 writing.cancel()
+
+
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.xdist_group("documented-commands")
+@pytest.mark.slow
+@pytest.mark.parametrize(("page", "key"), [("README.md", "seat/7"), ("docs/keep-state.md", "seat/12")])
+async def test_example_of_a_write_with_a_term_stores_its_key(cluster, page, key):
+    server = (await cluster.leader()).url
+    [text] = [block.text for block in blocks() if (block.page, block.language) == (page, "python")]
+    code = compile(text.replace("http://localhost:7480", server), page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    await eval(code, {"Client": Client, "os": os})
+    assert (await Client(server).get(key)).value == "ann"
 
 
 async def _write_continuously(client: Client) -> None:

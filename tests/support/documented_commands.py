@@ -99,6 +99,8 @@ TESTED_ELSEWHERE = {
     ("docs/quick-start.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/change-your-application.md", ""): "e2e/main_use/test_first_steps.py",
+    ("docs/keep-state.md", "kubectl"): "e2e/main_use/test_first_steps.py",
+    ("docs/keep-state.md", "ORDER="): "e2e/main_use/test_first_steps.py",
     ("docs/expose.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/own-statefulset.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("deploy/sidecar/README.md", ""): "e2e/main_use/test_own_statefulset.py",

@@ -453,3 +453,13 @@ def test_namespace_administrator_gets_a_release_without_the_direct_route(termina
     release.wait_elected(before)
     assert release.wait_settled().name != before.name
     eventually(lambda: release.put(release.services[BY_LABEL], "colour", "blue").status == 200, "a write")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_ticket_seller_of_the_guide_continues_in_the_next_leader(terminal: Terminal, image: Image) -> None:
+    install(terminal, image, {})
+    outputs = follow(commands_of("docs/keep-state.md", without="curl|RAFT_TERM"), terminal)
+    first, second = (json.loads(output_of(outputs, f"orders/{name}")) for name in ("first", "second"))
+    assert (first["ticket"], second["ticket"]) == (1, 2)
+    assert first["pod"] != second["pod"]

@@ -117,8 +117,7 @@ def older_values() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("name", "port"),
-    [("values.yaml, for Redis", 6379), ("values.yaml, for Mosquitto", 1883), ("values.yaml, for a web server", 8080)],
+    ("name", "port"), [("values.yaml, for Mosquitto", 1883), ("values.yaml, for a web server", 8080)]
 )
 def test_first_values_of_the_manual_route_one_port_without_a_warning(
     deployment: Deployment, chart_with_notes: Path, name: str, port: int

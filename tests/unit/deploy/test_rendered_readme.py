@@ -1,4 +1,4 @@
-"""The objects of the README's two values files are recorded, so that a change of a route shows up as a diff.
+"""The objects of the README's values file are recorded, so that a change of a route shows up as a diff.
 
 To record them again, run this file with `--update-snapshots`, and review the diff in `tests/snapshots/rendered`.
 """
@@ -13,17 +13,16 @@ from tests.support.deploy.rendered_chart import Deployment
 from tests.support.documented_commands import documented_file
 
 
-@pytest.mark.parametrize("application", ["Redis", "Mosquitto"])
 def test_values_of_the_readme_render_the_recorded_objects(
-    deployment: Deployment, request: pytest.FixtureRequest, application: str
+    deployment: Deployment, request: pytest.FixtureRequest
 ) -> None:
-    values = documented_file(f"values.yaml, for {application}")
+    values = documented_file("values.yaml, for Mosquitto")
     with fake_cluster() as cluster:
         objects = deployment.template(cluster=cluster, **values)
     ordered = sorted(objects, key=lambda each: (each["kind"], each["metadata"]["name"]))
     text = yaml.safe_dump_all(ordered, sort_keys=False, width=200).replace(VERSION, "VERSION")
 
-    recorded = snapshots.FOLDER / "rendered" / f"{application.lower()}.yaml"
+    recorded = snapshots.FOLDER / "rendered" / "mosquitto.yaml"
     if request.config.getoption("--update-snapshots"):
         recorded.write_text(text)
     assert text == recorded.read_text(), "If the change is intended, run this test with --update-snapshots."
