@@ -188,10 +188,10 @@ def test_single_port_needs_no_list(deployment: Deployment, entry: object) -> Non
     assert render(deployment, leaderPorts=entry) == render(deployment, 8080)
 
 
-def test_port_named_http_is_rejected_with_a_name_that_works(deployment: Deployment) -> None:
-    with pytest.raises(Refused) as refused:
-        render(deployment, "http", extraContainers=[WEB | {"ports": [PORTS[0] | {"name": "http"}]}])
-    assert '"web"' in refused.value.chart_message
+def test_port_named_http_leaves_that_name_in_the_service_to_the_agent(deployment: Deployment) -> None:
+    chart = render(deployment, "http", extraContainers=[WEB | {"ports": [PORTS[0] | {"name": "http"}]}])
+    ports = chart.one("Service", "raftq-leader")["spec"]["ports"]
+    assert {each["name"]: each["targetPort"] for each in ports} == {"http": 7480, "tcp-8080": "raftq-tcp-8080"}
 
 
 @pytest.mark.parametrize("entries", [None, "", [], [""]])
