@@ -67,16 +67,16 @@ restartOnConfigChange: true
 
 # Integration with Prometheus and Grafana (docs/monitoring.md). All of it is disabled by default.
 monitoring:
-  # Create the PodMonitor, the alerts and the dashboards. This needs the CRDs of the Prometheus Operator. To create only
-  # some of them, leave this false, and use the switches below.
+  # Create the PodMonitor, the alerts and the dashboards. This needs the CRDs of the Prometheus Operator. To omit one of
+  # them, set its switch below to false. If all three switches are set, a true here overrides them.
   enabled: false
   # Labels by which your Prometheus selects PodMonitors and PrometheusRules, for example `{release:
   # kube-prometheus-stack}`. The dashboards get them too.
   labels: {}
   # Settings of the PodMonitor, which tells the Prometheus Operator to scrape each agent.
   podMonitor:
-    # Create the PodMonitor. This needs the CRDs of the Prometheus Operator.
-    enabled: false
+    # Create the PodMonitor. This needs the CRDs of the Prometheus Operator. Default: `monitoring.enabled`.
+    enabled: null
     # Scrape interval, for example `15s`. The alerts and dashboards need an interval of at most one minute. Default: the
     # global scrape interval of Prometheus.
     interval: ""
@@ -96,8 +96,8 @@ monitoring:
     tlsConfig: {}
   # Settings of the PrometheusRule, which contains the alerts for this Helm release.
   prometheusRule:
-    # Create the PrometheusRule. This needs the CRDs of the Prometheus Operator.
-    enabled: false
+    # Create the PrometheusRule. This needs the CRDs of the Prometheus Operator. Default: `monitoring.enabled`.
+    enabled: null
     # Labels of the PrometheusRule, in addition to `monitoring.labels`.
     labels: {}
     # Names of alerts to omit, for example `[RaftqVersionSkew]`.
@@ -112,7 +112,8 @@ monitoring:
   # Settings of the Grafana dashboards, which the chart provides as ConfigMaps for Grafana's dashboard sidecar.
   grafanaDashboard:
     # Create the dashboard ConfigMaps. The dashboards show all raftq clusters, so enable this in only one Helm release.
-    create: false
+    # Default: `monitoring.enabled`.
+    create: null
     # Namespace of the dashboard ConfigMaps. Set it if Grafana's sidecar watches only one namespace. Default: the
     # namespace of the Helm release.
     namespace: ""

@@ -16,9 +16,10 @@ from deploy.monitoring import without_operator
 from raftq_k8s.agent.features import METRICS
 from tests.support import processes
 from tests.support.deploy.prometheus_targets import scraped
-from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused, allowed
+from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, allowed
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import PROMETHEUS
+from tests.support.releases.stored_data import CHART_VALUES
 
 ALERTS = sorted((CHART / "alerts").glob("*.yaml"))
 ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, "grafanaDashboard": {"create": True}}
@@ -190,3 +191,27 @@ def test_one_switch_creates_everything_with_one_set_of_labels(deployment: Deploy
     assert chart.one("PrometheusRule")["metadata"]["labels"].items() >= shared.items()
     assert dashboard["metadata"]["labels"].items() >= (shared | {"grafana_dashboard": "1"}).items()
     assert deployment.template(monitoring={"labels": shared}) == deployment.template()
+
+
+def monitored(chart: Objects) -> set[str]:
+    objects = {
+        "podMonitor": ("PodMonitor", "raftq"),
+        "prometheusRule": ("PrometheusRule", "raftq"),
+        "grafanaDashboard": ("ConfigMap", "raftq-dashboard-overview"),
+    }
+    return {part for part, name in objects.items() if name in chart.names()}
+
+
+@pytest.mark.parametrize("omitted", [["prometheusRule"], ["podMonitor", "grafanaDashboard"]], ids=str)
+def test_false_beneath_the_one_switch_wins(deployment: Deployment, chart_with_notes: Path, omitted: list[str]) -> None:
+    switches = {part: dict.fromkeys(ALL_ON[part], False) for part in omitted}
+    chart = deployment.template(chart=chart_with_notes, monitoring={"enabled": True, **switches})
+    assert monitored(chart) == ALL_ON.keys() - omitted
+    assert "monitoring.enabled" not in chart.notes()
+
+
+def test_one_switch_overrides_the_earlier_defaults_with_a_note(deployment: Deployment, chart_with_notes: Path) -> None:
+    earlier = (CHART_VALUES / "fc18cc4e" / "values.yaml",)
+    chart = deployment.template(chart=chart_with_notes, files=earlier, monitoring={"enabled": True})
+    assert monitored(chart) == ALL_ON.keys()
+    assert all(f"{part}.{switch}" in chart.notes() for part, [switch] in ALL_ON.items())

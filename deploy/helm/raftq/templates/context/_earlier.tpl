@@ -68,9 +68,9 @@ proxy: {ports: [], metricsPort: 7481}
 monitoring:
   enabled: false
   labels: {}
-  podMonitor: {enabled: false, scheme: http}
-  prometheusRule: {enabled: false}
-  grafanaDashboard: {create: false, labels: {grafana_dashboard: "1"}}
+  podMonitor: {scheme: http}
+  prometheusRule: {}
+  grafanaDashboard: {labels: {grafana_dashboard: "1"}}
 drainSeconds: 3
 restartOnConfigChange: true
 {{- end -}}

@@ -38,12 +38,27 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- include "raftq.unquote" (list .Values.networkPolicy.egress "apiServerPorts") -}}
 {{- end -}}
 
-{{/* Apply monitoring.enabled and monitoring.labels to each kind of object, whose own labels take precedence. */}}
+{{/*
+Apply monitoring.enabled and monitoring.labels to each kind of object, whose own switch and labels take precedence.
+Before version 0.8.0, the three switches were false by default, so reused or copied values set all of them. In that
+case, monitoring.enabled still turns them on, and `monitoring.overridden` lists those that were false.
+*/}}
 {{- define "raftq.completeMonitoring" -}}
 {{- $monitoring := .Values.monitoring -}}
-{{- range $name, $switch := dict "podMonitor" "enabled" "prometheusRule" "enabled" "grafanaDashboard" "create" -}}
+{{- $switches := dict "podMonitor" "enabled" "prometheusRule" "enabled" "grafanaDashboard" "create" -}}
+{{- $overrides := $monitoring.enabled -}}
+{{- range $name, $switch := $switches -}}
 {{- $part := get $monitoring $name -}}
-{{- if $monitoring.enabled }}{{ $_ := set $part $switch true }}{{ end -}}
+{{- if kindIs "invalid" (index $part $switch) -}}
+{{- $overrides = false -}}
+{{- $_ := set $part $switch $monitoring.enabled -}}
+{{- end -}}
 {{- $_ := set $part "labels" (mergeOverwrite (deepCopy $monitoring.labels) ($part.labels | default dict)) -}}
+{{- end -}}
+{{- range $name, $switch := $switches -}}
+{{- if and $overrides (not (index $monitoring $name $switch)) -}}
+{{- $_ := set (get $monitoring $name) $switch true -}}
+{{- $_ := set $monitoring "overridden" (append ($monitoring.overridden | default list) (print $name "." $switch)) -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}

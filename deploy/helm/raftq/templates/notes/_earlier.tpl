@@ -7,6 +7,12 @@
 WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} may be too short for a graceful shutdown, so the chart uses {{ include "raftq.gracePeriodSeconds" . }} instead.
 To remove this warning, delete that value from your values file.
 {{- end }}
+{{- with .Values.monitoring.overridden }}
+
+NOTE: Your values set all three switches under `monitoring`, as the defaults of earlier charts did, so monitoring.enabled
+overrides `false` in: {{ join ", " . }}. To let a `false` take effect, delete the switches of the objects that you want
+from your values file (docs/monitoring.md).
+{{- end }}
 {{- if include "raftq.isEarlier" . }}
 
 This Helm release still uses values or defaults from version 0.1.0 of the chart. They keep working, but you should
