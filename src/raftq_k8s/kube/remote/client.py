@@ -161,10 +161,13 @@ class RemoteClient(KubeApi):
         self, path: str, query: Mapping[str, str | Sequence[str]]
     ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
         async with self._explained():
-            connection = self._http.ws_connect(
-                self._url(path, query), protocols=[_CHANNEL_PROTOCOL], **await self._options({})
-            )
-            async with connection as channels:
+            try:
+                channels = await self._http.ws_connect(
+                    self._url(path, query), protocols=[_CHANNEL_PROTOCOL], **await self._options({})
+                )
+            except AssertionError as error:  # aiohttp's error if either side closes at the end of the handshake
+                raise KubeUnreachable("the connection to the Kubernetes API was closed") from error
+            async with channels:
                 yield channels
 
     def _url(self, path: str, query: Mapping[str, str | Sequence[str]] | None) -> URL:

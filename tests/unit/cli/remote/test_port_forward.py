@@ -4,6 +4,7 @@ import gc
 import socket
 from contextlib import ExitStack
 
+import aiohttp
 import pytest
 
 from raftq_k8s.cli.remote.cluster import RemoteCluster
@@ -36,6 +37,22 @@ def test_disconnecting_while_a_port_forward_opens_logs_no_error(api, remote, cap
         eventually(lambda: api.connections if state == "stalled" else client.recv(1), "a request to the API")
         remote.disconnect()
     assert [each.message for each in caplog.records if each.name == "asyncio"] == []
+
+
+def test_connection_that_closes_at_the_end_of_the_handshake_is_refused_without_a_traceback(remote, monkeypatch):
+    start = aiohttp.ClientResponse.start
+
+    async def start_and_lose_connection(response, connection):
+        await start(response, connection)
+        connection.protocol.close()
+        return response
+
+    monkeypatch.setattr(aiohttp.ClientResponse, "start", start_and_lose_connection)
+    with socket.create_connection(remote.local_address("raftq-0", HTTP_PORT)) as client:
+        client.sendall(REQUEST)
+        response = client.recv(100)
+    remote.disconnect()
+    assert response.startswith(b"HTTP/1.1 503")
 
 
 @pytest.mark.slow
