@@ -120,6 +120,7 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
     """The state in which the container's previous run finished, if the container has restarted."""
     image: str = ""
     ready: bool = False
+    restart_count: int = 0
 
     @property
     def instances(self) -> tuple[Running | Terminated, ...]:
@@ -286,6 +287,8 @@ class Secret(msgspec.Struct, frozen=True, rename="camel"):
 class ClaimSpec(msgspec.Struct, frozen=True, rename="camel"):
     storage_class_name: str | None = None
     """Name of the requested StorageClass. An empty string requests no class, and `None` requests the default class."""
+    access_modes: tuple[str, ...] = ()
+    resources: ResourceRequirements = msgspec.field(default_factory=ResourceRequirements)
 
 
 class ClaimStatus(msgspec.Struct, frozen=True):
@@ -297,7 +300,7 @@ class PersistentVolumeClaim(msgspec.Struct, frozen=True):
     """A PersistentVolumeClaim (PVC), with the fields that show why it is not bound."""
 
     metadata: ObjectMeta
-    spec: ClaimSpec = ClaimSpec()
+    spec: ClaimSpec = msgspec.field(default_factory=ClaimSpec)
     status: ClaimStatus = ClaimStatus()
 
 
@@ -345,17 +348,43 @@ class ClaimRetentionPolicy(msgspec.Struct, frozen=True, rename="camel"):
     when_scaled: str = "Retain"
 
 
+class TemplateMeta(msgspec.Struct, frozen=True):
+    name: str = ""
+
+
+class ClaimTemplate(msgspec.Struct, frozen=True):
+    metadata: TemplateMeta = TemplateMeta()
+
+
+class RollingUpdate(msgspec.Struct, frozen=True):
+    partition: int = 0
+    """The number of pods, counted from the lowest ordinal, that keep the earlier template."""
+
+
+class UpdateStrategy(msgspec.Struct, frozen=True, rename="camel"):
+    type: str = "RollingUpdate"
+    rolling_update: RollingUpdate = RollingUpdate()
+
+
 class StatefulSetSpec(msgspec.Struct, frozen=True, rename="camel"):
     replicas: int | None = None
     """The desired number of pods."""
     ordinals: PodOrdinals = PodOrdinals()
     selector: LabelSelector = LabelSelector()
     persistent_volume_claim_retention_policy: ClaimRetentionPolicy = ClaimRetentionPolicy()
+    update_strategy: UpdateStrategy = UpdateStrategy()
+    volume_claim_templates: tuple[ClaimTemplate, ...] = ()
+
+
+class StatefulSetStatus(msgspec.Struct, frozen=True, rename="camel"):
+    update_revision: str = ""
+    """The value of the label `controller-revision-hash` on pods that have the latest template."""
 
 
 class StatefulSet(msgspec.Struct, frozen=True):
     metadata: ObjectMeta
     spec: StatefulSetSpec
+    status: StatefulSetStatus = StatefulSetStatus()
 
 
 class PodReference(msgspec.Struct, frozen=True):

@@ -4,6 +4,7 @@ import gzip
 import json
 import re
 from base64 import b64encode
+from datetime import datetime
 
 import yaml
 
@@ -14,6 +15,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
 
 IMAGE = "registry.example.org/raftq:0.2.0"
+CREATED_AT = datetime.fromisoformat("2026-01-05T09:00:00Z").timestamp()
 SHOP = KubeContext("shop")
 LABELS = {"app.kubernetes.io/instance": "raftq", "app.kubernetes.io/name": "raftq"}
 

@@ -5,16 +5,16 @@ also uses the log, where an agent usually explains why it has exited or is waiti
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
 
-from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
-from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, WAITS, Issue, quote
+from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
+from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, WAITS, Issue, quote, with_commands
 from raftq_k8s.cli.doctor.release.snapshot import AGENT
-from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Terminated
+from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Pod, Terminated
 from raftq_k8s.util import log_markers
 
 _EXIT_UNUSABLE = 2
@@ -22,6 +22,9 @@ _EXIT_UNUSABLE = 2
 
 See `agent/main.py`.
 """
+
+_RECENT_RESTART_S = 300.0
+"""Seconds for which a restarted container must run before its last exit is no longer reported."""
 
 _STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
@@ -46,7 +49,9 @@ _NOT_FOUND = re.compile(r'\b(?:secret|configmap) "[^"]*" not found')
 _OWNER = re.compile(rf"{log_markers.RUN_AS_OWNER} (\d+):(\d+)")
 
 
-def check_container(container: ContainerStatus, events: Sequence[Event], log: str, *, is_new: bool) -> Issue:
+def check_container(
+    container: ContainerStatus, events: Sequence[Event], log: str, now: float, *, is_new: bool
+) -> Issue:
     """Return why a container is not ready. The caller has already ruled out problems with pulling its image.
 
     `events` are the pod's Events, newest first. `log` contains the container's last log lines, or is empty if they
@@ -56,15 +61,38 @@ def check_container(container: ContainerStatus, events: Sequence[Event], log: st
     state = container.state
     before = container.last_state.terminated
     if state.terminated is not None:
-        return _describe_crash(name, state.terminated, read_message(log))
+        return _describe_crash(name, state.terminated, events, read_message(log))
     if before is not None and (state.waiting is not None or before.reason == "OOMKilled"):
-        return _describe_crash(name, before, read_message(log))
+        return _describe_crash(name, before, events, read_message(log))
+    # After a single restart, an agent's log says better what the agent is waiting for.
+    if (crash := _find_recent_exit(container, now)) and (name != AGENT or container.restart_count > 1):
+        return _describe_crash(name, crash, events, None)  # the log is that of the new run
     if state.running is not None:
         said = read_message(log)
         if is_new and said is not None and not said.is_problem:  # the line only shows how far the startup has come
             said = None
         return _describe_running(name, events, said)
     return _describe_waiting(name, state.waiting or ContainerWaiting(), events, is_new=is_new)
+
+
+def check_restarts(pod: Pod, now: float, place: KubeContext) -> Iterator[Finding]:
+    """Warn about containers that are ready but keep exiting, as does a program that crashes only as the leader."""
+    for container in map(pod.container, pod.programs):
+        if container.ready and container.restart_count > 1 and (crash := _find_recent_exit(container, now)):
+            found = (
+                f"{pod.metadata.name}: the {container.name} container has restarted {container.restart_count} times, "
+                f"most recently after {crash}"
+            )
+            logs = place.kubectl(f"logs {pod.metadata.name} --previous --container {container.name}")
+            yield Finding.warning("container", found, with_commands("read the log of that run:", [logs]))
+
+
+def _find_recent_exit(container: ContainerStatus, now: float) -> Terminated | None:
+    """Return the last exit of a container that has restarted shortly before the Unix time `now`."""
+    running = container.state.running
+    if running is None or running.started_at is None or abs(now - running.started_at.timestamp()) > _RECENT_RESTART_S:
+        return None
+    return container.last_state.terminated
 
 
 def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Event], *, is_new: bool) -> Issue:
@@ -102,7 +130,7 @@ def _without_names(message: str) -> str:
     return quote(re.sub(r'^MountVolume\.SetUp failed for volume "[^"]*" : | \(pod: .*\)$', "", message))
 
 
-def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> Issue:
+def _describe_crash(name: str, crash: Terminated, events: Sequence[Event], said: "LogMessage | None") -> Issue:
     if crash.reason == "OOMKilled":
         found = f"the {name} container was killed because it ran out of memory (OOMKilled)"
         if name == AGENT:
@@ -114,6 +142,8 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
         said = None
     last = quote(said.text if said else crash.message)
     found = f"the {name} container exited with code {crash.exit_code}"
+    if probe := re.search(rf"Container {name} failed (\w+ probe)", "\n".join(each.message for each in events)):
+        found += f", and the kubelet has stopped it for failing its {probe[1]}"
     if last:  # a line from the log is not always the cause
         found += f"; its log contains: {last}" if said else f": {last}"
     if known := _explain(name, found, last):

@@ -14,7 +14,7 @@ from raftq_k8s.cli.common.installations import agent_variable, label_key_of
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.cli.doctor.release import sidecar
-from raftq_k8s.cli.doctor.release.containers import check_container
+from raftq_k8s.cli.doctor.release.containers import check_container, check_restarts
 from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
@@ -29,10 +29,17 @@ from raftq_k8s.cli.doctor.release.issue import (
 )
 from raftq_k8s.cli.doctor.release.lost_agent import describe_lost_agent
 from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_defeated_policies, find_missing_rules
-from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_node, check_scheduling
+from raftq_k8s.cli.doctor.release.placement import (
+    check_claim,
+    check_creation,
+    check_node,
+    check_scheduling,
+    check_volume_supply,
+)
 from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
 from raftq_k8s.cli.doctor.release.rollout import excuse_symptom, find_replaced_pods
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
+from raftq_k8s.cli.doctor.release.stalled_rollout import check_rollout, describe_stuck_pods, find_stuck_pods
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
@@ -87,7 +94,16 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     has_ready_pod = any(pod.is_ready for each in seen.releases for pod in each.pods)
     is_down = is_installed and not has_ready_pod and "list pods" not in seen.denied
     failed = {name for each in of_pods if each.finding.state is Severity.ERROR for name in each.pods}
-    replaced = frozenset(name for each in seen.releases for name in find_replaced_pods(each) - failed)
+    replaced = frozenset(
+        pod
+        for each in seen.releases
+        for pod in find_replaced_pods(each) - failed
+        if not any(claim.endswith(f"-{pod}") for claim in failed)
+    )
+    for each in seen.releases:
+        findings += (found for pod in each.pods for found in check_restarts(pod, each.read_at, place))
+        if stalled := check_rollout(each, replaced, place):
+            findings.append(stalled)
     return Diagnosis(tuple(findings), seen.has_agents, of_pods, is_down, replaced)
 
 
@@ -217,9 +233,14 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
     for claim in release.claims:
         if trouble := check_claim(claim, release.events.of(claim.metadata), release.storage_classes):
             yield claim.metadata.name, trouble
+    stuck = find_stuck_pods(release)
     for pod in release.pods:
-        if not pod.is_ready:
-            name = pod.metadata.name
+        name = pod.metadata.name
+        if unbound := check_volume_supply(pod, release.claims, is_sidecar=release.is_sidecar):
+            yield from unbound.items()
+        elif name in stuck:  # the user may already have corrected what is wrong with this pod
+            yield name, describe_stuck_pods(stuck)
+        elif not pod.is_ready:
             yield from ((name, trouble) for trouble in _check_pod(release, pod, is_new=name in replaced))
     if release.statefulset is not None:
         for name, lost in (relabelled := release.lost_labels).items():
@@ -265,7 +286,9 @@ def _check_pod(release: ReleaseObjects, pod: Pod, *, is_new: bool) -> Iterator[I
             yield check_gates(pod)
         for container in pod.unready_containers:
             log = release.logs.get((pod.metadata.name, container.name), "")
-            issue = check_image(container, events) or check_container(container, events, log, is_new=is_new)
+            issue = check_image(container, events) or check_container(
+                container, events, log, release.read_at, is_new=is_new
+            )
             is_waiting = container.name == AGENT and container.state.running and issue.check in (WAITS, "DNS")
             if is_waiting and release.network and any(find_missing_rules(release.network)):
                 issue = issue._replace(check=WAITS, advice="first allow the connections that are listed above")
@@ -292,9 +315,14 @@ def _keep_size(release: ReleaseObjects) -> str:
 def _replace_claims(advice: str, release: ReleaseObjects, place: KubeContext, unbound: Sequence[str]) -> str:
     """Append to `advice` the steps that recreate the `unbound` PVCs from a corrected volume claim template.
 
-    The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template.
+    The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template. It recreates
+    them at once, and kubectl could then wait forever for their deletion.
     """
-    delete_claims = place.kubectl(f"delete pvc {' '.join(unbound)}")
+    # The PVCs of pods that have yet to be replaced show no problem, but come from the same templates.
+    templates = {name.rpartition("-")[0] for name in unbound}
+    pending = (each.metadata.name for each in release.claims if each.status.phase == "Pending")
+    names = [name for name in pending if name.rpartition("-")[0] in templates]
+    delete_claims = place.kubectl(f"delete pvc --wait=false {' '.join(names)}")
     steps = with_commands(f"{_UPGRADE_FIRST}. Then delete the unbound PVCs:", [delete_claims])
     if release.statefulset is not None:
         orphan = place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
@@ -324,7 +352,8 @@ def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Seque
         for pod in release.pods
         if not runs_agent(pod) and (not needs_claims or any(name.endswith(pod.metadata.name) for name in names))
     ]
-    delete = [place.kubectl(f"delete --ignore-not-found {' '.join([*pods, *claims])}")] if pods or claims else []
+    options = "--ignore-not-found" if needs_claims else "--ignore-not-found --wait=false"  # see `_replace_claims`
+    delete = [place.kubectl(f"delete {options} {' '.join([*pods, *claims])}")] if pods or claims else []
     if needs_claims:
         orphan = place.kubectl(f"delete statefulset {release.helm_release} --cascade=orphan")
         steps = with_commands("Run these commands:", [orphan, *delete])

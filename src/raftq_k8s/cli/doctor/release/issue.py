@@ -43,10 +43,7 @@ class Issue(NamedTuple):
     unready_container: str = ""
     """Name of the application container, if the problem is that it runs but is not ready. Otherwise empty."""
     replaces_claim: bool = False
-    """Whether the fix is to delete and recreate the PVC.
-
-    This applies to an unbound PVC that was created from the Helm value `extraVolumeClaimTemplates`.
-    """
+    """Whether the fix is to recreate an unbound PVC, after the user has corrected its template."""
     sidecar_advice: str = ""
     """Replaces `advice` if the agents are in a user's own StatefulSet."""
 

@@ -24,6 +24,7 @@ _REJECTED = re.compile(
 )
 _OUT_OF_RANGE = re.compile(r"(?:usage|ratio) per (?:Container|Pod) is|must be less than or equal to \S+ limit")
 """Matches the refusals that a LimitRange causes."""
+_NO_VOLUME = r"persistent volumes to bind|enough free storage"
 _SET_RESOURCES = (
     "correct the resources of the containers. For those that raftq sidecar adds, use its option --resources, as in "
     "--resources limits.cpu=1,limits.memory=256Mi"
@@ -157,6 +158,33 @@ def _check_binding(
     return None
 
 
+def check_volume_supply(pod: Pod, claims: Sequence[PersistentVolumeClaim], *, is_sidecar: bool) -> dict[str, Issue]:
+    """Return an issue for each unbound PVC of a pod for which the scheduler finds no volumes, by the PVC's name.
+
+    The scheduler binds all PVCs of a pod or none, and does not say which one it cannot satisfy.
+    """
+    scheduled = pod.condition("PodScheduled")
+    if scheduled is None or not re.search(_NO_VOLUME, scheduled.message):
+        return {}
+    suffix = f"-{pod.metadata.name}"
+    pending = {each.metadata.name: each.spec for each in claims if each.status.phase == "Pending"}
+    unbound = {name: spec for name, spec in pending.items() if name.endswith(suffix)}
+    requests = "; ".join(
+        f"{name.removesuffix(suffix)} requests {spec.resources.requests.get('storage')} "
+        f"({', '.join(spec.access_modes)}) of the StorageClass {spec.storage_class_name}"
+        for name, spec in unbound.items()
+    )
+    issue = Issue(
+        "volume",
+        f"the PVC cannot be bound: {_reasons(scheduled.message)}. The volume {requests}",
+        "provide such volumes in a zone that has nodes, or correct the request under persistence or "
+        "extraVolumeClaimTemplates in your values file. Only such a correction needs the steps below",
+        replaces_claim=not is_sidecar,
+        sidecar_advice="provide such volumes in a zone that has nodes, or correct your volumeClaimTemplates",
+    )
+    return dict.fromkeys(unbound, issue)
+
+
 def _names(classes: Sequence[StorageClass] | None) -> list[str]:
     return [each.metadata.name for each in classes or ()]
 
@@ -187,7 +215,7 @@ _CURES = (
     ),
     (
         r"Too many pods|were unschedulable",
-        f"add nodes, or uncordon any cordoned nodes ({ANY_CLUSTER.kubectl('uncordon NODE')})",
+        f"add nodes, or uncordon those with the status SchedulingDisabled: {ANY_CLUSTER.kubectl('get nodes')}",
     ),
     (
         r"pod (?:anti-)?affinity",
@@ -199,7 +227,7 @@ _CURES = (
         "correct the Helm values nodeSelector and affinity, or add the required labels to the nodes",
     ),
     (
-        r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
+        rf"volume node affinity|PersistentVolume's node affinity|{_NO_VOLUME}",
         "no eligible node can get a volume for the pod. Add a node in the volume's zone. Alternatively, provide a "
         "volume or more storage in a zone that has nodes, or request a smaller size",
     ),

@@ -16,7 +16,7 @@ from raftq_k8s.cli.doctor.release.lost_agent import REVISIONS, LostAgent, find_e
 from raftq_k8s.cli.doctor.release.monitoring import NAMESPACES, POD_MONITOR, PROMETHEUSES, RULE, Monitoring
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
-from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnknownPath
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import ObjectMeta, Pod, Service, StatefulSet, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
@@ -88,8 +88,8 @@ class ReleaseReader:
         """Read the PodMonitors and PrometheusRules, and if there are any, what selects them. Raises `KubeError`."""
         objects = []
         for kind in (POD_MONITOR, RULE):
-            # Even without the CRD, most accounts get a 403, so that status is no sign that monitoring is in use.
-            with suppress(KubeNotFound, KubeUnknownPath, KubeForbidden):
+            # Even without the CRD, most accounts get a 403, so an error is no sign that monitoring is in use.
+            with suppress(KubeError):
                 objects += [(kind, each) for each in await list_installed(self._api, kind.resource, self._release)]
         if not objects:
             return Monitoring()

@@ -136,15 +136,7 @@ async def discovery_log(caplog, answer):
     async def stop(seconds):
         raise asyncio.CancelledError
 
-    poller = DiscoveryPoller(
-        Source(),
-        member="raftq-0",
-        on_discovered=None,
-        on_away=None,
-        dispatch=None,
-        all_connected=lambda: False,
-        sleep=stop,
-    )
+    poller = DiscoveryPoller(Source(), member="raftq-0", dispatch=None, all_connected=lambda: False, sleep=stop)
     with caplog.at_level(logging.INFO), pytest.raises(asyncio.CancelledError):
         await poller.run()
     return "".join(line(each.getMessage(), each.levelname, each.name) for each in caplog.records)
@@ -194,3 +186,8 @@ def test_container_that_is_being_created_is_no_error(snapshot):
 def test_lost_node_is_named():
     events = [event("raftq-0", "NodeNotReady", "Node is not ready")]
     assert re.match("node: raftq-0: .*kubectl --namespace shop get nodes", container_finding(RUNNING, events=events))
+
+
+def test_probe_for_which_the_kubelet_stops_a_container_is_named():
+    killing = event("raftq-0", "Killing", "Container web failed liveness probe, will be restarted", "Normal")
+    assert "liveness probe" in container_finding(BACK_OFF, "web", last_state=terminated(137), events=[killing])

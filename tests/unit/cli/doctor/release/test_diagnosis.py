@@ -65,7 +65,7 @@ def test_commands_replace_the_pods_that_never_ran_in_the_chosen_cluster():
     assert advised_values(found) == {"image": {"repository": "REPOSITORY", "tag": "TAG"}}
     assert advised_steps(found) == [
         "upgrade, no wait",
-        "kubectl --context test --namespace shop delete --ignore-not-found pod/raftq-0 pod/raftq-1",
+        "kubectl --context test --namespace shop delete --ignore-not-found --wait=false pod/raftq-0 pod/raftq-1",
     ]
 
 
@@ -104,7 +104,7 @@ def test_pods_without_a_sidecar_lead_to_the_rollout():
 
 def test_commands_also_replace_a_pod_that_has_not_tried_the_image_yet():
     pods = [pod(0, NOT_FOUND), pod(1, container(waiting("ContainerCreating"))), pod(2, container(RUNNING))]
-    assert only(findings(pods)).endswith("delete --ignore-not-found pod/raftq-0 pod/raftq-1")
+    assert only(findings(pods)).endswith("delete --ignore-not-found --wait=false pod/raftq-0 pod/raftq-1")
 
 
 def test_part_of_another_chart_gets_no_commands_because_its_values_have_other_names():

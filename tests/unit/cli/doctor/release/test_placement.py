@@ -132,7 +132,7 @@ def test_only_unbound_claims_of_the_application_are_replaced_after_the_upgrade(h
     assert advised_steps(found) == [
         "kubectl --namespace shop delete statefulset raftq --cascade=orphan",
         "upgrade, no wait",
-        "kubectl --namespace shop delete pvc files-raftq-1 files-raftq-2",
+        "kubectl --namespace shop delete pvc --wait=false files-raftq-1 files-raftq-2",
     ]
 
 
@@ -283,3 +283,18 @@ def test_lost_volume_of_the_application_does_not_lead_to_the_steps_for_the_agent
     lost = claim(0, "Lost", storageClassName="fast")
     lost["metadata"]["labels"] = lost["metadata"]["labels"] | {"raftq.io/volume": "application"}
     assert "recovery.md" not in only(findings([unscheduled_pod(0, UNBOUND)], [lost]))
+
+
+def test_claims_for_which_the_scheduler_finds_no_volume_are_named_with_their_request():
+    message = "0/3 nodes are available: 3 node(s) didn't find available persistent volumes to bind."
+    files = claim(0, storageClassName="local", resources={"requests": {"storage": "50Gi"}})
+    files["metadata"]["name"] = "files-raftq-0"
+    [found] = findings([unscheduled_pod(0, message)], [claim(0, "Bound"), files])
+    assert re.match("volume: files-raftq-0: .*50Gi.*ReadWriteOnce.*local", only([found]))
+    assert advised_steps(found.advice)[-1] == "kubectl --namespace shop delete pvc --wait=false files-raftq-0"
+
+
+def test_unbound_claims_that_no_pod_uses_yet_are_replaced_too():
+    pods = [unscheduled_pod(0, "3 node(s) didn't find available persistent volumes to bind.")]
+    claims = [claim(0, storageClassName="local"), claim(1, "Bound"), claim(2, storageClassName="local")]
+    assert only(findings(pods, claims)).endswith("--wait=false data-raftq-0 data-raftq-2")

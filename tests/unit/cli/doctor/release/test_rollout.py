@@ -1,6 +1,5 @@
 """An ordinary rollout causes only warnings, and a stuck one causes errors."""
 
-from datetime import datetime
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -13,8 +12,10 @@ from raftq_k8s.cli.doctor.release.rollout import PATIENCE_S
 from tests.support.cli.cluster_views import cluster
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
+    CREATED_AT,
     RUNNING,
     SHOP,
+    claim,
     container,
     event,
     pod,
@@ -39,7 +40,7 @@ def last_pod(state, **fields):
 def after(age_s, *last, **others):
     """Diagnose two ready pods and the pod `last`, `age_s` seconds after the pods were created."""
     snapshot = seen([ready_pod(0), ready_pod(1), *last], replicas=3, **others)
-    release = replace(snapshot.releases[0], read_at=datetime.fromisoformat(CREATED).timestamp() + age_s)
+    release = replace(snapshot.releases[0], read_at=CREATED_AT + age_s)
     return diagnose(replace(snapshot, releases=(release,)), SHOP)
 
 
@@ -88,6 +89,15 @@ def test_deleted_pod_may_be_missing_for_a_while(age_s, state):
     assert states(after(age_s, events=[deleted])) == [state]
 
 
+@pytest.mark.parametrize(("is_ready", "state"), [(False, Severity.ERROR), (True, Severity.WARNING)])
+def test_container_that_keeps_exiting_is_reported_with_its_exit_code_while_it_runs(is_ready, state):
+    restarted = pod(2, container(RUNNING, "web", last_state=terminated(42), ready=is_ready) | {"restartCount": 3})
+    [found] = after(10, restarted).findings
+    assert (found.state, "code 42" in found.found) == (state, True)
+    assert "logs raftq-2 --previous --container web" in found.advice
+    assert "container" not in [each.check for each in after(1000, restarted).findings]
+
+
 @pytest.fixture
 def voters(monkeypatch, closed_address):
     """Return a function that gives the state of the check `voters`, if Kubernetes is read with these results."""
@@ -124,6 +134,10 @@ async def test_voter_of_a_pod_that_is_recreated_over_and_over_is_an_error(voters
 
 async def test_voter_of_a_new_pod_that_has_failed_is_an_error(voters):
     assert await voters(after(10, last_pod(terminated(1)))) is Severity.ERROR
+
+
+async def test_voter_of_a_new_pod_whose_claim_cannot_bind_is_an_error(voters):
+    assert await voters(after(10, last_pod(CREATING), claims=[claim(2, storageClassName="")])) is Severity.ERROR
 
 
 async def test_pod_that_is_deleted_during_the_checks_causes_no_error(voters):
