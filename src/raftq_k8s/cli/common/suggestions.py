@@ -78,8 +78,10 @@ class KubeContext(msgspec.Struct, frozen=True):
         """Return a kubectl command that runs a raftq command in an agent's pod. The user must replace POD."""
         return self.kubectl(f"exec POD --container agent -- raftq {command}")
 
-    def fill_in(self, text: str) -> str:
-        """Complete the commands in `text` that have the placeholder AGENTS_NAMESPACE."""
+    def fill_in(self, text: str, pod: str = "") -> str:
+        """Complete the commands in `text` that have the placeholder AGENTS_NAMESPACE. `pod` is for `in_agent`."""
+        if pod:
+            text = text.replace(" exec POD ", f" exec {pod} ")
         place = msgspec.structs.replace(self, namespace=self.namespace or _PLACEHOLDER, connection=())
         text = text.replace(ANY_CLUSTER.kubectl(""), place.kubectl("")).replace(ANY_CLUSTER.raftq(""), place.raftq(""))
         return text.replace(_PLACEHOLDER, place.namespace)

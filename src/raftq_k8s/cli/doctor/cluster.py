@@ -39,6 +39,8 @@ _QUORUM_LOST_AFTER_S = 60.0
 """Seconds for which a cluster must be without a leader before `raftq doctor` suggests `raftq recover`."""
 _RECENT_STALL_S = 300.0
 """Seconds for which a stall is reported. The alert RaftqEventLoopStalls looks back equally far."""
+_STARTUP_S = 60.0
+"""Seconds after an agent's start in which stalls are not reported, because the pod's other containers start too."""
 _READ_LOGS = "read the agents' logs"
 
 
@@ -48,7 +50,7 @@ class MemberTiming(NamedTuple):
     clock_ahead_s: float
     """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
     stalled_s_ago: float | None = math.inf
-    """Seconds since the latest stall, or infinity if there was none. `None` if an older agent only counts stalls."""
+    """Seconds since the latest stall, or infinity if none followed the start. `None` if an agent only counts them."""
     has_fast_timeouts: bool = False
     """Whether the member has the election timeout of the profile `fast`."""
 
@@ -137,15 +139,19 @@ async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | Non
         return None
     if status.member != member.name:
         return None
-    return read_timing(status, metrics.body.decode(errors="replace"), clock_difference_s(date_s, began_s, ended_s))
+    ahead_s = clock_difference_s(date_s, began_s, ended_s)
+    return read_timing(status, metrics.body.decode(errors="replace"), ahead_s, date_s)
 
 
-def read_timing(status: StatusReport, metrics: str, clock_ahead_s: float) -> MemberTiming:
-    """Read a member's timing from its status and from the text of its `/metrics`."""
-    values = {name: float(value) for name, value in re.findall(r"(?m)^raftq_(\w+) (\d+\.?\d*)$", metrics)}
-    has_never_stalled = status.stalled_s_ago is None and not values.get("event_loop_stalls_total")
-    is_fast = values.get("minimum_election_timeout_seconds") == PROFILES["fast"].minimum_election / 1000
-    return MemberTiming(clock_ahead_s, math.inf if has_never_stalled else status.stalled_s_ago, is_fast)
+def read_timing(status: StatusReport, metrics: str, clock_ahead_s: float, date_s: float) -> MemberTiming:
+    """Read a member's timing from its status and its `/metrics`. `date_s` is the status's time on its own clock."""
+    values = {name: float(value) for name, value in re.findall(r"(?m)^(\w+) (\d+\.?\d*(?:e\+\d+)?)$", metrics)}
+    if status.stalled_s_ago is None:
+        has_stalled = bool(values.get("raftq_event_loop_stalls_total"))
+    else:
+        has_stalled = date_s - status.stalled_s_ago > values.get("process_start_time_seconds", -math.inf) + _STARTUP_S
+    is_fast = values.get("raftq_minimum_election_timeout_seconds") == PROFILES["fast"].minimum_election / 1000
+    return MemberTiming(clock_ahead_s, status.stalled_s_ago if has_stalled else math.inf, is_fast)
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
@@ -270,8 +276,8 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
         if spare < 0:
             tolerance = "the cluster appears to have no quorum, which it needs for writes"
         else:  # removing a member requires a quorum
-            remove = place.raftq("members remove NAME")
-            advice += f"; if a member and its volume are permanently lost, remove the member with: {remove}"
+            remove = place.raftq(f"members remove {away[0]}")
+            advice += f"; if {away[0]} and its volume are permanently lost, remove the member with: {remove}"
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
         return Finding.error("voters", f"{found}; {tolerance}", advice)
     if voters > 1 and spare == 0:

@@ -7,6 +7,7 @@ the package `doctor.release` first looks in Kubernetes for reasons why pods are 
 
 import asyncio
 from collections.abc import Awaitable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NamedTuple, TypeAlias
 
@@ -51,6 +52,7 @@ from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.issue import PodFinding
 from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.release.rollout import excuse_voters
+from raftq_k8s.cli.doctor.release.snapshot import runs_agent
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
@@ -58,6 +60,7 @@ from raftq_k8s.cli.status import draw_verdict
 from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
+from raftq_k8s.kube.client import KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.verdict.facts import ClusterView, Installation
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
@@ -198,7 +201,11 @@ async def _examine_once(
     if installation.has_lost_agent:  # its remedy also restores the Services
         findings = [each for each in findings if each != endpoints.NO_SERVICE]
     verdict = judge_traffic(fetched if isinstance(fetched, ClusterView) else None, installation)
-    return Examination(verdict, tuple(_fill_in(each, place) for each in refer_to_discovery(findings)))
+    if planned is not None and not place.namespace:
+        with suppress(NotInCluster):
+            place = place.in_namespace(KubeClientConfig.in_cluster().namespace)
+    pod = _choose_pod(fetched, remote)
+    return Examination(verdict, tuple(_fill_in(each, place, pod) for each in refer_to_discovery(findings)))
 
 
 def describe_installation(release: "Diagnosis | None", services: _Routes) -> Installation:
@@ -215,8 +222,15 @@ async def diagnose_release(remote: "RemoteCluster | None") -> "Diagnosis | None"
     return None if remote is None else await asyncio.to_thread(remote.diagnose)
 
 
-def _fill_in(finding: Finding, place: KubeContext) -> Finding:
-    return replace(finding, found=place.fill_in(finding.found), advice=place.fill_in(finding.advice))
+def _choose_pod(view: ClusterView | Finding, remote: "RemoteCluster | None") -> str:
+    """Return the pod in which suggested commands should run, or an empty string if no pod is known."""
+    if isinstance(view, ClusterView):
+        return view.asked
+    return next((pod.metadata.name for pod in remote.pods if runs_agent(pod)), "") if remote else ""
+
+
+def _fill_in(finding: Finding, place: KubeContext, pod: str) -> Finding:
+    return replace(finding, found=place.fill_in(finding.found, pod), advice=place.fill_in(finding.advice, pod))
 
 
 async def _check_monitoring(remote: "RemoteCluster | None") -> list[Finding]:
@@ -311,6 +325,8 @@ async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Seque
         async with asyncio.timeout(_CHECK_TIMEOUT_S):
             return await check
     except TimeoutError:
+        if name in (SINGLETONS, SERVICES, LEASES, MONITORING):  # nothing shows that the feature is in use
+            return []
         return [
             Finding.error(
                 name,

@@ -17,7 +17,7 @@ from typing import Any, TypeAlias
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, selected
 from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import ResolvedConfig, resolve
@@ -58,9 +58,9 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
     try:
         loaded = load_config(list(flags), os.environ)
         if not (loaded.peers or loaded.service):
-            found = (
-                f"on Kubernetes, check an agent's settings, volume and DNS with:\n  {ANY_CLUSTER.in_agent('doctor')}"
-            )
+            found = "to check an agent's settings, volume and DNS, repeat the diagnosis in its container"
+            if selected().namespace:
+                found += f":\n  {ANY_CLUSTER.in_agent('doctor')}"
             if flags:
                 found = f"the settings include neither peers nor service, so only the cluster is checked; {found}"
             return None, Finding.skipped("settings", found)

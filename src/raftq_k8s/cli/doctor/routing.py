@@ -75,8 +75,8 @@ def _check_ports(cluster: ClusterView) -> Iterator[Finding]:
         )
         yield Finding.skipped("ports", found)
     if (silence := problems.describe_silent_ports(cluster.ports)) is not None:
-        advice = "make the application listen on this port at all addresses (0.0.0.0), or correct the port in "
-        advice += "leaderPorts or in your Service. Ignore this warning if "
+        advice = "make the application listen on this port at all addresses (0.0.0.0, or :: if the pod has an IPv6 "
+        advice += "address), or correct the port in leaderPorts or in your Service. Ignore this warning if "
         advice += "a service mesh forwards to localhost" if cluster.ports.on_localhost else "the port is optional"
         yield Finding.warning("ports", f"the leader {cluster.leader} is ready, but {silence}", advice)
 
@@ -117,7 +117,7 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
     """Return advice for the first routing problem that the agents report. The agents list root causes first."""
     leader = cluster.leader or "POD"
     problem = cluster.routing_problems[0]
-    handover = _advise_handover(cluster, problem.handover_blocked, place)
+    handover = _advise_handover(cluster, problem.handover_blocked, known, place)
     match problem.code:
         case problems.POD_NOT_READY:
             if is_diagnosed:
@@ -144,10 +144,13 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
             return f"see {_GUIDE}"
 
 
-def _advise_handover(cluster: ClusterView, blocked: str | None, place: KubeContext) -> Iterator[str]:
+def _advise_handover(
+    cluster: ClusterView, blocked: str | None, known: Sequence[PodFinding], place: KubeContext
+) -> Iterator[str]:
     """Yield advice on how to move the traffic from an unhealthy leader to another pod."""
+    unready = {pod for each in known for pod in each.pods}
     for each in cluster.members:
-        if each.role == "follower" and not each.is_unhealthy:
+        if each.role == "follower" and not each.is_unhealthy and each.name not in unready:
             yield with_commands("to move the traffic now, run:", [place.raftq(f"transfer {each.name}")])
             break
     if blocked == StayReason.PAUSED:

@@ -5,13 +5,12 @@ services` or `raftq leases` exit with code 1.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
-from http import HTTPStatus
 from typing import TypeVar
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import kubectl_in, selected
 from raftq_k8s.cli.services import describe_problem
-from raftq_k8s.client import ClientError, RequestRejected
+from raftq_k8s.client import ClientError, InvalidResponse, Unauthorized
 from raftq_k8s.models.leases import LeaseList
 from raftq_k8s.models.services import ServiceList
 
@@ -29,13 +28,15 @@ async def check_feature(
 
     `fetch` reads the feature's state from an agent, and `check` evaluates that state.
 
-    Returns no findings if that feature is disabled. If the request fails, the check `name` is reported as skipped.
+    Returns no findings if that feature is disabled or the agents are unavailable, which other checks report. If the
+    token is rejected or the response is invalid, the check `name` is reported as skipped.
     """
     try:
         return list(check(await fetch()))
-    except ClientError as error:
-        is_disabled = isinstance(error, RequestRejected) and error.problem.status == HTTPStatus.NOT_FOUND
-        return [] if is_disabled else [Finding.skipped(name, f"not checked: {error}")]
+    except (Unauthorized, InvalidResponse) as error:
+        return [Finding.skipped(name, f"not checked: {error}")]
+    except ClientError:
+        return []
 
 
 def check_services(found: ServiceList) -> Iterator[Finding]:

@@ -29,11 +29,12 @@ def states(findings):
     return {finding.check: finding.state for finding in findings}
 
 
-def stall_findings(stalls=7, stalled_s_ago=None, timeout_s=1.0):
+def stall_findings(stalls=7, stalled_s_ago=None, timeout_s=1.0, uptime_s=1000):
     """Check raftq-0. An older agent counts `stalls`, but does not report `stalled_s_ago`."""
     metrics = f"raftq_event_loop_stalls_total {stalls}.0\nraftq_minimum_election_timeout_seconds {timeout_s}\n"
+    metrics += "process_start_time_seconds 1.7e+09\n"
     status = StatusReport(MemberId("raftq-0"), stalled_s_ago=stalled_s_ago)
-    timings = reports() | {status.member: read_timing(status, metrics, 0.0)}
+    timings = reports() | {status.member: read_timing(status, metrics, 0.0, 1.7e9 + uptime_s)}
     return [each for each in check_members(cluster(), timings) if each.check == "stalls"]
 
 
@@ -44,6 +45,10 @@ def stall_findings(stalls=7, stalled_s_ago=None, timeout_s=1.0):
 )
 def test_only_a_recent_stall_is_a_warning(stalls, stalled_s_ago, expected):
     assert [each.state for each in stall_findings(stalls, stalled_s_ago)] == expected
+
+
+def test_stall_during_the_start_is_not_reported():
+    assert stall_findings(stalled_s_ago=100, uptime_s=110) == []
 
 
 @pytest.mark.parametrize(("timeout_s", "is_offered"), [(0.4, True), (1.0, False)])

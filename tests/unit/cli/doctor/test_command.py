@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text
-from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor import command, endpoints
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
@@ -117,3 +117,20 @@ def test_certificate_that_is_its_own_ca_gets_a_warning(raftq, monkeypatch, body,
     monkeypatch.setattr(Client, "send", report_tls)
     findings = json.loads(raftq("doctor", "--json")[1])["findings"]
     assert [each["state"] for each in findings if each["check"] == "certificates"] == states
+
+
+async def test_commands_that_are_suggested_in_a_pod_have_no_placeholder(examine, monkeypatch, planned):
+    finding = Finding.warning("label", "pending", ANY_CLUSTER.in_agent("doctor"))
+    monkeypatch.setattr(command, "check_settings", lambda flags: (planned, finding))
+    monkeypatch.setattr(command, "_environment_checks", lambda *_: ())
+    monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: Mock(namespace="shop"))
+    assert re.match(r"kubectl --namespace shop exec raftq-\d ", (await examine([])).findings[0].advice)
+
+
+def test_healthy_cluster_outside_kubernetes_gets_no_placeholder(raftq):
+    assert not re.search("AGENTS_NAMESPACE|POD", raftq("doctor")[1])
+
+
+async def test_slow_check_of_an_optional_feature_is_not_mentioned(examine, monkeypatch):
+    monkeypatch.setattr(command, "_check_monitoring", AsyncMock(side_effect=TimeoutError))
+    assert "monitoring" not in [each.check for each in (await examine([])).findings]

@@ -9,7 +9,7 @@ from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.handover.decision import StayReason
-from raftq_k8s.verdict.facts import HealthReport, LabelReport, RoutingProblem
+from raftq_k8s.verdict.facts import HealthReport, LabelReport, PortReport, RoutingProblem
 from raftq_k8s.verdict.problems import find_routing_problems
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.listed_routes import POD_LABELS, ListedRoutes, service
@@ -52,6 +52,15 @@ def test_unready_leader_is_one_error_that_names_the_services():
 def test_transfer_is_advised_only_to_a_healthy_follower():
     assert "raftq transfer raftq-2" in next(check_routing(unready_leader({1: UNREADY}), None)).advice
     assert "raftq transfer" not in next(check_routing(unready_leader({1: UNREADY, 2: FAILING}), None)).advice
+
+
+def test_transfer_is_not_advised_to_a_pod_that_only_kubernetes_reports_as_unready():
+    assert "raftq transfer raftq-2" in next(check_routing(unready_leader(), None, diagnosed(CRASHING, 0, 1))).advice
+
+
+def test_advice_for_a_silent_port_covers_both_ip_families():
+    [finding] = check_routing(cluster(ports=PortReport((8080,), (8080,))), None)
+    assert ("0.0.0.0" in finding.advice, "::" in finding.advice) == (True, True)
 
 
 @pytest.mark.parametrize("blocked", [None, *StayReason])

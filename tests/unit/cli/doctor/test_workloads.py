@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.workloads import check_feature, check_leases, check_services
-from raftq_k8s.client import InvalidResponse
+from raftq_k8s.client import InvalidResponse, Unreachable
 from raftq_k8s.models.leases import LeaseList, LeaseStatus
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 
@@ -53,6 +53,13 @@ async def test_feature_that_cannot_be_read_is_skipped():
         raise InvalidResponse("garbled")
 
     assert [each.state for each in await check_feature("leases", fetch, check_leases)] == [Severity.SKIPPED]
+
+
+async def test_feature_is_not_mentioned_because_the_agents_are_slow():
+    async def fetch():
+        raise Unreachable("timed out")
+
+    assert await check_feature("leases", fetch, check_leases) == []
 
 
 def test_doctor_mentions_only_the_enabled_features(raftq, node):
