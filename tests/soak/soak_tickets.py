@@ -1,7 +1,7 @@
 """`make soak-tickets`: the ticket example with its own values, through changes of leader on the test cluster.
 
-Sixteen clients order tickets through the Service `raftq-leader`. At the end, the document must have every confirmed
-sale, and no ticket may belong to two orders. The exit code is 1 otherwise.
+During each fault, 16 clients order tickets through the Service `raftq-leader`. At the end, the document must have every
+confirmed sale, and no ticket may belong to two orders. The exit code is 1 otherwise.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from tests.soak import soak_options
 from tests.support import timeouts
 from tests.support.cluster import cluster_access, images
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import BY_LABEL, Release, namespace
+from tests.support.cluster.raftq_release import BY_LABEL, Leader, Release, namespace
 from tests.support.ticket_sales import EXAMPLE, Sale, audit, buying, server_source
 from tests.support.waiting import eventually
 
@@ -29,8 +29,7 @@ FAULTS = (
     *("transfer", "deletion", "rollout", "all-deleted"),
     *("application-killed", "application-frozen", "agent-killed", "node-lost"),
 )
-_CLIENT_PAUSE_S = 0.3
-_SALES_AFTER_FAULT = 50
+_SALES_AROUND_FAULT = 100
 
 
 @contextmanager
@@ -57,34 +56,43 @@ def _injected(fault: str, release: Release, faults: Faults, leader: str) -> Iter
         yield
 
 
-def _play(fault: str, release: Release, faults: Faults, sales: list[Sale]) -> float:
-    """Change the leader through a fault, and return the longest time without a sale, in seconds."""
-    before = release.wait_settled()
-    start = time.monotonic()
+def _change_leader(fault: str, release: Release, faults: Faults, before: Leader, sales: list[Sale]) -> None:
+    def wait_for_sales() -> None:
+        wanted = len(sales) + _SALES_AROUND_FAULT
+        eventually(lambda: len(sales) >= wanted, "more sales", timeouts.RECOVERY_S)
+
+    wait_for_sales()
     with _injected(fault, release, faults, before.name):
         eventually(lambda: (release.leading() or before).term > before.term, "a new term", timeouts.RECOVERY_S)
-        wanted = len(sales) + _SALES_AFTER_FAULT
-        eventually(lambda: len(sales) >= wanted, "sales in the new term", timeouts.RECOVERY_S)
-    times = [start, *(sale.answered_at for sale in sales if sale.answered_at > start)]
+        wait_for_sales()
+
+
+async def _play(fault: str, release: Release, faults: Faults) -> list[Sale]:
+    """Sell tickets through one fault, and return those sales."""
+    before = release.wait_settled()
+    service = release.services[BY_LABEL]
+    async with buying(lambda: f"http://{service.address}:8080") as sales:
+        await asyncio.to_thread(_change_leader, fault, release, faults, before, sales)
     release.wait_settled()
     if fault in ("application-killed", "application-frozen", "agent-killed"):
         release.kubectl("delete", "pod", before.name)  # so that its back-off does not delay later rounds
-    return max(later - earlier for earlier, later in pairwise(times))
+    return sales
 
 
-async def _run(release: Release, faults: Faults, options: argparse.Namespace) -> dict[str, Any]:
+def _run(release: Release, faults: Faults, options: argparse.Namespace) -> dict[str, Any]:
     say = soak_options.progress(options)
     plan = list(islice(cycle(options.only or FAULTS), options.events))
     random.Random(options.seed).shuffle(plan)
     deadline = time.monotonic() + options.minutes * 60
     pauses: dict[str, list[float]] = {}
-    service = release.services[BY_LABEL]
-    async with buying(lambda: f"http://{service.address}:8080", pause_s=_CLIENT_PAUSE_S) as sales:
-        for number, fault in enumerate(plan, 1):
-            assert time.monotonic() < deadline, "the faults did not fit into the time. Fix: raise --minutes"
-            pause_s = await asyncio.to_thread(_play, fault, release, faults, sales)
-            pauses.setdefault(fault, []).append(round(pause_s, 2))
-            say(f"[{number}/{len(plan)}, {len(sales)} tickets] {fault}: pause of {pause_s:.2f} s")
+    sales: list[Sale] = []
+    for number, fault in enumerate(plan, 1):
+        assert time.monotonic() < deadline, "the faults did not fit into the time. Fix: raise --minutes"
+        sold = asyncio.run(_play(fault, release, faults))
+        sales += sold
+        pause_s = max(later.answered_at - earlier.answered_at for earlier, later in pairwise(sold))
+        pauses.setdefault(fault, []).append(round(pause_s, 2))
+        say(f"[{number}/{len(plan)}, {len(sales)} tickets] {fault}: pause of {pause_s:.2f} s")
     leader = release.pods[release.wait_settled().name]
     document = release.json(release.place(leader), "/v1/data", timeouts.CONDITION_S)
     return {"seed": options.seed, "tickets": len(sales), **audit(sales, document)._asdict(), "pauses_s": pauses}
@@ -113,7 +121,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         release.kubectl("create", "configmap", "tickets", f"--from-literal=server.py={source}")
         values = f"--values={EXAMPLE / 'values.yaml'}", f"--set-string=extraContainers[0].image={image.name}"
         release.install(image, *values)
-        result = asyncio.run(_run(release, faults, options))
+        result = _run(release, faults, options)
     print(json.dumps(result, indent=2) if options.json else table(result))
     return 1 if result["lost"] or result["sold_twice"] else 0
 

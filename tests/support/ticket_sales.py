@@ -14,7 +14,9 @@ from tests.support import timeouts
 from tests.support.paths import REPOSITORY
 
 EXAMPLE = REPOSITORY / "examples" / "tickets"
+_CLIENTS = 16
 _RETRY_S = 0.05
+_order_numbers = count()
 
 
 def server_source(*, term: bool = True, conditions: bool = True) -> str:
@@ -50,13 +52,13 @@ def audit(sales: list[Sale], document: Mapping[str, Any]) -> Audit:
 
 
 @asynccontextmanager
-async def buying(address: Callable[[], str], *, clients: int = 16, pause_s: float = 0.0) -> AsyncIterator[list[Sale]]:
+async def buying(address: Callable[[], str]) -> AsyncIterator[list[Sale]]:
     """Place orders until the block ends, and yield the growing list of answers.
 
-    Each client repeats its order until it has a ticket, and then waits for `pause_s`.
+    Each client repeats its order until it has a ticket, and places the next one at once. The seller
+    therefore always has orders in progress, without which even a seller without guards makes no mistake.
     """
     sales: list[Sale] = []
-    numbers = count()
     ended = asyncio.Event()
 
     async def buy(http: aiohttp.ClientSession, order: str) -> Sale:
@@ -68,16 +70,14 @@ async def buying(address: Callable[[], str], *, clients: int = 16, pause_s: floa
                         return Sale(**await response.json(), answered_at=time.monotonic())
             await asyncio.sleep(_RETRY_S)
 
-    async def client(number: int) -> None:
-        await asyncio.sleep(pause_s * number / clients)
+    async def client() -> None:
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(1.0)) as http:
             while not ended.is_set():
-                sales.append(await asyncio.wait_for(buy(http, f"o{next(numbers)}"), timeouts.RECOVERY_S))
-                await asyncio.sleep(pause_s)
+                sales.append(await asyncio.wait_for(buy(http, f"o{next(_order_numbers)}"), timeouts.RECOVERY_S))
 
     async with asyncio.TaskGroup() as group:
-        for number in range(clients):
-            group.create_task(client(number))
+        for _ in range(_CLIENTS):
+            group.create_task(client())
         try:
             yield sales
         finally:
