@@ -463,3 +463,5 @@ def test_ticket_seller_of_the_guide_continues_in_the_next_leader(terminal: Termi
     first, second = (json.loads(output_of(outputs, f"orders/{name}")) for name in ("first", "second"))
     assert (first["ticket"], second["ticket"]) == (1, 2)
     assert first["pod"] != second["pod"]
+    terminal.release.wait_rolled_out()
+    assert json.loads(terminal.run(command_of("docs/keep-state.md", "orders/second")))["ticket"] == 2
