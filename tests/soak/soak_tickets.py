@@ -95,7 +95,8 @@ def _run(release: Release, faults: Faults, options: argparse.Namespace) -> dict[
         say(f"[{number}/{len(plan)}, {len(sales)} tickets] {fault}: pause of {pause_s:.2f} s")
     leader = release.pods[release.wait_settled().name]
     document = release.json(release.place(leader), "/v1/data", timeouts.CONDITION_S)
-    return {"seed": options.seed, "tickets": len(sales), **audit(sales, document)._asdict(), "pauses_s": pauses}
+    tickets = len({sale.ticket for sale in sales})
+    return {"seed": options.seed, "tickets": tickets, **audit(sales, document)._asdict(), "pauses_s": pauses}
 
 
 def table(result: Mapping[str, Any]) -> str:

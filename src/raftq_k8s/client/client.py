@@ -91,7 +91,7 @@ class Client(WriteMethods):
         The client sends leader-only requests to the leader.
 
         `token` is the API token or the admin token, or the `Path` of a file that contains it. The file is read again
-        when it changes. Of several lines, the first is used. `timeout_s` limits each request, including its retries.
+        when it changes. Only the first word is used. `timeout_s` limits each request, including its retries.
         `resolver` is an aiohttp resolver that finds the addresses of the servers, by default from DNS.
 
         With https, certificates must be signed by a CA in the file `ca_file`, which is reloaded when it changes, or in
