@@ -76,6 +76,8 @@ class AgentsInfo(msgspec.Struct, frozen=True):
     """Whether the image is older than 0.3.0, and lacks trials, `--probes`, `--stop-signal` and https health checks."""
     pull_secrets: tuple[str, ...] = ()
     """Names of the image pull secrets of the agents' pods. The Secrets are in the agents' namespace."""
+    port_name: str = "http"
+    """Name of the HTTP API's port in the agents' pods, to which a NetworkPolicy can refer."""
 
     @property
     def has_tls(self) -> bool:

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
+from raftq_k8s.cli.adopt.checks.agents import AGENT_PORT
 from raftq_k8s.cli.adopt.checks.nodes import depends_on_nodes
 from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt, WorkloadSnapshot
@@ -111,6 +112,7 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
     pod, container = containers[0]
     account = pod["spec"].get("serviceAccountName")
     version = (service.metadata.labels | pod["metadata"]["labels"]).get(_VERSION, "")
+    port_names = {each.get("containerPort"): each.get("name") for each in container.get("ports") or ()}
     return AgentsInfo(
         server,
         container.get("image", ""),
@@ -119,6 +121,7 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
         account=account and f"{namespace}:{account}",
         is_outdated=version.startswith(("0.1.", "0.2.")),
         pull_secrets=tuple(each["name"] for each in pod["spec"].get("imagePullSecrets") or () if each.get("name")),
+        port_name=port_names.get(AGENT_PORT) or "http",
     )
 
 

@@ -241,6 +241,12 @@ def test_egress_policies_must_allow_dns_and_the_agents(policies, expected):
     assert outcome(checked(policies=policies), "NetworkPolicy egress") == expected
 
 
+@pytest.mark.parametrize(("name", "expected"), [("http", "refusal"), ("raftq-http", "")])
+def test_egress_rule_needs_the_port_name_that_the_agents_have(name, expected):
+    policies = [policy(DNS, {"ports": [{"port": name}]})]
+    assert outcome(checked(agents=replace(AGENTS, port_name="raftq-http"), policies=policies)) == expected
+
+
 @pytest.mark.parametrize(("secret", "expected"), [("other", "warning"), ("mirror", "")])
 def test_pull_secret_of_the_agents_is_named_unless_the_pod_has_it(secret, expected):
     beside = running(deployment(pod={"imagePullSecrets": [{"name": secret}]}))  # as from the service account

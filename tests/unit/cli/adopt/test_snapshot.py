@@ -68,14 +68,16 @@ async def test_other_workload_with_that_name_is_explained(plural, named):
         await read_workload(ListedApi({f"{plural}/jobs": {}}, 404), "jobs")
 
 
-async def test_pull_secrets_of_the_agents_are_read():
+async def test_pull_secrets_and_port_name_of_the_agents_are_read():
     metadata = identity("raftq") | {"namespace": "raftq", "labels": {"app.kubernetes.io/instance": "raftq"}}
-    pod = {"containers": [{"name": "agent", "image": "raftq:1"}], "imagePullSecrets": [{"name": "mirror"}]}
+    ports = [{"name": "raft", "containerPort": 7400}, {"name": "raftq-http", "containerPort": 7480}]
+    pod = {"containers": [{"name": "agent", "ports": ports}], "imagePullSecrets": [{"name": "mirror"}]}
     served = {
         "services": [{"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 7480}]}}],
         "pods": [{"metadata": metadata, "spec": pod}],
     }
-    assert (await find_release(ListedApi(served), "raftq", None)).agents.pull_secrets == ("mirror",)
+    agents = (await find_release(ListedApi(served), "raftq", None)).agents
+    assert (agents.pull_secrets, agents.port_name) == (("mirror",), "raftq-http")
 
 
 @pytest.mark.parametrize("name", [None, "raftq"])

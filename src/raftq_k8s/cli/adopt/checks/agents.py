@@ -8,8 +8,8 @@ from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, refus
 from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.network_policies import DNS_PORTS, Match, PodPeer, PolicyPort, Restriction
 
-_AGENT_PORT: Final = 7480
-"""The port of the agents' pods, which the chart calls `http`. NetworkPolicies apply to it, not to a Service's port."""
+AGENT_PORT: Final = 7480
+"""The port of the agents' pods. NetworkPolicies apply to it, not to a Service's port."""
 _AGENT_LABELS: Final = {"app.kubernetes.io/name": "raftq"}
 
 
@@ -49,9 +49,9 @@ def check_egress(proposal: ProposedAdoption) -> Iterator[Concern]:
         return
     egress = Restriction(proposal.found.policies, PodPeer(proposal.namespace, proposal.labels), "egress")
     namespace = _service_host(proposal.agents).partition(".")[2]
-    match = egress.allows(PodPeer(namespace, _AGENT_LABELS), PolicyPort(_AGENT_PORT, "http"))
+    match = egress.allows(PodPeer(namespace, _AGENT_LABELS), PolicyPort(AGENT_PORT, proposal.agents.port_name))
     subject = f"the pod's egress is restricted (NetworkPolicy {', '.join(egress.names)})"
-    target = f"TCP port {_AGENT_PORT} of the agents' pods in the namespace {namespace}"
+    target = f"TCP port {AGENT_PORT} of the agents' pods in the namespace {namespace}"
     if match is Match.NO:
         yield refusal(f"{subject}, so raftq run would fail to reach the agents: add an egress rule for {target}")
     elif match is Match.MAYBE:
