@@ -326,6 +326,10 @@ def test_upgrade_that_would_take_the_secret_from_running_members_is_refused(depl
     assert refusal(deployment, earlier, peers={"secretName": "raftq-peers"}) == ""
 
 
+def test_running_members_are_protected_after_their_secret_was_deleted(deployment: Deployment) -> None:
+    assert "peers.secretName" in refusal(deployment, installed(deployment, peers={"secretName": "raftq-peers"}))
+
+
 def test_name_of_a_missing_secret_can_be_corrected(deployment: Deployment) -> None:
     mistaken = installed(deployment, ready="ppp", peers={"secretName": "raftq-peers"})
     assert refusal(deployment, mistaken, peers={"secretName": "mine"}) == ""
