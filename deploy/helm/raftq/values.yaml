@@ -208,7 +208,7 @@ labelHoldSeconds: 15
 
 # Key of the pod label that the agents set to `leader` or `follower`. The Services NAME-leader and NAME-followers select
 # this label. Choose another key if your pods or selectors already use `role`. The chart rejects a change of the key
-# while the agents are running.
+# while a pod has the leader label.
 roleLabel: role
 
 # The direct route is the Service NAME-leader-direct, whose EndpointSlices the leader writes itself. Use it as the
