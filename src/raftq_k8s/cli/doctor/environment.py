@@ -237,8 +237,7 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     settings = planned.config
     if not settings.tls_cert:
         if settings.peer_secret_file:
-            found = "the members' certificates are not checked, because members authenticate with a shared secret"
-            return [Finding.skipped("certificates", found)]
+            return []
         advice = (
             "configure a shared secret or certificates (see docs/security.md), or restrict access to the Raft port, "
             "for example with a NetworkPolicy"

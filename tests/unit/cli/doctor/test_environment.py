@@ -9,11 +9,13 @@ from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.environment import (
     check_bootstrap_record,
     check_bridge,
+    check_certificates,
     check_direct_route,
     check_dns,
     check_expiry,
@@ -237,3 +239,8 @@ async def test_current_members_replace_the_initial_ones(monkeypatch):
     for check in (check_dns, check_peers):
         [finding] = await check(planned, ["raftq-0", "raftq-3"])
         assert [each for each in range(4) if f"raftq-{each}" in finding.found] == [3]
+
+
+async def test_certificates_are_not_mentioned_with_a_shared_secret(planned):
+    config = replace(planned.config, peer_secret_file="/auth/secret")
+    assert await check_certificates(planned._replace(config=config)) == []
