@@ -205,6 +205,7 @@ async def _examine_once(
         with suppress(NotInCluster):
             place = place.in_namespace(KubeClientConfig.in_cluster().namespace)
     pod = _choose_pod(fetched, remote)
+    findings = list(dict.fromkeys(findings))  # several checks can time out
     return Examination(verdict, tuple(_fill_in(each, place, pod) for each in refer_to_discovery(findings)))
 
 
@@ -326,7 +327,7 @@ async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Seque
             return await check
     except TimeoutError:
         if name in (SINGLETONS, SERVICES, LEASES, MONITORING):  # nothing shows that the feature is in use
-            return []
+            return [Finding.warning("timeout", "some checks did not finish in time", "run this command again")]
         return [
             Finding.error(
                 name,

@@ -131,6 +131,9 @@ def test_healthy_cluster_outside_kubernetes_gets_no_placeholder(raftq):
     assert not re.search("AGENTS_NAMESPACE|POD", raftq("doctor")[1])
 
 
-async def test_slow_check_of_an_optional_feature_is_not_mentioned(examine, monkeypatch):
+async def test_slow_checks_of_optional_features_get_one_warning_without_their_names(examine, monkeypatch):
     monkeypatch.setattr(command, "_check_monitoring", AsyncMock(side_effect=TimeoutError))
-    assert "monitoring" not in [each.check for each in (await examine([])).findings]
+    monkeypatch.setattr(command, "check_feature", AsyncMock(side_effect=TimeoutError))
+    checks = [each.check for each in (await examine([])).findings]
+    assert not {"monitoring", "services", "leases"}.intersection(checks)
+    assert checks.count("timeout") == 1

@@ -238,9 +238,11 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
         name = pod.metadata.name
         if unbound := check_volume_supply(pod, release.claims, is_sidecar=release.is_sidecar):
             yield from unbound.items()
-        elif name in stuck:  # the user may already have corrected what is wrong with this pod
+            continue
+        if name in stuck:
             yield name, describe_stuck_pods(stuck)
-        elif not pod.is_ready:
+        is_already_corrected = name in stuck and not release.has_ready_agent  # as in a first installation
+        if not pod.is_ready and not is_already_corrected:
             yield from ((name, trouble) for trouble in _check_pod(release, pod, is_new=name in replaced))
     if release.statefulset is not None:
         for name, lost in (relabelled := release.lost_labels).items():

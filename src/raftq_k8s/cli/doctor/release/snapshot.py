@@ -92,6 +92,10 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
         return {name: " ".join(sorted(map("=".join, labels))) for name, labels in lost.items() if labels}
 
     @property
+    def has_ready_agent(self) -> bool:
+        return any(pod.container(AGENT).ready for pod in self.pods)
+
+    @property
     def has_waiting_agent(self) -> bool:
         """Whether an agent is running but not ready."""
         return any(each.name == AGENT and each.state.running for pod in self.pods for each in pod.unready_containers)

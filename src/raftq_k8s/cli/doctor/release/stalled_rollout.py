@@ -21,15 +21,18 @@ _REVISION_LABEL: Final = "controller-revision-hash"
 
 def find_stuck_pods(release: ReleaseObjects) -> list[str]:
     """Return the outdated pods whose agent does not work. The quorum does not need them, so all can go at once."""
-    has_ready_agent = any(pod.container(AGENT).ready for pod in release.pods)
+    outdated = _find_outdated(release)
+    updated = [pod for pod in release.pods if pod.metadata.name not in outdated and not pod.metadata.deletion_timestamp]
+    if not all(map(runs_agent, updated)):
+        return []  # the latest template may be the broken one, whereas the outdated pods may recover
     starting = find_replaced_pods(release)
 
     def is_stuck(pod: Pod) -> bool:
-        waits_in_vain = not has_ready_agent and pod.metadata.name not in starting
+        waits_in_vain = not release.has_ready_agent and pod.metadata.name not in starting
         return not pod.is_ready and (not runs_agent(pod) or waits_in_vain)
 
     held = _held_by_partition(release)  # these would come back with the earlier template
-    return [name for name, pod in _find_outdated(release).items() if name not in held and is_stuck(pod)]
+    return [name for name, pod in outdated.items() if name not in held and is_stuck(pod)]
 
 
 def describe_stuck_pods(names: Collection[str]) -> Issue:
@@ -77,7 +80,8 @@ def _describe_halt(
 ) -> Issue | None:
     """Return why the rollout does not continue although all updated pods are ready."""
 
-    def delete_next(name: str) -> str:
+    def delete_next(preferred: str) -> str:
+        name = min(preferred, *outdated, key=lambda each: outdated[each].is_ready)  # an unready pod serves nobody
         advice = "delete the outdated pods one at a time, and wait until each replacement is ready. The next one is:"
         return with_commands(advice, [place.kubectl(f"delete pod {name}")])
 

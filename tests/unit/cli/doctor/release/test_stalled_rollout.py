@@ -68,9 +68,21 @@ def test_one_command_deletes_the_outdated_pods_whatever_stops_their_agents(cause
     )
 
 
-def test_mistake_in_the_latest_template_is_still_reported():
-    found = rollout([STUCK["volume"](0), STUCK["volume"](1)], [STUCK["node"](2)])
-    assert [each.check for each in found] == ["rollout", "node"]
+@pytest.mark.parametrize("cause", ["crash", "no peers"])
+def test_pods_that_may_recover_are_not_exchanged_for_a_broken_template(cause):
+    found = rollout([STUCK[cause](0), STUCK[cause](1)], [STUCK["node"](2)])
+    assert "node" in [each.check for each in found]
+    assert not deletions(found)
+
+
+def test_outdated_pod_of_a_working_cluster_keeps_its_own_diagnosis():
+    found = rollout([STUCK["crash"](0), ready_pod(1), ready_pod(2)], updateStrategy=ON_DELETE)
+    assert [each.check for each in found] == ["rollout", "container"]
+
+
+def test_unready_pod_is_deleted_before_the_one_that_serves():
+    found = rollout([unready_application(0), unready_application(1), ready_pod(2)], updateStrategy=ON_DELETE)
+    assert deletions(found) == [f"{DELETE} raftq-0"]
 
 
 def test_pods_that_would_return_with_the_earlier_template_are_not_deleted():
