@@ -102,6 +102,7 @@ TESTED_ELSEWHERE = {
     ("docs/keep-state.md", "kubectl"): "e2e/main_use/test_first_steps.py",
     ("docs/keep-state.md", "ORDER="): "e2e/main_use/test_first_steps.py",
     ("docs/expose.md", ""): "e2e/main_use/test_first_steps.py",
+    ("docs/troubleshooting.md", "kubectl --namespace raftq delete pod"): "e2e/main_use/test_corrected_mistakes.py",
     ("docs/own-statefulset.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("deploy/sidecar/README.md", ""): "e2e/main_use/test_own_statefulset.py",
     ("docs/install.md", "make deploy"): "e2e/main_use/test_first_steps.py",
