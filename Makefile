@@ -99,7 +99,7 @@ soak-routing: .venv/dev.stamp ## test the web example's Service under 200 faults
 soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault-injecting cluster (MINUTES=10)
 	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)
 
-soak-tickets: .venv/dev.stamp ## test the ticket example through 50 changes of leader on the fault-injecting cluster (15 minutes)
+soak-tickets: .venv/dev.stamp ## test the ticket example through 50 changes of leader on the fault-injecting cluster (12 minutes)
 	.venv/bin/python -m tests.soak.soak_tickets $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)
