@@ -79,6 +79,7 @@ GIT = Prerequisite("git is not installed", "sudo apt-get install git", _on_path(
 CURL = Prerequisite("curl is not installed", "sudo apt-get install curl", _on_path("curl"))
 C_COMPILER = Prerequisite("cc is not installed", "sudo apt-get install gcc", _on_path("cc"))
 CHROMIUM = Prerequisite("chromium is not installed", "sudo apt-get install chromium", _on_path("chromium"))
+REDIS = Prerequisite("redis-server is not installed", "sudo apt-get install redis-server", _on_path("redis-server"))
 PROMETHEUS = Prerequisite(
     "prometheus or promtool is not installed", "sudo apt-get install prometheus", _on_path("prometheus", "promtool")
 )

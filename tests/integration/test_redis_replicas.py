@@ -1,0 +1,202 @@
+"""examples/redis_replicas with real agents, keepers and servers.
+
+To test Valkey or another version of Redis, put its `redis-server` first on the PATH.
+"""
+
+import tempfile
+import urllib.error
+from contextlib import closing, contextmanager
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.support.prerequisites import REDIS
+from tests.support.redis_pods import CONTAINERS, PASSWORD, RedisPods
+from tests.support.redis_writers import Writer, connect
+from tests.support.waiting import eventually
+
+pytestmark = [REDIS.mark, pytest.mark.xdist_group("redis-replicas")]
+
+
+@pytest.fixture(scope="module")
+def installed():
+    # The path of a Unix socket must be short.
+    with tempfile.TemporaryDirectory() as folder, closing(RedisPods(Path(folder))) as pods:
+        yield pods
+
+
+@pytest.fixture
+def cluster(installed):
+    yield installed
+    for pod in installed.pods:  # pytest shows this after a failure
+        for container in CONTAINERS:
+            print(f"--- {pod.name} {container}", *pod.log(container).splitlines()[-25:], sep="\n")
+            (pod.folder / f"{container}.log").write_text("")
+
+
+@contextmanager
+def no_write_lost(cluster, *, confirms=True):
+    with Writer(cluster.client(timeout_s=1), confirms=confirms) as writer:
+        writer.wait_for_writes()
+        yield writer
+        cluster.settle()
+        writer.wait_for_writes()
+    assert writer.lost(cluster.client()) == set()
+    assert writer.refusals == []
+
+
+def cut_off(*replicas):
+    """Make replicas lag until the next term."""
+    for pod in replicas:
+        pod.admin().replicaof(pod.host, 1)
+
+
+def wait_for_log(cluster, text):
+    eventually(lambda: any(text in pod.log() for pod in cluster.pods), f"a keeper to log {text!r}")
+
+
+def is_open(pod):
+    try:
+        return connect(pod.host, 6379, PASSWORD).ping()
+    except redis.ConnectionError:
+        return False
+
+
+def test_transfers_in_quick_succession_lose_no_acknowledged_write(cluster):
+    primary, first, second = cluster.settle()
+    with no_write_lost(cluster, confirms=False):
+        for leader, successor in pairwise([primary, first, second, primary, second]):
+            leader.transfer(successor)
+    assert [is_open(pod) for pod in cluster.settle()] == [True, False, False]
+
+
+def test_lagging_successor_fetches_the_missing_writes_while_keys_expire(cluster):
+    primary, first, second = cluster.settle()
+    with no_write_lost(cluster, confirms=False) as writer:
+        cut_off(first, second)
+        cluster.client().eval("for i = 1, 3000 do redis.call('SET', 'brief' .. i, 1, 'PX', i) end", 0)
+        writer.wait_for_writes()
+        primary.transfer(first)
+    assert f"fetch {primary.name}" in first.log()
+
+
+def test_primary_that_restarts_empty_wipes_nothing(cluster):
+    primary, lagging, _ = cluster.settle()
+    with no_write_lost(cluster) as writer:
+        cut_off(lagging)
+        writer.wait_for_writes()
+        primary.kill("redis")
+        primary.erase("data")
+
+
+def test_lagging_leader_fetches_confirmed_writes_from_the_other_replica(cluster):
+    primary, lagging, current = cluster.settle()
+    with no_write_lost(cluster) as writer:
+        cut_off(lagging)
+        writer.wait_for_writes()
+        primary.kill("keeper", "redis")
+        primary.transfer(lagging)
+        writer.wait_for_writes()
+    assert f"fetch {current.name}" in lagging.log()
+
+
+@pytest.mark.parametrize("containers", [["redis"], ["agent"], []], ids=["redis", "agent", "pod"])
+def test_writes_resume_before_the_killed_primary_returns(cluster, containers):
+    primary, *_ = cluster.settle()
+    with no_write_lost(cluster) as writer:
+        primary.kill(*containers)
+        writer.wait_for_writes()
+
+
+@pytest.mark.parametrize("containers", [["redis"], []], ids=["redis", "pod"])
+def test_frozen_primary_is_replaced_and_returns_as_a_replica(cluster, containers):
+    primary, *_ = cluster.settle()
+    with no_write_lost(cluster) as writer, primary.frozen(*containers):
+        writer.wait_for_writes()
+    assert not is_open(primary)
+
+
+def test_restart_of_the_keepers_disconnects_no_client(cluster):
+    cluster.settle()
+    client = cluster.client()
+    connection = client.client_id()
+    for pod in cluster.pods:
+        pod.kill("keeper")
+    cluster.settle()
+    assert client.client_id() == connection
+
+
+def test_after_all_pods_restart_the_keepers_wait_for_the_last_primary_and_its_data_returns(cluster):
+    primary, first, second = cluster.settle()
+    cut_off(first, second)
+    cluster.client().set("only on the primary", "kept")
+    eventually(lambda: primary.admin().info()["aof_buffer_length"] == 0, "the write to reach the file")
+    for pod in first, second, primary:
+        pod.kill()
+    first.start()
+    second.start()
+    wait_for_log(cluster, f"waiting for {primary.name},")
+    assert not any(is_open(pod) or pod.is_ready() for pod in (first, second))
+    cluster.settle()
+    assert cluster.client().get("only on the primary") == "kept"
+
+
+def test_person_can_choose_the_data_after_two_servers_have_lost_theirs(cluster):
+    primary, survivor, other = cluster.settle()
+    assert cluster.client().pipeline(transaction=False).set("chosen", "kept").wait(2, 0).execute() == [True, 2]
+    other.kill("keeper", "redis")
+    primary.kill("redis")
+    for pod in other, primary:
+        pod.erase("data")
+        pod.start()
+    wait_for_log(cluster, "waiting for a person")
+    eventually(lambda: not survivor.is_ready(), "the last pod to report that no primary serves")
+    assert not any(map(is_open, cluster.pods))
+    choice = survivor.folder / "run" / "choose"
+    choice.touch()
+    cluster.settle()
+    assert cluster.client().get("chosen") == "kept"
+    assert not choice.exists()
+
+
+def test_full_server_is_promoted_and_keeps_its_limit(cluster):
+    primary, successor, _ = cluster.settle()
+    successor.admin().config_set("maxmemory", 1)
+    primary.transfer(successor)
+    try:
+        assert cluster.settle()[0] is successor
+        assert successor.admin().info()["maxmemory"] == 1
+    finally:
+        successor.admin().config_set("maxmemory", 0)
+
+
+def test_deleted_keys_stay_deleted_when_a_former_primary_leads_again(cluster):
+    primary, successor, _ = cluster.settle()
+    cluster.client().set("deleted", "old")
+    primary.transfer(successor)
+    cluster.settle()
+    cluster.client().flushall()
+    successor.transfer(primary)
+    cluster.settle()
+    assert cluster.client().dbsize() == 0
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["FUNCTION FLUSH", "FUNCTION DELETE raftq", "FUNCTION RESTORE x FLUSH", "REPLICAOF NO ONE", "CONFIG SET port 6379"],
+)
+def test_clients_can_change_neither_the_mark_nor_the_replication(cluster, command):
+    cluster.settle()
+    with pytest.raises(redis.exceptions.NoPermissionError):
+        cluster.client().execute_command(*command.split())
+
+
+def test_redis_needs_a_password_and_the_keeper_accepts_no_command(cluster):
+    primary, *_ = cluster.settle()
+    with pytest.raises(redis.AuthenticationError):
+        connect(primary.host, 6379, password="").ping()
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        primary.request(6381, "/report", {"is_chosen": True})
+    assert refused.value.code == 405
