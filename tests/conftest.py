@@ -6,9 +6,16 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support import processes
+from tests.support import environment, processes
 
-pytest_plugins = ["tests.support.skips", "tests.support.snapshots", "tests.support.suites"]
+pytest_plugins = [
+    "tests.support.processor_time",
+    "tests.support.skips",
+    "tests.support.snapshots",
+    "tests.support.suites",
+]
+
+environment.hide_user_variables()
 
 gc.set_threshold(20_000)  # imports, models and simulations create millions of objects, and hardly any cycles
 

@@ -5,7 +5,6 @@ The environment variable RAFTQ_MALFORMED sets the number of connections of the l
 
 import asyncio
 import contextlib
-import os
 import time
 
 import pytest
@@ -14,8 +13,9 @@ from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE
 from raftq_k8s.cli.demo.workload import Ledger, write_continuously
 from tests.support.agents.agent_process import ONE_LEADER, status_of
 from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.environment import user_variable
 
-CONNECTIONS = [500, pytest.param(int(os.environ.get("RAFTQ_MALFORMED", "2000")), marks=pytest.mark.long)]
+CONNECTIONS = [500, pytest.param(int(user_variable("RAFTQ_MALFORMED", "2000")), marks=pytest.mark.long)]
 CONCURRENT = 32
 PATIENCE_S = 0.1
 """Time in which an agent that does not wait for more data closes a connection, unless it is busy."""

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.support import processes, timeouts
+from tests.support.environment import user_variable
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import Unanswered
 
@@ -232,6 +233,6 @@ def missing() -> str | None:
     """Return the reason why a soak or a benchmark cannot run. Unlike the tests, they do not build the image."""
     if reason := unusable():
         return reason
-    if not os.environ.get("RAFTQ_E2E_IMAGE"):
+    if not user_variable("RAFTQ_E2E_IMAGE"):
         return "RAFTQ_E2E_IMAGE is not set: set it to the image under test, which the nodes must have or can pull"
     return None

@@ -9,6 +9,7 @@ from tests.support import timeouts
 from tests.support.cluster import cluster_faults
 from tests.support.cluster.cluster_access import Image, kubectl, run
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.environment import user_variable
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import source_of
 
@@ -20,7 +21,7 @@ class CannotBuild(Exception):
 @cache
 def current() -> Image:
     """Return the image under test: RAFTQ_E2E_IMAGE if it is set, and otherwise a build of this checkout."""
-    if given := os.environ.get("RAFTQ_E2E_IMAGE"):
+    if given := user_variable("RAFTQ_E2E_IMAGE"):
         return Image.parse(given)
     return _build(REPOSITORY, "raftq:e2e", f"COMMIT={commit() or ''}")
 

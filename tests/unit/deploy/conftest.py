@@ -17,6 +17,7 @@ import pytest
 from tests.support import processes
 from tests.support.deploy.fake_cluster import ServedCluster
 from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, copy_with_notes, parse
+from tests.support.environment import user_variable
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM, HELM_3, KUBECTL, Prerequisite
 
@@ -27,7 +28,7 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 
 
 def find_program(name: str, installed: Prerequisite) -> str:
-    if chosen := os.environ.get(f"RAFTQ_{name.upper()}"):
+    if chosen := user_variable(f"RAFTQ_{name.upper()}"):
         return chosen
     installed.require()
     return str(shutil.which(name))
