@@ -1,4 +1,4 @@
-"""The chart with its default values: leader, routing, rights of the agents, upgrades."""
+"""The chart with its default values: leader, routing, commands in the pods, rights of the agents, upgrades."""
 
 import json
 import time
@@ -66,6 +66,51 @@ def test_write_without_the_token_is_rejected(release: Release) -> None:
     assert release.access.ask(place, "PUT", "/v1/data/anonymous", 1, timeouts.CONDITION_S).status == 401
 
 
+def in_pod(release: Release, member: str, *words: str) -> str:
+    return release.kubectl("exec", member, "--", "raftq", *words)
+
+
+def test_doctor_finds_no_problem_in_a_healthy_release(release: Release) -> None:
+    """While a pod does not respond, there is a problem."""
+    checks = ("volume", "DNS", "peers", "kubernetes", "bootstrap", "leader", "label")
+
+    def all_ok() -> bool:
+        findings = json.loads(in_pod(release, release.wait_settled().name, "doctor", "--json"))["findings"]
+        states = {finding["check"]: finding["state"] for finding in findings}
+        return all(states.get(check) == "ok" for check in checks)
+
+    eventually(all_ok, f"{', '.join(checks)} to be ok")
+
+
+def test_status_in_any_pod_names_the_leader(release: Release) -> None:
+    def shown_in(member: str) -> bool:
+        leader = release.wait_settled()
+        shown = json.loads(in_pod(release, member, "status", "--json"))
+        return (shown["leader"], {each["name"] for each in shown["members"]}) == (leader.name, {*MEMBERS})
+
+    for member in MEMBERS:
+        eventually(partial(shown_in, member), f"{member} to show the leader and all members")
+
+
+def test_transfer_command_moves_leadership_and_label(release: Release) -> None:
+    """On a busy machine one attempt may fail, or another election follow."""
+
+    def moved() -> bool:
+        before = release.wait_settled()
+        successor = next(member for member in MEMBERS if member != before.name)
+        said = in_pod(release, before.name, "transfer", successor)
+        after = release.wait_settled()
+        return successor in said and after.name == successor and after.term > before.term
+
+    eventually(moved, "a transfer to the named member")
+
+
+def test_data_written_in_one_pod_is_read_in_another(release: Release) -> None:
+    first, *_, last = MEMBERS
+    in_pod(release, first, "data", "put", "told-by-command", '"blue"')
+    assert in_pod(release, last, "data", "get", "told-by-command").strip() == '"blue"'
+
+
 def test_helm_test_passes(release: Release) -> None:
     assert "Succeeded" in helm("test", NAME, "--namespace", release.namespace, f"--timeout={timeouts.CONDITION_S:g}s")
 
@@ -109,6 +154,16 @@ def test_unchanged_upgrade_restarts_no_pod(release: Release, image: Image) -> No
 
 def noticed(statefulset: Object) -> Object | None:
     return statefulset if statefulset["status"]["observedGeneration"] == statefulset["metadata"]["generation"] else None
+
+
+def test_upgrade_keeps_the_values_of_the_secret(release: Release, image: Image) -> None:
+    def secret() -> str:
+        return release.kubectl("get", "secret", "raftq-auth", "--output", "jsonpath={.data}")
+
+    before = secret()
+    assert before
+    release.upgrade(image)
+    assert secret() == before
 
 
 def test_upgrade_with_another_name_is_rejected(release: Release, image: Image) -> None:
