@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.support.agents.agent_process import status_of
 from tests.support.agents.patient_cluster import PatientCluster
 
@@ -11,6 +13,7 @@ OF_WHOM_THREE_VOTE = (
 )
 
 
+@pytest.mark.slow
 async def test_learner_replaces_a_dead_voter_unless_paused(tmp_path):
     async with PatientCluster(tmp_path, members=4, arguments=OF_WHOM_THREE_VOTE) as cluster:
         leader = await cluster.leader()

@@ -49,6 +49,7 @@ async def test_leader_hands_over_to_the_pod_that_still_listens_and_records_the_p
         assert str(applications.port) in describe_change(change)
 
 
+@pytest.mark.slow
 async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_returns(applications):
     async with applications.agents() as cluster:
         first = await applications.wait_listening(*PODS)
@@ -102,6 +103,7 @@ async def test_leader_stays_without_the_api_and_if_its_application_returns(appli
         assert await applications.transfers() == []
 
 
+@pytest.mark.slow
 async def test_new_leader_survives_a_restart_but_not_a_crash(applications, monkeypatch):
     monkeypatch.setattr(listeners, "NEW_LEADER_S", NEW_LEADER_S)
     async with applications.agents() as cluster:
@@ -125,6 +127,7 @@ async def test_port_of_a_deleted_service_causes_no_handover(applications):
         assert await applications.transfers() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", ["refused", "hanging"])
 async def test_failed_list_of_the_services_does_not_block_the_handover(applications, monkeypatch, problem):
     async def fail():
@@ -147,6 +150,7 @@ async def test_target_of_the_proxy_is_checked_once_the_watch_shows_it(monkeypatc
         await until(lambda: cluster.agents[leader]._operator.routed_ports.ports == {6379}, "the proxy's target")
 
 
+@pytest.mark.slow
 async def test_wider_tolerance_covers_a_slow_reload(applications):
     async with applications.agents(closed_port_tolerance_ms=60_000):
         first = await applications.wait_listening(*PODS)
@@ -155,6 +159,7 @@ async def test_wider_tolerance_covers_a_slow_reload(applications):
         assert await applications.transfers() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"closed_port_tolerance_ms": "unlimited"}, {"follow_pod_readiness": "off"}])
 async def test_setting_turns_the_check_off(applications, settings):
     async with applications.agents(**settings) as cluster:

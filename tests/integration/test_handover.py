@@ -42,6 +42,7 @@ async def test_label_moves_to_the_only_ready_pod_and_stays_when_none_is_left(clu
     assert [problem["code"] for problem in problems] == ["leader-pod-not-ready", "no-leader-endpoint"]
 
 
+@pytest.mark.slow
 async def test_relabelled_leader_hands_over_and_says_why_if_it_cannot(cluster):
     first = await cluster.wait_routed()
     await cluster.request(first, "/v1/pause", "POST", json={})
@@ -100,6 +101,7 @@ async def test_requested_transfer_and_shutdown_choose_a_ready_pod(cluster):
     assert (await cluster.causes(first))[-2:] == ["requested", "shutdown"]
 
 
+@pytest.mark.slow
 async def test_handover_waits_for_the_end_of_a_pause(cluster):
     first = await cluster.wait_routed()
     await cluster.request(first, "/v1/pause", "POST", json={})

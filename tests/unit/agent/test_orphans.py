@@ -35,6 +35,7 @@ uvloop.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tasks", ["/proc/self/task", "/nowhere"])
 def test_orphans_are_reaped(tasks: str) -> None:
     """Orphans are reaped even on kernels that provide no list of children."""

@@ -79,6 +79,7 @@ def test_service_account_token_is_removed() -> None:
     assert without_secrets("x eyJhbGciOiJSUzI1NiJ9.eyJhdWQiOiJyYWZ0cSJ9.c2ln-_ y", []) == "x [removed] y"
 
 
+@pytest.mark.slow
 async def test_server_that_does_not_respond_is_named_without_its_password(
     monkeypatch: pytest.MonkeyPatch, closed_address: str
 ) -> None:

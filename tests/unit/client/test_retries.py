@@ -120,6 +120,7 @@ def test_silent_server_leaves_time_for_the_next():
     assert len(servers.asked) == 2
 
 
+@pytest.mark.slow
 async def test_call_ends_within_timeout_if_servers_are_silent():
     async with ScriptedServer(Silence()) as frozen, Client([frozen.url], timeout_s=1.5) as client:
         began = time.monotonic()
@@ -231,6 +232,7 @@ async def test_redirect_to_leader_is_followed_and_remembered():
     assert leader.received[0].body == b'{"to":"raftq-1"}'
 
 
+@pytest.mark.slow
 async def test_first_upload_follows_the_redirect_to_the_leader():
     async with ScriptedServer(json_reply(200, {"revision": 5})) as leader:
         to_leader = Reply(307, b"", (("Location", f"{leader.url}/v1/upload"),))

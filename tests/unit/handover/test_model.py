@@ -345,6 +345,7 @@ def test_application_that_reopens_its_port_when_it_is_elected_keeps_the_leader_o
         ("SETTLED_S", 1.0, lambda cluster: check_overload(cluster, 20, 5)),
     ],
 )
+@pytest.mark.slow
 def test_model_finds_a_missing_rule(monkeypatch, rule, replacement, check):
     for module in (decision, health_history, listeners, transfer_target):
         if hasattr(module, rule):

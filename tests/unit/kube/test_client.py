@@ -134,6 +134,7 @@ async def test_requests_are_counted_by_method_and_code(api, client):
     assert client.requests == {("GET", "200"): 1, ("PATCH", "200"): 1, ("GET", "403"): 1, ("PATCH", "none"): 1}
 
 
+@pytest.mark.slow
 async def test_read_that_timed_out_is_repeated_once_with_more_time(api, impatient_client):
     api.freeze()
     with pytest.raises(KubeTimeout):

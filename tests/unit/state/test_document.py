@@ -140,6 +140,7 @@ def transacted(
     return TransactionApplied(index, tuple(all_existed))
 
 
+@pytest.mark.slow
 @given(commands)
 def test_revision_is_that_of_last_change(sequence: list[DocumentCommand]) -> None:
     document = Document(ROOM)
@@ -161,6 +162,7 @@ def test_revision_is_that_of_last_change(sequence: list[DocumentCommand]) -> Non
         before = after
 
 
+@pytest.mark.slow
 @given(commands)
 def test_change_history_reproduces_document(sequence: list[DocumentCommand]) -> None:
     document = Document(ROOM)

@@ -132,6 +132,7 @@ def test_alias_is_a_copy_so_that_a_new_pod_label_does_not_reach_the_selector():
     ],
     ids=range(10),
 )
+@pytest.mark.slow
 def test_bad_input_is_refused_with_its_cause(data, cause):
     with pytest.raises(Unreadable, match=cause):
         read(data)
