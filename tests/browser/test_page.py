@@ -176,6 +176,7 @@ async def test_election_before_a_restart_of_all_agents_is_not_shown_as_the_last(
     await expect(page.locator(".fact", has_text="Last election").locator("strong")).to_have_text("unknown")
 
 
+@pytest.mark.long
 async def test_removed_leader_keeps_its_band_while_it_is_in_the_range(cluster, page):
     name = cluster.agents[0].name
     earlier = [change(100, None, "raftq-5", 1, reason="first"), change(200, "raftq-5", name, 2)]
@@ -246,6 +247,7 @@ async def test_names_of_workloads_are_text_and_fit_a_phone(cluster, page):
     assert await page.evaluate("document.documentElement.scrollWidth") <= 390
 
 
+@pytest.mark.long
 async def test_standbys_are_counted_by_pod(cluster, page):
     elections = [
         program("jobs", "web-a", waiting=["web-b", "web-c"] * 4 + ["web-a"] * 3),
@@ -260,6 +262,7 @@ async def test_standbys_are_counted_by_pod(cluster, page):
     await expect(cells.locator(".warn")).to_have_count(1)
 
 
+@pytest.mark.long
 async def test_members_stand_above_the_optional_features(cluster, page):
     await show_workloads(page, elections=[program("jobs", "jobs-1-a")])
     await page.goto(page_of(cluster.agents[0]))
@@ -272,6 +275,7 @@ async def test_singleton_that_has_exited_runs_nowhere(cluster, page):
     await expect(page.locator("[aria-labelledby=programs] tbody td").nth(1)).to_have_text("not running")
 
 
+@pytest.mark.long
 async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page, snapshot):
     await show_workloads(page, elections=[program("jobs", "jobs-1-a")])
     await page.goto(page_of(cluster.agents[0]))
@@ -297,6 +301,7 @@ async def test_data_is_text_and_never_markup(cluster, page):
     assert await page.locator("img").count() == 0
 
 
+@pytest.mark.long
 async def test_document_with_a_large_first_value_is_not_shown_as_empty(cluster, page):
     document = {"revision": 2, "keys": {"a": {"revision": 2, "value": "x" * (300 << 10)}}}
     truncated = json.dumps(document, separators=(",", ":"))[:-10]
@@ -333,6 +338,7 @@ async def test_first_period_suits_the_age_of_the_cluster(cluster, page, age_s, s
     await expect(page.get_by_role("radio", name=shown, exact=True)).to_be_checked()
 
 
+@pytest.mark.long
 async def test_numbers_above_the_band_are_explained(cluster, page):
     leader, follower = await leader_and_follower(cluster)
     await pretend_cluster(page, leader, at=1000, failovers=[change(990, follower.name, leader.name, 2)])
@@ -340,6 +346,7 @@ async def test_numbers_above_the_band_are_explained(cluster, page):
     await expect(page.locator("[aria-labelledby=roles] .legend b")).to_have_text("163 ms")
 
 
+@pytest.mark.long
 async def test_what_has_no_value_is_left_out(cluster, page, snapshot):
     """No client has written data, and the agents do not run on Kubernetes."""
     await pretend_cluster(page, cluster.agents[0], label=None)
@@ -349,6 +356,7 @@ async def test_what_has_no_value_is_left_out(cluster, page, snapshot):
     await expect(page.locator(".summary .fact")).to_have_count(3)  # the fourth would be the leader label
 
 
+@pytest.mark.long
 async def test_leader_of_an_earlier_day_has_its_date(cluster, page):
     agent = cluster.agents[0]
     await pretend_cluster(page, agent, at=1_000_100, failovers=[change(1_000_000, None, agent.name, 1)])
@@ -363,6 +371,7 @@ async def test_rare_values_are_drawn_as_points(cluster, empty_page):
     assert found == [0, 5]
 
 
+@pytest.mark.long
 async def test_long_time_of_the_leader_is_on_one_line(cluster, page):
     await page.set_viewport_size({"width": 1280, "height": 800})
     leader, _ = await leader_and_follower(cluster)
@@ -398,6 +407,7 @@ async def test_page_connects_again_after_its_agent_restarted(cluster, page):
     await expect(page.get_by_role("alert")).to_have_count(0)
 
 
+@pytest.mark.long
 async def test_page_behind_a_buffering_proxy_polls_and_says_so(cluster, page):
     agent = cluster.agents[0]
 
@@ -447,6 +457,7 @@ async def test_page_does_not_ask_for_a_token_that_would_not_help(cluster, page):
     await expect(page.locator("#token")).to_have_count(0)
 
 
+@pytest.mark.long
 async def test_page_does_without_storage_where_the_browser_blocks_it(cluster, page):
     await page.add_init_script(
         """for (const name of ["localStorage", "sessionStorage"])

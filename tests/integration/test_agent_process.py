@@ -40,6 +40,7 @@ async def test_log_begins_with_the_release(tmp_path):
         assert f"raftq {VERSION}" in cluster.agents[0].log.read_text().splitlines()[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["open", "close"])
 async def test_agent_with_hanging_disk_can_be_stopped(tmp_path, step, snapshot):
     cluster = PatientCluster(tmp_path, arguments=JSON_LOG)

@@ -88,6 +88,7 @@ async def test_events_and_file_name_the_leader(tmp_path):
             eventually(lambda: by_events.lines()[-1].startswith("following"), "the former leader to follow")
 
 
+@pytest.mark.long
 def test_singleton_runs_on_one_member_and_moves(tmp_path):
     first_port = first_of_free_ports((0, 1, 2, 80, 81, 82))
     environment = {"FIRST_PORT": str(first_port), "DATA": str(tmp_path / "data")}

@@ -37,6 +37,7 @@ def agent(tmp_path):
         process.kill()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_example_has_a_controller_a_route_and_a_metric(agent):
     process, url = agent

@@ -38,6 +38,7 @@ async def test_interrupted_demo_stops_its_agents(tmp_path, snapshot):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 async def test_demo_with_page_goes_on_until_interrupted(tmp_path, snapshot):
     async with running_command("demo", "--ui", TMPDIR=str(tmp_path)) as demo:
         page = (await demo.output.readline()).decode()

@@ -92,12 +92,14 @@ def test_worker_hands_over_before_it_exits(worker):
     assert set(worker.agent.stopped) == {1}
 
 
+@pytest.mark.long
 def test_error_of_the_loop_is_logged_and_the_worker_stays_a_candidate(worker):
     worker.store.is_failing = True
     worker.wait_for_write(token=2)
     assert "ClientResponseError" in worker.log.read_text()
 
 
+@pytest.mark.long
 def test_worker_exits_if_it_is_stopped_during_the_handover_after_an_error(worker):
     worker.agent.confirms_exits.clear()
     worker.store.is_failing = True

@@ -75,11 +75,14 @@ def closed_port():
         yield f"http://127.0.0.1:{reserved.getsockname()[1]}"
 
 
+@pytest.mark.long
 def test_repository_installs_the_same_files_as_the_wheel(from_wheel, from_repository):
     assert from_repository.files() == from_wheel.files()
 
 
-@pytest.mark.parametrize("options", [(), ("--routing",)], ids=["plain", "routing"])
+@pytest.mark.parametrize(
+    "options", [(), pytest.param(("--routing",), marks=pytest.mark.long)], ids=["plain", "routing"]
+)
 def test_demo_loses_nothing_and_leaves_no_files(installed, tmp_path, options):
     demo = installed.run("raftq", "demo", *options, "--kills", "2", "--json", TMPDIR=str(tmp_path))
     assert demo.returncode == 0, demo.stderr

@@ -27,6 +27,7 @@ def pretending(platform):
     return {"PYTHONPATH": str(folder), "PRETENDED_PLATFORM": platform}
 
 
+@pytest.mark.long
 async def test_demo_runs_on_macos():
     ended = await run_command("demo", "--kills", "1", "--json", **pretending("darwin"))
     assert ended.code == 0, ended.errors
@@ -48,6 +49,7 @@ async def test_commands_for_a_running_cluster_work_on_windows():
     assert process.returncode == 0, output.decode("cp1252")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("platform", ["darwin", "win32"])
 async def test_proxy_forwards_without_the_socket_options_of_linux(platform):
     async def announce_itself(reader, writer):
@@ -67,6 +69,7 @@ async def test_proxy_forwards_without_the_socket_options_of_linux(platform):
                 assert (await reader.read()).startswith(b"HTTP/1.1 200")
 
 
+@pytest.mark.long
 async def test_agents_and_their_volumes_are_refused_on_windows_in_one_line(tmp_path):
     for command in ("agent", "run", "demo", "storage check .", "snapshot restore backup --name a-0 --data new"):
         code, _, errors = await run_command(*command.split(), folder=tmp_path, **pretending("win32"))

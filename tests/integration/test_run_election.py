@@ -210,6 +210,7 @@ async def test_second_instance_of_a_container_waits_for_the_first(tmp_path, clus
     await cluster.until(waits, "the second instance to wait")
 
 
+@pytest.mark.long
 async def test_program_that_hangs_is_replaced(wrappers):
     """Its own answers end with it, and the next one takes its port."""
     wrappers.start(health_check=True)

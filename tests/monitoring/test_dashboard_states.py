@@ -51,6 +51,7 @@ def routed_to(leader):
     return traffic | {"Leader": leader.name, LABEL: leader.name, "No Raft leader for": "-"}
 
 
+@pytest.mark.long
 async def test_overview_names_each_state_of_a_cluster(tmp_path):
     # Other alerts, such as the one about a slow disk, depend on the load of this machine.
     rules = [*recording_rules(), *(each for each in alert_rules() if each["alert"] == "RaftqQuorumLost")]

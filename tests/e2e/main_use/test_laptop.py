@@ -114,6 +114,7 @@ def status(raftq: Command) -> Any:
     return json.loads(succeeded(raftq("status", "--json")))
 
 
+@pytest.mark.long
 def test_editor_of_the_namespace_may_do_everything(
     release: Release, proxy: HttpsProxy, as_account: Callable[[str], Command]
 ) -> None:

@@ -181,7 +181,10 @@ def test_idle_agents_send_no_writes(release: Release, seconds: float) -> None:
         assert count() == 0
 
 
-@pytest.mark.parametrize("damage", ["deletion", "address", "labels"])
+@pytest.mark.parametrize(
+    "damage",
+    ["deletion", pytest.param("address", marks=pytest.mark.long), pytest.param("labels", marks=pytest.mark.long)],
+)
 def test_damaged_slice_of_the_direct_route_is_repaired(release: Release, figures: list[str], damage: str) -> None:
     leader, slices = release.wait_settled(), release.watch.slices
     intact, follower = slices.state[DIRECT_SLICE], release.pods[others(leader.name)[0]]

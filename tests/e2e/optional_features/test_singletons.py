@@ -151,9 +151,11 @@ def test_leader_service_follows_the_program(
 
 
 # A new cluster waits for a whole lease before it starts `patient`. The tests above use that minute.
+@pytest.mark.long
 def test_killed_container_is_replaced_before_its_lease_expires(
     release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
 ) -> None:
+    eventually(patient.current, "the first program", timeouts.RECOVERY_S)
     before = wait_with_standby(release, patient)
     after, seconds = patient.time_next_start(faults.killer(patient.namespace, [before.pod]), timeouts.BEFORE_EXPIRY_S)
     assert after.pod != before.pod
