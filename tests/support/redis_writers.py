@@ -3,8 +3,8 @@
 import threading
 import time
 import uuid
-from itertools import count
-from typing import Self
+from itertools import count, pairwise
+from typing import Any, Self
 
 import redis
 from redis.backoff import NoBackoff
@@ -14,10 +14,14 @@ from tests.support import timeouts
 from tests.support.waiting import eventually
 
 
-def connect(host: str, port: int, password: str, timeout_s: float = 1.0, **options) -> redis.Redis:
+def limits(timeout_s: float) -> dict[str, Any]:
+    """Return redis-py's options for this timeout, without retries."""
+    return {"socket_timeout": timeout_s, "socket_connect_timeout": timeout_s, "retry": Retry(NoBackoff(), 0)}
+
+
+def connect(host: str, port: int, password: str, timeout_s: float = 1.0, **options: Any) -> redis.Redis:
     """Return a client that repeats nothing, so that its caller sees every failure."""
-    limits = {"socket_timeout": timeout_s, "socket_connect_timeout": timeout_s, "retry": Retry(NoBackoff(), 0)}
-    return redis.Redis(host, port, password=password, decode_responses=True, **limits, **options)
+    return redis.Redis(host, port, password=password, decode_responses=True, **limits(timeout_s), **options)
 
 
 class Writer:
@@ -31,7 +35,7 @@ class Writer:
         self._client = client
         self._confirms = confirms
         self._every_s = every_s
-        self._key = f"writer:{uuid.uuid4()}"
+        self.key = f"writer:{uuid.uuid4()}"
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
@@ -50,7 +54,10 @@ class Writer:
 
     def lost(self, client: redis.Redis) -> set[int]:
         expected = set(self.acknowledged)
-        return expected - set(map(int, client.smembers(self._key)))
+        return expected - set(map(int, client.smembers(self.key)))
+
+    def longest_pause_s(self) -> float:
+        return max(later - earlier for earlier, later in pairwise(self.acknowledged.values()))
 
     def _run(self) -> None:
         for number in count():
@@ -65,7 +72,7 @@ class Writer:
                 time.sleep(0.01)
 
     def _write(self, number: int) -> bool:
-        pipeline = self._client.pipeline(transaction=False).sadd(self._key, number)  # a pipeline has one connection
+        pipeline = self._client.pipeline(transaction=False).sadd(self.key, number)  # a pipeline has one connection
         if self._confirms:
             pipeline.wait(1, 500)
-        return pipeline.execute()[-1] >= 1
+        return bool(pipeline.execute()[-1])
