@@ -16,7 +16,7 @@ PYTEST_PARALLEL = $(PYTEST) --dist loadgroup --no-loadscope-reorder --maxprocess
     --numprocesses $$(( $(PROCESSORS) * $(PER_PROCESSOR) ))
 LINT = .venv/bin/ruff check . && .venv/bin/ruff format --check . && .venv/bin/lint-imports --no-logo && .venv/bin/mypy \
     && .venv/bin/mypy examples/three_nodes.py examples/four_nodes/main.py examples/fastapi_service/app.py \
-    examples/tickets/server.py
+    examples/tickets/server.py examples/redis_replicas/keeper
 LINT_MACOS = .venv/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin --package raftq_k8s
 # Without its bytecode files, Python compiles all modules again in every process that a test starts.
 unexport PYTHONDONTWRITEBYTECODE
@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help demo deploy check test test-all test-extended tools soak lint unit coverage format docs lock e2e \
     e2e-full soak-cluster soak-routing soak-agents soak-programs soak-lead soak-services soak-leases bench image \
-    soak-tickets cluster-up cluster-down manifests release clean bench-failover
+    soak-tickets soak-redis cluster-up cluster-down manifests release clean bench-failover
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -37,7 +37,7 @@ deploy: .venv/cli.stamp ## build the image, load it into a local cluster or push
 
 check: lint unit ## run the linters, type checks and fast unit tests; use before each commit (90 s once .venv exists)
 
-test: .venv/dev.stamp ## run the linters and the tests that need only Python (under 4 minutes)
+test: .venv/dev.stamp ## run the linters and the tests that need only Python (3 to 7 minutes on two cores)
 	@.ci/lint-beside '$(LINT)' $(PYTEST_PARALLEL) --suite=basic $(ARGS)
 
 test-all test-extended: PER_PROCESSOR = 3
@@ -101,6 +101,9 @@ soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault
 
 soak-tickets: .venv/dev.stamp ## test the ticket example through 50 changes of leader on the fault-injecting cluster (12 minutes)
 	.venv/bin/python -m tests.soak.soak_tickets $(ARGS)
+
+soak-redis: .venv/dev.stamp ## test the replicated Redis example under 100 single failures on the fault-injecting cluster (20 minutes)
+	.venv/bin/python -m tests.soak.soak_redis $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)
 	.venv/bin/python -m tests.soak.soak_programs $(ARGS)
