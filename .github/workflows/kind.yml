@@ -21,7 +21,7 @@ concurrency:
 jobs:
   e2e:
     runs-on: ubuntu-24.04 # includes docker, kind, kubectl and conda
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.target == 'e2e-full' && 240 || 90 }}
     permissions:
       contents: read
     env:

@@ -32,6 +32,7 @@ jobs:
         with:
           python-version: "3.13"
       - run: .ci/prepare-ubuntu
+      - run: chromium --version # without it, the long tests of the web UI would be skipped
       - run: make tools soak PYTHON=python MINUTES=30 # includes the long tests and the simulator's mutations
 
   # The fault-injecting cluster needs Debian 12 and root, which GitHub's runners do not offer. This job runs only if the
