@@ -13,9 +13,9 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.client import Client, ClientError
+from raftq_k8s.client import ClientError
 
-from .members import KEEPER_PORT, Reports, read_cluster, watch_leader
+from .members import KEEPER_PORT, REQUEST_TIMEOUT_S, Agent, Reports
 from .redis import Redis
 from .rules import Change, HandOver, Phase, Report, State, Wait, decide
 
@@ -26,7 +26,7 @@ log = logging.getLogger("keeper")
 
 
 class Keeper:
-    def __init__(self, name: str, folder: Path, redis: Redis, agent: Client, reports: Reports) -> None:
+    def __init__(self, name: str, folder: Path, redis: Redis, agent: Agent, reports: Reports) -> None:
         self._name = name
         self._redis = redis
         self._agent = agent
@@ -47,8 +47,8 @@ class Keeper:
             changed.clear()
             try:
                 decision = await self._step()
-            except (OSError, ClientError) as error:
-                decision = Wait(f"another attempt after {error!r}")
+            except (OSError, ClientError, aiohttp.ClientError) as error:
+                decision = Wait(f"another attempt after {type(error).__name__}: {error}")
                 await asyncio.sleep(0.2)
             if isinstance(decision, Change):
                 continue
@@ -61,7 +61,7 @@ class Keeper:
 
     async def _step(self) -> Change | HandOver | Wait | None:
         own = self._report = await self._observe()
-        cluster, hosts = await read_cluster(self._agent, self._name)
+        cluster, hosts = await self._agent.read_cluster(self._name)
         has_role = own.server is not None and own.state.phase in (Phase.PRIMARY, Phase.REPLICA)
         needed = {name: host for name, host in hosts.items() if cluster.leader in (name, self._name)}
         others = await self._reports.collect({} if has_role else needed)
@@ -76,7 +76,7 @@ class Keeper:
                 self._remember(state)
             case HandOver(successor):
                 log.warning("this pod cannot be the primary of term %d, and hands over to %s", cluster.term, successor)
-                await self._agent.transfer_leadership(successor)
+                await self._agent.client.transfer_leadership(successor)
             case Wait():
                 pass
             case None:
@@ -115,8 +115,8 @@ async def main() -> None:
     name = os.environ["MEMBER"]
     folder = Path(os.environ["FOLDER"])
     redis = Redis(folder / "redis.sock", os.environ["KEEPER_PASSWORD"], name)
-    agent = Client(os.environ["AGENT"], token=Path(os.environ["TOKEN_FILE"]), timeout_s=2)
-    async with agent, aiohttp.ClientSession() as http:
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_TIMEOUT_S)) as http:
+        agent = Agent(os.environ["AGENT"], Path(os.environ["TOKEN_FILE"]), http)
         keeper = Keeper(name, folder, redis, agent, Reports(http))
         app = web.Application()
         app.add_routes([web.get("/report", keeper.get_report), web.get("/ready", keeper.get_ready)])
@@ -124,7 +124,8 @@ async def main() -> None:
         await runner.setup()
         await web.TCPSite(runner, os.environ.get("LISTEN_HOST"), KEEPER_PORT).start()
         changed = asyncio.Event()
-        await asyncio.gather(keeper.run(changed), redis.watch(changed), watch_leader(agent, changed))
+        async with agent.client:
+            await asyncio.gather(keeper.run(changed), redis.watch(changed), agent.watch(changed))
 
 
 if __name__ == "__main__":

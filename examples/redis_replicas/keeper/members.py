@@ -2,46 +2,53 @@
 
 import asyncio
 import errno
-import json
 from collections.abc import Mapping
 from contextlib import suppress
+from pathlib import Path
 
 import aiohttp
 import msgspec
 from yarl import URL
 
 from raftq_k8s.client import Client, ClientError
-from raftq_k8s.client.http import HttpRequest
 
 from .rules import Cluster, Report
 
 KEEPER_PORT = 6381
-_REPORT_TIMEOUT = aiohttp.ClientTimeout(total=2)
+REQUEST_TIMEOUT_S = 2.0
 _QUICK_ANSWER_S = 0.03
 
 
-async def read_cluster(agent: Client, me: str) -> tuple[Cluster, dict[str, str]]:
-    """Return the agent's view, and the hosts of the connected members by name. Raises `ClientError`."""
-    # Unlike `Client.members`, this route has the term and the pods' addresses, which DNS learns only later.
-    view = json.loads((await agent.send(HttpRequest("GET", "/v1/members"))).body)
-    hosts = {
-        member["name"]: member["pod_ip"] or member["http_address"].rpartition(":")[0]
-        for member in view["members"]
-        if member["name"] != me and member["connected"] and member["http_address"]
-    }
-    failovers = await agent.failover_history() if view["leader"] == me else ()
-    was_transferred = any(each.term == view["term"] and each.reason == "transfer" for each in failovers)
-    members = frozenset(member["name"] for member in view["members"])
-    return Cluster(view["term"], view["leader"], members, frozenset(hosts), was_transferred), hosts
+class Agent:
+    def __init__(self, url: str, token_file: Path, http: aiohttp.ClientSession) -> None:
+        self.client = Client(url, token=token_file, timeout_s=REQUEST_TIMEOUT_S)
+        self._url = url
+        self._token_file = token_file
+        self._http = http
 
+    async def read_cluster(self, me: str) -> tuple[Cluster, dict[str, str]]:
+        """Return the agent's view, and the hosts of the connected members by name."""
+        # `Client.members` lacks the term and the pods' addresses, which DNS learns only later.
+        headers = {"Authorization": f"Bearer {self._token_file.read_text('utf-8-sig').split()[0]}"}
+        async with self._http.get(f"{self._url}/v1/members", headers=headers, raise_for_status=True) as response:
+            view = await response.json()
+        hosts = {
+            member["name"]: member["pod_ip"] or member["http_address"].rpartition(":")[0]
+            for member in view["members"]
+            if member["name"] != me and member["connected"] and member["http_address"]
+        }
+        failovers = await self.client.failover_history() if view["leader"] == me else ()
+        was_transferred = any(each.term == view["term"] and each.reason == "transfer" for each in failovers)
+        members = frozenset(member["name"] for member in view["members"])
+        return Cluster(view["term"], view["leader"], members, frozenset(hosts), was_transferred), hosts
 
-async def watch_leader(agent: Client, changed: asyncio.Event) -> None:
-    """Set `changed` whenever the leader changes."""
-    while True:
-        with suppress(ClientError):
-            async for _ in agent.watch_leader(reconnect_timeout_s=1):
-                changed.set()
-        await asyncio.sleep(0.2)
+    async def watch(self, changed: asyncio.Event) -> None:
+        """Set `changed` whenever the leader changes."""
+        while True:
+            with suppress(ClientError):
+                async for _ in self.client.watch_leader(reconnect_timeout_s=1):
+                    changed.set()
+            await asyncio.sleep(0.2)
 
 
 class Reports:
@@ -66,7 +73,7 @@ class Reports:
     async def _request(self, name: str, host: str) -> None:
         url = URL.build(scheme="http", host=host, port=KEEPER_PORT, path="/report")
         try:
-            async with self._http.get(url, timeout=_REPORT_TIMEOUT, allow_redirects=False) as response:
+            async with self._http.get(url, allow_redirects=False) as response:
                 self._latest[name] = msgspec.json.decode(await response.read(), type=Report)
         except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError) as error:
             self._latest.pop(name, None)

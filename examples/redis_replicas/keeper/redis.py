@@ -11,6 +11,7 @@ OPEN_PORT = 6379
 CLOSED_PORT = 6380
 TIMEOUT_S = 5.0
 """A server that does not respond for this long has failed."""
+_LOGIN_TIMEOUT_S = 1.0  # a server that has already failed must not hold up the handover for long
 
 _Words = tuple[str | int, ...]
 _BECOME_SOURCE = ("REPLICAOF", "NO", "ONE")
@@ -45,7 +46,7 @@ class Redis:
         """Return the server's status. Raises `OSError` if it is down or still loads its data."""
         if self._connection is None:
             self._connection = await asyncio.open_unix_connection(self._socket)
-            await self._send(("AUTH", "keeper", self._password))
+            await self._send(("AUTH", "keeper", self._password), timeout_s=_LOGIN_TIMEOUT_S)
         text, mark = await self._send(
             ("INFO", "server", "memory", "replication", "keyspace"), ("FCALL_RO", "raftq_mark", 0)
         )
@@ -96,13 +97,13 @@ class Redis:
             changed.set()
             await asyncio.sleep(0.2)
 
-    async def _send(self, *commands: _Words) -> list[str]:
+    async def _send(self, *commands: _Words, timeout_s: float = TIMEOUT_S) -> list[str]:
         if self._connection is None:
             raise ConnectionError("the connection to Redis is closed")
         reader, writer = self._connection
         try:
             writer.write(b"".join(map(_encode, commands)))
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 return [await _read_reply(reader) for _ in commands]
         except OSError:
             self._connection = None
