@@ -34,6 +34,7 @@ nav:
       - quick-start.md
       - route-to-leader.md
       - keep-state.md
+      - examples/redis_replicas/README.md
       - change-your-application.md
       - caveats.md
       - monitoring.md

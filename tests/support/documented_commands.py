@@ -130,6 +130,7 @@ TESTED_ELSEWHERE = {
     ("simulator/README.md", "raftq agent --trace"): "unit/node/test_trace.py",
     ("examples/README.md", ""): "integration/test_application_examples.py",
     ("examples/", "docker build"): "e2e/optional_features/test_singletons.py",
+    ("examples/redis_replicas/README.md", ""): "e2e/main_use/test_redis_replicas_guide.py",
     ("examples/four_nodes/README.md", ""): "integration/test_four_nodes.py",
 }
 """Those that run until they are stopped, change a cluster for good, or take minutes, with the tests of what they do."""

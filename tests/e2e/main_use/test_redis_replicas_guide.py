@@ -1,0 +1,155 @@
+"""The commands and the operating advice of examples/redis_replicas/README.md."""
+
+import base64
+import json
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+import redis
+import yaml
+
+from tests.support import processes, timeouts
+from tests.support.cluster import images
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.proxied_examples import REDIS
+from tests.support.cluster.raftq_release import Release, names, namespace
+from tests.support.cluster.redis_replicas import EXAMPLE, PASSWORD, PORT, RedisReplicas, install
+from tests.support.documented_commands import command_blocks
+from tests.support.paths import REPOSITORY
+from tests.support.redis_writers import Writer, connect
+from tests.support.waiting import eventually
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.needs_image.with_args(images.derived, REDIS),
+    pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S),
+]
+
+
+@pytest.fixture
+def empty(access: Access) -> Iterator[RedisReplicas]:
+    with namespace("redis") as name, Release(access, name) as release:
+        example = RedisReplicas(release)
+        yield example
+        print(example.logs())  # pytest shows this after a failure
+
+
+@pytest.fixture
+def example(empty: RedisReplicas, image: Image, extra_image: Image) -> RedisReplicas:
+    install(empty.release, image, extra_image)
+    empty.settle()
+    return empty
+
+
+def run_block(example: RedisReplicas, containing: str, replacements: dict[str, str] | None = None) -> str:
+    page = "examples/redis_replicas/README.md"
+    [script] = [block.commands for block in command_blocks() if block.page == page and containing in block.commands]
+    for old, new in {"--namespace raftq": f"--namespace {example.namespace}", **(replacements or {})}.items():
+        script = script.replace(old, new)
+    shell = ["bash", "-e", "-o", "pipefail", "-c", script]
+    done = processes.run(shell, cwd=REPOSITORY, capture_output=True, text=True, timeout=timeouts.COMMAND_S)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@contextmanager
+def no_write_lost(example: RedisReplicas, password: str = PASSWORD) -> Iterator[Writer]:
+    with Writer(connect(example.address(), PORT, password), confirms=False, every_s=0.01) as writer:
+        writer.wait_for_writes()
+        yield writer
+        writer.wait_for_writes()
+    assert writer.lost(connect(example.address(), PORT, password, timeouts.CONDITION_S)) == set()
+    assert writer.refusals == []
+
+
+def install_as_documented(example: RedisReplicas, image: Image, server: Image, file: Path, **more: object) -> None:
+    values = yaml.safe_load((EXAMPLE / "values.yaml").read_text()) | more
+    for container, its_image in zip(values["extraContainers"], (server, image), strict=True):
+        container["image"] = its_image.name
+    file.write_text(yaml.safe_dump(values))
+    options = " ".join([str(file), *image.settings])
+    run_block(example, "helm upgrade", {"kubectl create namespace raftq": "", "values.yaml": options})
+    example.release.wait_settled()
+
+
+def test_passwords_change_without_a_lost_write(
+    empty: RedisReplicas, image: Image, extra_image: Image, tmp_path: Path
+) -> None:
+    def password() -> str:
+        return base64.b64decode(empty.release.get("secret", "redis")["data"]["password"]).decode()
+
+    install_as_documented(empty, image, extra_image, tmp_path / "values.yaml")
+    old = password()
+    with no_write_lost(empty, old):
+        assert run_block(empty, "ACL SETUSER").count("OK") == 9
+    with no_write_lost(empty, password()):
+        run_block(empty, "rollout restart")
+    with pytest.raises(redis.AuthenticationError):
+        connect(empty.address(), PORT, old, timeouts.CONDITION_S).ping()
+
+
+def test_key_survives_a_deletion_in_a_namespace_that_denies_other_connections(
+    empty: RedisReplicas, image: Image, extra_image: Image, tmp_path: Path, faults: Faults
+) -> None:
+    [rule] = yaml.safe_load((EXAMPLE / "network-policy.yaml").read_text())["spec"]["ingress"]
+    proxy = [{"ports": [{"port": 17379}, {"port": 7480}]}]  # the test itself reads the agents
+    spec = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "ingress": proxy, "egress": proxy}
+    policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "own"}, "spec": spec}
+    empty.kubectl("apply", "--filename=-", f"--filename={EXAMPLE / 'network-policy.yaml'}", feed=json.dumps(policy))
+    egress = {"enabled": True, "extraRules": [{"to": rule["from"], "ports": rule["ports"]}]}
+    with faults.enforced_policies():
+        install_as_documented(empty, image, extra_image, tmp_path / "values.yaml", networkPolicy={"egress": egress})
+        assert run_block(empty, "set colour").split()[-1] == "blue"
+
+
+def test_scaling_by_one_pod_at_a_time_loses_no_write(example: RedisReplicas, image: Image) -> None:
+    with no_write_lost(example):
+        for size in 4, 5, 4, 3, 2, 1, 2, 3:
+            example.release.upgrade(image, f"--set=replicaCount={size}")
+            example.release.members = names(size)
+            example.size = size
+            if example.settle()[0].name != (last := names(size)[-1]):
+                example.release.transfer(last)  # so that scaling down removes the primary
+                example.release.wait_transferred(last)
+                example.settle()
+
+
+def test_rollout_with_200_mb_loses_no_write(example: RedisReplicas, figures: list[str]) -> None:
+    with example.client(timeouts.CONDITION_S) as client:
+        for batch in range(200):
+            client.mset({f"large:{batch}:{number}": os.urandom(1000) for number in range(1000)})
+    example.settle()
+    began = time.monotonic()
+    with no_write_lost(example) as writer:
+        run_block(example, "rollout restart")
+    pause_s = max(later - earlier for earlier, later in pairwise(writer.acknowledged.values()))
+    figures.append(f"rollout of Redis with 200 MB: {time.monotonic() - began:.0f} s, longest pause {pause_s:.2f} s")
+    assert len(example.client(timeouts.CONDITION_S).keys("large:*")) == 200_000
+
+
+def test_missing_primary_is_reported_until_a_person_chooses_the_data(example: RedisReplicas) -> None:
+    def raftq(command: str) -> str:
+        return example.kubectl("exec", "raftq-0", "--", "sh", "-c", f'raftq {command}; echo "exit code $?"')
+
+    example.client().set("chosen", "kept")
+    if example.settle()[0].name != "raftq-2":
+        example.release.transfer("raftq-2")
+        example.release.wait_transferred("raftq-2")
+    example.settle()
+    example.kubectl("create", "quota", "no-volume", "--hard=persistentvolumeclaims=0")  # keeps raftq-2 away
+    example.kubectl("delete", "pvc", "redis-raftq-2", "--wait=false")
+    example.kubectl("delete", "pod", *example.release.members)
+    example.release.wait_correctly_labelled()
+    eventually(lambda: "waiting for raftq-2," in run_block(example, " logs "), "the keeper to name the pod", every_s=1)
+    for command in "status", "doctor":
+        output = eventually(lambda c=command: re.search(r"(?is).*not ready.*exit code [^0]", raftq(c)), every_s=1)
+        print(output[0])
+    run_block(example, "touch")
+    assert example.client(timeouts.CONDITION_S).get("chosen") == "kept"
