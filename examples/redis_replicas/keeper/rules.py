@@ -10,7 +10,7 @@ A write is *confirmed* once the primary and one replica have it. The rules keep 
  4. *All but one.* The leader needs intact reports from all members but one. Each confirmed write was on two servers, so
     the newest of these reports includes it. The leader fetches that data before it opens its own server.
  5. *The mark orders the data.* A new primary first writes its term and name into the data. Data with a later mark is
-    newer, whatever the offsets say. A term therefore has at most one promotion.
+    newer, whatever the offsets say. A term therefore has at most one promotion, and no leader replaces a later mark.
  6. *Follow only the primary of the current term.*
  7. *Wait for the last member too, if it may be healthy.* It may be the former primary, with unconfirmed writes.
  8. *With fewer intact servers, only the last primary can be trusted.* Finding it takes the reports of all members. If
@@ -144,6 +144,9 @@ def decide(
     if state.promoted_in == cluster.term and len(cluster.members) > 1:
         return _hand_over(others, cluster)
     reports = {**others, own.name: own}
+    is_outdated = any(each.mark_term > cluster.term for each in _detached_servers(reports, cluster).values())
+    if is_outdated and not any(report.is_chosen for report in reports.values()):
+        return Wait("a later term, or for a person to choose the data if it is from another Raft cluster")
     if state.wanted_run:
         return _fetch_and_promote(state, server, reports, cluster)
     source = choose_source(reports, cluster, detached_for_s)
@@ -165,10 +168,10 @@ def choose_source(reports: Mapping[str, Report], cluster: Cluster, detached_for_
         return _newest(chosen)
     if missing := cluster.members - servers.keys():
         return Wait(f"{', '.join(sorted(missing))}, which may have the newest data ({_describe(servers, intact)})")
-    return _last_primary(servers, intact, cluster.term)
+    return _last_primary(servers, intact)
 
 
-def _last_primary(servers: Mapping[str, Server], intact: Mapping[str, Server], term: int) -> str | Wait:
+def _last_primary(servers: Mapping[str, Server], intact: Mapping[str, Server]) -> str | Wait:
     """Apply rule 8 to the servers of all members."""
     name = _newest(servers)
     newest = servers[name]
@@ -176,8 +179,6 @@ def _last_primary(servers: Mapping[str, Server], intact: Mapping[str, Server], t
         if sum(server.keys > 0 for server in servers.values()) <= 1:
             return max(servers, key=lambda each: servers[each].keys)
         doubt = "several members have data without a mark"
-    elif newest.mark_term > term:
-        doubt = "the data is from another Raft cluster"
     elif newest.mark_author != name:
         doubt = f"the last primary {newest.mark_author} has lost its data"
     elif name not in intact and any(server.mark_term == newest.mark_term for server in intact.values()):
@@ -194,6 +195,8 @@ def _fetch_and_promote(state: State, own: Server, reports: Mapping[str, Report],
         return _detach(state, cluster)
     source = servers[name]
     if own.history == source.history and own.offset >= source.offset:
+        if state.phase is Phase.FETCHING:  # the source may become a later primary, whose writes this link would confirm
+            return Change(replace(state, phase=Phase.DETACHED), Command.DETACH)
         return Change(State(state.run, Phase.PRIMARY, state.term, True, promoted_in=state.term), Command.PROMOTE)
     if state.phase is Phase.DETACHED and source.is_source:
         is_intact = state.is_intact and reports[name].state.is_intact
