@@ -8,7 +8,8 @@ proxy:
 
 extraContainers:
   - name: redis
-    image: docker.io/library/redis:8
+    # Name a minor version, because a replica may be unable to read the data of a newer one.
+    image: docker.io/library/redis:8.2
     args: [
       redis-server,
       # Redis starts on another port and as nobody's replica, so neither clients nor replicas see an empty one.

@@ -3,6 +3,7 @@
 To test Valkey or another version of Redis, put its `redis-server` first on the PATH.
 """
 
+import resource
 import tempfile
 import urllib.error
 from contextlib import closing, contextmanager
@@ -161,15 +162,40 @@ def test_person_can_choose_the_data_after_two_servers_have_lost_theirs(cluster):
     assert not choice.exists()
 
 
-def test_full_server_is_promoted_and_keeps_its_limit(cluster):
+@pytest.mark.parametrize("limit", ["maxmemory", "min-replicas-to-write"])
+def test_server_whose_limit_refuses_writes_is_promoted_and_keeps_the_limit(cluster, limit):
     primary, successor, _ = cluster.settle()
-    successor.admin().config_set("maxmemory", 1)
+    successor.admin().config_set(limit, 1)
     primary.transfer(successor)
     try:
         assert cluster.settle()[0] is successor
-        assert successor.admin().info()["maxmemory"] == 1
+        assert successor.admin().config_get(limit) == {limit: "1"}
     finally:
-        successor.admin().config_set("maxmemory", 0)
+        successor.admin().config_set(limit, 0)
+
+
+def test_primary_that_cannot_write_its_file_is_replaced(cluster):
+    primary, *_ = cluster.settle()
+    resource.prlimit(primary.admin().info()["process_id"], resource.RLIMIT_FSIZE, (0, 0))
+    cluster.client().set("does not fit", "on the volume")
+    wait_for_log(cluster, "hands over")
+    assert "cannot write its append-only file" in primary.log()
+    assert not primary.is_ready()
+    primary.kill("redis")
+    assert cluster.settle()[0] is not primary
+
+
+def test_restarted_replica_is_ready_only_when_its_copy_is_on_disk(cluster):
+    _, replica, _ = cluster.settle()
+    cluster.client().set("at least", "one key")
+    replica.kill("keeper", "redis")
+    (replica.folder / "redis.log").unlink()
+    replica.start("redis")
+    eventually(lambda: "Ready to accept" in replica.log("redis"), "Redis to start")
+    replica.admin().config_set("rdb-key-save-delay", 1_500_000 // cluster.client().dbsize())
+    cluster.settle()
+    assert replica.admin().config_set("rdb-key-save-delay", 0)
+    assert replica.admin().info()["aof_rewrite_in_progress"] == 0
 
 
 def test_deleted_keys_stay_deleted_when_a_former_primary_leads_again(cluster):

@@ -54,6 +54,7 @@ class Pod:
         for container in set(containers or CONTAINERS) - self._running.keys():
             with (self.folder / f"{container}.log").open("a") as log:
                 options = {"cwd": EXAMPLE, "env": environment, "stdout": log, "stderr": subprocess.STDOUT}
+                options["restore_signals"] = False  # a limit on the file size then acts like a full volume
                 self._running[container] = processes.Popen(self._command(container), timeout=_LIFETIME_S, **options)
 
     def kill(self, *containers: str) -> None:

@@ -48,8 +48,9 @@ class Keeper:
             try:
                 decision = await self._step()
             except (OSError, ClientError, aiohttp.ClientError) as error:
-                decision = Wait(f"another attempt after {type(error).__name__}: {error}")
-                await asyncio.sleep(0.2)
+                log.warning("trying again after %s: %s", type(error).__name__, error)
+                await asyncio.sleep(0.5)
+                continue
             if isinstance(decision, Change):
                 continue
             is_failing_over = time.monotonic() - max(self._commanded_at, self._worked_at) < 1
@@ -80,7 +81,10 @@ class Keeper:
             case Wait():
                 pass
             case None:
-                self._worked_at = time.monotonic()
+                if self._is_ready or not self._redis.is_rewriting_file:  # a new copy must first reach the disk
+                    self._worked_at = time.monotonic()
+        if not self._state.is_intact:
+            self._worked_at = -math.inf
         if has_role:
             self._choice_file.unlink(missing_ok=True)
         return decision
@@ -106,9 +110,11 @@ class Keeper:
         return web.json_response(body=msgspec.json.encode(self._report))
 
     async def get_ready(self, request: web.Request) -> web.Response:
-        has_data = self._report.server is not None and self._state.is_intact
-        is_ready = has_data and time.monotonic() - self._worked_at < UNREADY_AFTER_S
-        return web.Response(status=200 if is_ready else 503)
+        return web.Response(status=200 if self._is_ready else 503)
+
+    @property
+    def _is_ready(self) -> bool:
+        return self._report.server is not None and time.monotonic() - self._worked_at < UNREADY_AFTER_S
 
 
 async def main() -> None:

@@ -25,11 +25,12 @@ _CLOSE: list[_Words] = [
 ]
 # The mark is a function. It is replicated and saved like a key, but neither evicted nor removed by FLUSHALL.
 _MARK = """#!lua name=raftq
-redis.register_function{function_name='raftq_mark', callback=function() return '%d %s' end, flags={'no-writes'}}"""
+redis.register_function{function_name='raftq_mark', callback=function() return '%d %s' end,
+                        flags={'no-writes', 'allow-stale'}}"""
 
 
 class RedisError(OSError):
-    """Redis has refused a command."""
+    """Redis runs, but refuses commands."""
 
 
 class Redis:
@@ -42,15 +43,21 @@ class Redis:
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._info: dict[str, str] = {}
 
+    @property
+    def is_rewriting_file(self) -> bool:
+        return "1" in (self._info["aof_rewrite_in_progress"], self._info["aof_rewrite_scheduled"])
+
     async def observe(self) -> Server:
-        """Return the server's status. Raises `OSError` if it is down or still loads its data."""
+        """Return the server's status. Raises `OSError` if it is down, loads its data or cannot save it."""
         if self._connection is None:
             self._connection = await asyncio.open_unix_connection(self._socket)
             await self._send(("AUTH", "keeper", self._password), timeout_s=_LOGIN_TIMEOUT_S)
         text, mark = await self._send(
-            ("INFO", "server", "memory", "replication", "keyspace"), ("FCALL_RO", "raftq_mark", 0)
+            ("INFO", "server", "persistence", "replication", "keyspace"), ("FCALL_RO", "raftq_mark", 0)
         )
         self._info = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+        if self._info["aof_last_write_status"] != "ok":
+            raise RedisError("Redis cannot write its append-only file; check whether its volume is full")
         term, _, author = mark.partition(" ")
         return Server(
             run=self._info["run_id"],
@@ -78,12 +85,13 @@ class Redis:
             case Command.FOLLOW:
                 await self._send(("REPLICAOF", source_host, OPEN_PORT), _UNPAUSE)
             case Command.PROMOTE:
+                [limits] = await self._send(("CONFIG", "GET", "maxmemory", "min-replicas-to-write"))
                 await self._send(
                     _BECOME_SOURCE,
-                    ("CONFIG", "SET", "maxmemory", 0),  # a full Redis would refuse the mark
+                    ("CONFIG", "SET", "maxmemory", 0, "min-replicas-to-write", 0),  # they could refuse the mark
                     _UNPAUSE,
                     ("FUNCTION", "LOAD", "REPLACE", _MARK % (term, self._member)),
-                    ("CONFIG", "SET", "maxmemory", self._info["maxmemory"]),
+                    ("CONFIG", "SET", *limits.split()),
                 )
                 await self._send(("CONFIG", "SET", "port", OPEN_PORT))
 

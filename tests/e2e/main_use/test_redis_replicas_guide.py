@@ -48,9 +48,11 @@ def example(empty: RedisReplicas, image: Image, extra_image: Image) -> RedisRepl
     return empty
 
 
-def run_block(example: RedisReplicas, containing: str, replacements: dict[str, str] | None = None) -> str:
+def run_block(example: RedisReplicas, pattern: str, replacements: dict[str, str] | None = None) -> str:
     page = "examples/redis_replicas/README.md"
-    [script] = [block.commands for block in command_blocks() if block.page == page and containing in block.commands]
+    blocks = [block.commands for block in command_blocks() if block.page == page]
+    script = "\n".join(block for block in blocks if re.search(pattern, block))
+    assert script
     for old, new in {"--namespace raftq": f"--namespace {example.namespace}", **(replacements or {})}.items():
         script = script.replace(old, new)
     shell = ["bash", "-e", "-o", "pipefail", "-c", script]
@@ -79,7 +81,7 @@ def install_as_documented(example: RedisReplicas, image: Image, server: Image, f
     example.release.wait_settled()
 
 
-def test_passwords_change_without_a_lost_write(
+def test_backup_and_change_of_the_passwords_lose_no_write(
     empty: RedisReplicas, image: Image, extra_image: Image, tmp_path: Path
 ) -> None:
     def password() -> str:
@@ -88,7 +90,8 @@ def test_passwords_change_without_a_lost_write(
     install_as_documented(empty, image, extra_image, tmp_path / "values.yaml")
     old = password()
     with no_write_lost(empty, old):
-        assert run_block(empty, "ACL SETUSER").count("OK") == 9
+        assert run_block(empty, "admin ", {" backup.rdb": f" {tmp_path}/backup.rdb"}).count("OK") == 9
+    assert (tmp_path / "backup.rdb").read_bytes().startswith(b"REDIS")
     with no_write_lost(empty, password()):
         run_block(empty, "rollout restart")
     with pytest.raises(redis.AuthenticationError):
@@ -151,5 +154,5 @@ def test_missing_primary_is_reported_until_a_person_chooses_the_data(example: Re
     for command in "status", "doctor":
         output = eventually(lambda c=command: re.search(r"(?is).*not ready.*exit code [^0]", raftq(c)), every_s=1)
         print(output[0])
-    run_block(example, "touch")
+    run_block(example, "touch", {"$POD": "raftq-0"})
     assert example.client(timeouts.CONDITION_S).get("chosen") == "kept"
