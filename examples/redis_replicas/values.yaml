@@ -71,7 +71,8 @@ extraVolumes:
   - name: keeper-code
     configMap: {name: keeper}
   - name: keeper-token
-    secret: {secretName: raftq-auth, items: [{key: token, path: token}]}
+    # The agents write the token after their first start, so the pod must be able to start without it.
+    secret: {secretName: raftq-auth, optional: true, items: [{key: token, path: token}]}
   - name: keeper-run
     emptyDir: {medium: Memory}
 
