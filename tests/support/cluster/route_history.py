@@ -199,8 +199,12 @@ def two_leaders(history: Sequence[Event[Pod]]) -> list[str]:
     ]
 
 
-RELIST_S = 60.0
-"""Time within which the controllers of Kubernetes are connected again after the API server was away."""
+RELIST_S = 120.0
+"""Time within which the controllers of Kubernetes have caught up after the API server was away.
+
+Each of their caches reconnects after its own back-off of up to 60 s. While the EndpointSlice controller's cache of
+slices is outdated, it cannot correct what it has written, and its retries have a further back-off.
+"""
 
 
 def two_endpoints(

@@ -86,7 +86,7 @@ def test_two_pods_are_excused_for_a_minute_after_the_api_returned() -> None:
     history = [Changed(2.0, behind("leader", "a", "b"))]
     assert two_endpoints(history, "leader", api_returned_at=[1.0]) == []
     assert two_endpoints(history, "leader", api_returned_at=[3.0]) == ["2.000 leader: a and b"]
-    assert two_endpoints(history, "leader", api_returned_at=[-59.0]) == ["2.000 leader: a and b"]
+    assert two_endpoints(history, "leader", api_returned_at=[-119.0]) == ["2.000 leader: a and b"]
 
 
 def test_two_addresses_that_agents_write_are_never_excused() -> None:
