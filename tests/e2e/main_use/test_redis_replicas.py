@@ -29,7 +29,7 @@ def example(access: Access, image: Image, extra_image: Image, own_namespace: str
 
 def is_reported_healthy(example: RedisReplicas, pod: str) -> bool:
     raftq = "exec", pod, "--container=agent", "--", "raftq"
-    status = example.kubectl(*raftq, "status")
+    status = example.kubectl(*raftq, "status").strip()
     findings = json.loads(example.kubectl(*raftq, "doctor", "--json"))["findings"]
     problems = [each for each in findings if each["state"] not in ("ok", "skipped")]
     if problems or not status.startswith(f"Traffic reaches the leader {pod}"):
