@@ -6,7 +6,8 @@ import os
 import re
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from itertools import pairwise
 from pathlib import Path
 
@@ -138,8 +139,10 @@ def test_rollout_with_200_mb_loses_no_write(example: RedisReplicas, figures: lis
 
 
 def test_missing_primary_is_reported_until_a_person_chooses_the_data(example: RedisReplicas) -> None:
-    def raftq(command: str) -> str:
-        return example.kubectl("exec", "raftq-0", "--", "sh", "-c", f'raftq {command}; echo "exit code $?"')
+    def reports_unready_leader(command: str) -> bool:
+        output = example.kubectl("exec", "raftq-0", "--", "sh", "-c", f"raftq {command} || true")
+        print(output)
+        return f"The leader {leader.name} is not ready" in output
 
     example.client().set("chosen", "kept")
     if example.settle()[0].name != "raftq-2":
@@ -149,10 +152,13 @@ def test_missing_primary_is_reported_until_a_person_chooses_the_data(example: Re
     example.kubectl("create", "quota", "no-volume", "--hard=persistentvolumeclaims=0")  # keeps raftq-2 away
     example.kubectl("delete", "pvc", "redis-raftq-2", "--wait=false")
     example.kubectl("delete", "pod", *example.release.members)
-    example.release.wait_correctly_labelled()
+    leader = example.release.wait_correctly_labelled()
     eventually(lambda: "waiting for raftq-2," in run_block(example, " logs "), "the keeper to name the pod", every_s=1)
-    for command in "status", "doctor":
-        output = eventually(lambda c=command: re.search(r"(?is).*not ready.*exit code [^0]", raftq(c)), every_s=1)
-        print(output[0])
+    eventually(lambda: reports_unready_leader("doctor"), "`doctor` to report the leader", every_s=2)
+    eventually(lambda: reports_unready_leader("status"), "`status` to report the leader", every_s=2)
+    address = example.release.pods[leader.name].address
+    with closing(HTTPConnection(address, 7480, timeout=timeouts.CONDITION_S)) as agent:
+        agent.request("GET", "/metrics")
+        assert re.search(rb"\nraftq_pod_ready\S* 0", agent.getresponse().read())  # fires RaftqLeaderPodNotReady
     run_block(example, "touch", {"$POD": "raftq-0"})
     assert example.client(timeouts.CONDITION_S).get("chosen") == "kept"
