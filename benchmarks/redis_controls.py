@@ -92,6 +92,15 @@ class RedisWithSentinel(SingleRedis):
         client: redis.Redis = sentinel.master_for("main", password=PASSWORD, **limits(timeout_s))
         return client
 
+    def reconnect_sentinels(self) -> None:
+        """Renew the Sentinels' connections. One that was opened while a pod started can keep a processor busy."""
+        self.settle()
+        for address in self._addresses.values():
+            for port, password in (PORT, PASSWORD), (_SENTINEL_PORT, ""):
+                with connect(address, port, password) as server:
+                    server.client_kill_filter(_type="normal")
+                    server.client_kill_filter(_type="pubsub")
+
     def _containers(self) -> list[Object]:
         return [
             self._container("redis", preStop={"exec": {"command": [*_SCRIPT, "hand-over"]}}),

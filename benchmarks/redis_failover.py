@@ -26,6 +26,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.proxied_examples import REDIS
 from tests.support.cluster.raftq_release import namespace
 from tests.support.cluster.redis_replicas import PASSWORD, RedisInstallation, on_separate_nodes
+from tests.support.cluster.route_history import Pod
 from tests.support.redis_writers import Writer
 
 CONTENDERS = ("raftq", "sentinel", "single")
@@ -48,6 +49,12 @@ def _installed(contender: str, access: Access) -> Iterator[RedisInstallation]:
             yield (RedisWithSentinel if contender == "sentinel" else SingleRedis)(access, name, server)
 
 
+def _idle_pods(installation: RedisInstallation) -> list[Pod]:
+    if isinstance(installation, RedisWithSentinel):
+        installation.reconnect_sentinels()
+    return installation.settle()
+
+
 def _memory(installation: RedisInstallation, faults: Faults) -> _Samples:
     for pod in installation.settle():
         rows = []
@@ -60,7 +67,7 @@ def _memory(installation: RedisInstallation, faults: Faults) -> _Samples:
 
 def _rates(installation: RedisInstallation) -> _Samples:
     """Run redis-benchmark in a replica's pod. Only the example's Service leads through a proxy."""
-    primary, replica, *_ = installation.settle()
+    primary, replica, *_ = _idle_pods(installation)
     for route, host in ("through the Service", installation.address()), ("directly", primary.address):
         command = f"redis-benchmark -h {host} -a {PASSWORD} -t set,get -c 50 -n {_REQUESTS} --csv"
         output = installation.kubectl("exec", replica.name, "--container=redis", "--", *command.split())
@@ -72,7 +79,7 @@ def _pause(event: str, installation: RedisInstallation, faults: Faults, chance: 
     has_sentinel = isinstance(installation, RedisWithSentinel)
     container = {"redis-killed": "redis", "elector-killed": "sentinel" if has_sentinel else "agent"}.get(event, "")
     # The kubelet delays every restart of a container but the first.
-    while installation.restarts(primary := installation.settle()[0], container):
+    while installation.restarts(primary := _idle_pods(installation)[0], container):
         installation.kubectl("delete", "pod", primary.name)
     with Writer(installation.client(), confirms=False, every_s=0.005) as writer:
         writer.wait_for_writes()
