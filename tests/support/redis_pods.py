@@ -27,6 +27,7 @@ _KEEPER_PASSWORD = "the keeper's $ecret"
 _TOKEN = "t" * 40
 _RAFTQ = (sys.executable, "-m", "raftq_k8s.cli.main")
 _LIFETIME_S = 1200
+_RAFT_PORT, _HTTP_PORT, _PROXY_PORT = 6382, 6383, 6384  # other tests open the default ports on all addresses
 _HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -46,7 +47,7 @@ class Pod:
         environment = os.environ | {
             "MEMBER": self.name,
             "KEEPER_PASSWORD": _KEEPER_PASSWORD,
-            "AGENT": f"http://{self.host}:7480",
+            "AGENT": f"http://{self.host}:{_HTTP_PORT}",
             "TOKEN_FILE": str(self._token_file),
             "FOLDER": str(self.folder / "run"),
             "LISTEN_HOST": self.host,
@@ -94,7 +95,7 @@ class Pod:
             return response.read()
 
     def transfer(self, successor: "Pod") -> None:
-        self.request(7480, "/v1/transfer", {"to": successor.name})
+        self.request(_HTTP_PORT, "/v1/transfer", {"to": successor.name})
 
     def report(self) -> dict:
         return json.loads(self.request(6381, "/report"))
@@ -117,14 +118,14 @@ class Pod:
             text = text.replace("$(KEEPER_PASSWORD)", _KEEPER_PASSWORD).replace("$(REDISCLI_AUTH)", PASSWORD)
             return [*text.split("\n"), "--bind", self.host]
         if container == "proxy":
-            servers = [f"--server=http://{host}:7480" for host in self._hosts.values()]
-            listen = f"--listen={self.host}:17379"
+            servers = [f"--server=http://{host}:{_HTTP_PORT}" for host in self._hosts.values()]
+            listen = f"--listen={self.host}:{_PROXY_PORT}"
             return [*_RAFTQ, "proxy", listen, "--port=6379", *servers, *VALUES["proxy"]["extraArgs"]]
-        peers = ",".join(f"{name}={host}:7400" for name, host in self._hosts.items())
+        peers = ",".join(f"{name}={host}:{_RAFT_PORT}" for name, host in self._hosts.items())
         return [
             *(*_RAFTQ, "agent", f"--name={self.name}", f"--data={self.folder / 'raft'}", f"--peers={peers}"),
             *(f"--raft-host={self.host}", f"--http-host={self.host}", f"--token-file={self._token_file}"),
-            *("--kubernetes=off", "--profile=steady"),
+            *(f"--raft-port={_RAFT_PORT}", f"--http-port={_HTTP_PORT}", "--kubernetes=off", "--profile=steady"),
         ]
 
 
@@ -142,7 +143,7 @@ class RedisPods:
             pod.kill("proxy", *CONTAINERS)
 
     def client(self, timeout_s: float = timeouts.CONDITION_S) -> redis.Redis:
-        return connect(self.pods[0].host, 17379, PASSWORD, timeout_s)
+        return connect(self.pods[0].host, _PROXY_PORT, PASSWORD, timeout_s)
 
     def settle(self) -> list[Pod]:
         """Start what does not run, and wait until all replicas follow a primary. Return the primary first."""
@@ -152,7 +153,7 @@ class RedisPods:
 
     def _primary_and_replicas(self) -> list[Pod] | None:
         with suppress(OSError, redis.RedisError):
-            leaders = [json.loads(pod.request(7480, "/v1/leader")) for pod in self.pods]
+            leaders = [json.loads(pod.request(_HTTP_PORT, "/v1/leader")) for pod in self.pods]
             self.pods[0].start("proxy")
             pods = sorted(self.pods, key=lambda pod: pod.name != leaders[0]["id"])
             servers = [pod.report()["server"] or {} for pod in pods]
