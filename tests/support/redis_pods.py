@@ -16,10 +16,11 @@ import redis
 import yaml
 
 from tests.support import processes, timeouts
+from tests.support.paths import REPOSITORY
 from tests.support.redis_writers import connect
 from tests.support.waiting import eventually
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "redis_replicas"
+EXAMPLE = REPOSITORY / "examples" / "redis_replicas"
 VALUES = yaml.safe_load((EXAMPLE / "values.yaml").read_text())
 CONTAINERS = ("agent", "redis", "keeper")
 PASSWORD = 'a "client\'s" pässword'

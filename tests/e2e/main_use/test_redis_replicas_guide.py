@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -133,7 +132,7 @@ def test_rollout_with_200_mb_loses_no_write(example: RedisReplicas, figures: lis
     began = time.monotonic()
     with no_write_lost(example) as writer:
         run_block(example, "rollout restart")
-    pause_s = max(later - earlier for earlier, later in pairwise(writer.acknowledged.values()))
+    pause_s = writer.longest_pause_s()
     figures.append(f"rollout of Redis with 200 MB: {time.monotonic() - began:.0f} s, longest pause {pause_s:.2f} s")
     assert len(example.client(timeouts.CONDITION_S).keys("large:*")) == 200_000
 
