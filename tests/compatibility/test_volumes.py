@@ -17,7 +17,7 @@ from tests.support.prerequisites import HISTORY
 from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, variables_of
 from tests.support.releases.stored_data import KEYS, MEMBER, STORED, unpack_volume
 
-WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e")
+WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f")
 """Mains whose volume holds a session."""
 FORMATS = dict.fromkeys(RELEASED, 2) | {"8fbebe1": 1}
 """Of the volumes."""

@@ -817,7 +817,7 @@ def test_alert(case: Case, tmp_path: Path) -> None:
 
 
 @HISTORY.mark
-@pytest.mark.parametrize("main", ["97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e"])
+@pytest.mark.parametrize("main", ["97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f"])
 def test_each_alert_of_an_earlier_release_still_exists_with_its_labels(main: str) -> None:
     command = ["git", "show", f"{main}:deploy/monitoring/alerts.yaml"]
     released = yaml.safe_load(processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout)

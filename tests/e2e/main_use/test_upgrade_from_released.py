@@ -87,7 +87,7 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
     ("main", "target"),
     [
         released(main, target)
-        for main in ("97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e")
+        for main in ("97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f")
         for target in ("web", "web-proxy")
     ],
 )

@@ -18,7 +18,18 @@ from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT, HISTORY
 from tools.release.archive import unpack
 
-RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e")
+RELEASED = (
+    "8fbebe1",
+    "530d61d",
+    "d7d610c",
+    "dc6910b",
+    "f6ff6902",
+    "97e02f09",
+    "fac4dfe9",
+    "3adc9378",
+    "fc18cc4e",
+    "a568595f",
+)
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
 """The releases that have `raftq run --election` and uploads."""

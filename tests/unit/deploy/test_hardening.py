@@ -77,7 +77,9 @@ def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> N
     assert added.keys() <= {setting.variable for setting in all_settings().values()}
 
 
-@pytest.mark.parametrize("release", ["8fbebe1", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e"])
+@pytest.mark.parametrize(
+    "release", ["8fbebe1", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f"]
+)
 def test_hardened_values_can_be_added_to_reused_ones(deployment: Deployment, tmp_path: Path, release: str) -> None:
     copy = shutil.copytree(CHART, tmp_path / "chart")
     shutil.copy(CHART_VALUES / release / "values.yaml", copy / "values.yaml")
