@@ -42,7 +42,7 @@ extraContainers:
 
   - name: keeper
     # The agents' image contains Python, aiohttp and raftq's client.
-    image: localhost/raftq:0.8.0
+    image: localhost/raftq:0.9.0
     command: [/opt/raftq/bin/python, -m, keeper]
     workingDir: /app
     env:

@@ -2,8 +2,8 @@ apiVersion: v2
 name: raftq
 description: "Leader election and leader routing: the pods elect a leader with Raft, and Services route to its pod."
 type: application
-version: 0.8.0
-appVersion: 0.8.0
+version: 0.9.0
+appVersion: 0.9.0
 # persistentVolumeClaimRetentionPolicy is on by default from 1.27 on.
 kubeVersion: ">=1.27.0-0"
 keywords: [raft, leader-election, consensus, statefulset]
