@@ -125,7 +125,8 @@ def copied_volume(directory: Path) -> Iterator[Path]:
     with TemporaryDirectory(prefix="raftq-copy-") as folder:
         try:
             with _locked(directory / DATABASE_FILE):
-                for name in _existing_files(directory):
+                # Copy the database last: closing any descriptor of a file releases the process's locks on that file.
+                for name in sorted(_existing_files(directory), key=lambda name: name == DATABASE_FILE):
                     shutil.copyfile(directory / name, Path(folder) / name)
         except PermissionError as error:
             raise denial(Path(error.filename), only_reading=True) from None

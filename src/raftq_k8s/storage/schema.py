@@ -186,6 +186,8 @@ def set_durability(connection: sqlite3.Connection, path: Path) -> None:
             "another file system"
         )
     connection.execute("PRAGMA synchronous = FULL")
+    # On macOS, a plain `fsync` leaves the data in the drive's cache. Other systems ignore this setting.
+    connection.execute("PRAGMA fullfsync = ON")
     connection.execute("PRAGMA wal_autocheckpoint = 0")
     # Some builds of SQLite (Debian's) default to ON, and then write every deleted page once more, with zeros.
     connection.execute("PRAGMA secure_delete = OFF")

@@ -233,3 +233,24 @@ def test_copy_without_space_is_not_started(volume: Path, monkeypatch: pytest.Mon
     with pytest.raises(VolumeUnusable, match="No space left on device"):
         offline.copy_to_archive(volume, "any")
     assert not (volume / offline.ARCHIVE_FOLDER).exists()
+
+
+def test_volume_stays_locked_until_its_last_file_is_copied(
+    killed_volume: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'r+'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
+    copy = shutil.copyfile
+    was_locked = []
+
+    def is_locked() -> bool:
+        command = [sys.executable, "-S", "-c", lock, killed_volume / schema.DATABASE_FILE]
+        return processes.run(command, capture_output=True, check=False).returncode != 0
+
+    def observed_copy(source: Path, target: Path) -> None:
+        was_locked.append(is_locked())
+        copy(source, target)
+
+    monkeypatch.setattr(shutil, "copyfile", observed_copy)
+    with offline.copied_volume(killed_volume):
+        assert was_locked == [True] * 3
+        assert not is_locked()

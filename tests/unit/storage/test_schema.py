@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.storage import schema
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeLocked, VolumeUnusable
 from tests.support import processes
@@ -154,3 +155,10 @@ def test_refused_volume_can_be_opened_after_repair(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     with closing(volume):
         assert volume.open().generation == 1
+
+
+def test_commits_are_set_to_flush_the_cache_of_the_drive(tmp_path: Path) -> None:
+    path = tmp_path / schema.DATABASE_FILE
+    with closing(sqlite3.connect(path)) as connection:
+        schema.set_durability(connection, path)
+        assert connection.execute("PRAGMA fullfsync").fetchone() == (1,)
