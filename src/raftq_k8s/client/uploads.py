@@ -13,6 +13,11 @@ PIECE_BYTES = 256 << 10
 
 If a single key and its value exceed this size, they are sent in a request of their own.
 """
+PIECE_KEYS = 1000
+"""Maximum number of keys in one upload request.
+
+Every member applies a piece in one step, during which it sends and answers no heartbeat.
+"""
 
 
 async def upload(session: WriteSession, document: bytes, if_revision: int | None) -> int:
@@ -35,7 +40,7 @@ def _pieces(members: dict[str, msgspec.Raw]) -> Iterator[bytes]:
     size = 0
     for key, value in members.items():
         member = msgspec.json.encode(key) + b":" + bytes(value)
-        if piece and size + len(member) > PIECE_BYTES:
+        if piece and (size + len(member) > PIECE_BYTES or len(piece) == PIECE_KEYS):
             yield b"{" + b",".join(piece) + b"}"
             piece, size = [], 0
         piece.append(member)
