@@ -289,6 +289,8 @@ def _read(argument: str) -> bytes:
 
 def _read_json(argument: str) -> msgspec.Raw:
     text = _read(argument)
+    if argument == "-" and not text:
+        raise typer.BadParameter("standard input is empty, so nothing was changed; check the file or the pipe")
     try:
         return msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError) as error:

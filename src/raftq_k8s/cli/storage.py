@@ -14,13 +14,11 @@ from rich.console import Console
 from rich.markup import escape
 
 from raftq_k8s.agent.startup_tasks import write_recovery_record
+from raftq_k8s.cli import backups
 from raftq_k8s.cli.common.atomic_file import atomic_file
-from raftq_k8s.cli.common.client_options import AsJson, client_command
+from raftq_k8s.cli.common.client_options import AsJson, CommandClient, client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.client import Client
-from raftq_k8s.client.errors import Unreachable
-from raftq_k8s.client.http import DATA_PATH, HttpRequest
 from raftq_k8s.config.resolve import split_member_name
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
@@ -34,7 +32,6 @@ from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
 _DAMAGED = (SnapshotDamaged, VolumeNotRecoverable, VolumeUnusable, WriteFailed)
-_APPLIED_INDEX = "x-raftq-applied-index"
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """File names that `raftq snapshot save` treats as standard output. For these names, it prints no summary line."""
 
@@ -48,7 +45,7 @@ commands.add_typer(storage, rich_help_panel=Panel.MAINTENANCE)
 @snapshot.command(epilog="For example:  [bold]raftq snapshot save backup.raftq[/]")
 @client_command()
 async def save(
-    client: Client,
+    client: CommandClient,
     as_json: bool,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="File to write, or - for standard output.")],
     force: Annotated[bool, typer.Option("--force", help="Replace an existing file.")] = False,
@@ -57,8 +54,11 @@ async def save(
 
     The snapshot includes the replicated JSON document, and the client sessions
     that prevent duplicate writes. The snapshot comes from the first agent that
-    responds. If that agent has not caught up with a leader, the command still
-    saves the snapshot, but warns that writes may be missing.
+    has caught up with a leader. If none has, the command still saves a snapshot,
+    but warns that writes may be missing.
+
+    Even with --force, a valid snapshot is never replaced by an older one, or by an
+    empty document of another cluster. The exit code is then 1.
     """
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():
@@ -71,47 +71,37 @@ async def save(
         raise typer.BadParameter(f"{file} already exists; choose another name or use --force", param_hint="'FILE'")
     try:
         with atomic_file(file) as opened:
-            size, index, is_caught_up = await _download(client, opened)
+            saved = await _download(client, opened)
+            backups.check_replacement(file, opened)
+    except backups.WorseBackup as reason:
+        return fail(
+            f"{file} was not replaced, because the new snapshot is {reason}. Check the cluster with "
+            f"{selected().raftq('status')}. To save this snapshot anyway, choose another file name",
+            Exit.FAILURE,
+        )
     except OSError as error:
         return fail(f"cannot write {file}: {error.strerror}", Exit.FAILURE)
-    result = {"file": str(file), "bytes": size, "applied_index": index, "caught_up": is_caught_up}
-    print_result(as_json, result, f"{file}: {size:,} bytes, up to revision {index:,}")
+    result = {
+        "file": str(file),
+        "bytes": saved.size_bytes,
+        "applied_index": saved.applied_index,
+        "caught_up": saved.is_caught_up,
+    }
+    print_result(as_json, result, f"{file}: {saved.size_bytes:,} bytes, up to revision {saved.applied_index:,}")
     return 0
 
 
-async def _download(client: Client, file: BinaryIO) -> tuple[int, int, bool]:
-    """Write a snapshot to `file`, and warn unless it has every write that was acknowledged before this call.
-
-    Return its size in bytes, its revision, and whether it has all those writes.
-    """
-    latest = await _latest_revision(client)
-    size = 0
-    async with client.snapshot() as received:
-        async for chunk in received.chunks:
-            size += file.write(chunk)
-    index = int(received.headers.get(_APPLIED_INDEX, "0"))
-    is_caught_up = latest is not None and index >= latest
-    if not is_caught_up:
+async def _download(client: CommandClient, file: BinaryIO) -> backups.Download:
+    """Write a snapshot to `file`, and warn unless it has every write that was acknowledged before this call."""
+    saved = await backups.download(client, file)
+    if not saved.is_caught_up:
         fail(
-            f"warning: {received.server} could not confirm that it has caught up with a leader, so this snapshot (up "
-            f"to revision {index:,}) may lack writes or be empty. To find a member with newer data, "
+            f"warning: {saved.server} could not confirm that it has caught up with a leader, so this snapshot (up "
+            f"to revision {saved.applied_index:,}) may lack writes or be empty. To find a member with newer data, "
             f"run {selected().raftq('status')}",
             0,
         )
-    return size, index, is_caught_up
-
-
-async def _latest_revision(client: Client) -> int | None:
-    """Return a revision that includes all acknowledged writes, or `None` if no leader confirms one.
-
-    A member's own status cannot tell that it lags. A linearizable read can, and also waits for the member to catch up.
-    """
-    server = (await client.send(HttpRequest("GET", "/v1/status"))).server
-    try:
-        response = await client.send_once(HttpRequest("GET", DATA_PATH, headers={"If-None-Match": "*"}), server)
-    except Unreachable:
-        return None
-    return int(response.headers[_APPLIED_INDEX]) if _APPLIED_INDEX in response.headers else None
+    return saved
 
 
 class _Contents(NamedTuple):
@@ -172,7 +162,7 @@ def _summarize(contents: _Contents) -> dict[str, object]:
         "cluster": heading.cluster,
         "index": heading.index,
         "term": heading.term,
-        "revision": document.whole()[1],
+        "revision": document.revision,
         "keys": None if segments is None else sum(map(len, segments)),
         "bytes": document.size_bytes,
         "sessions": len(contents.state.sessions),
@@ -228,6 +218,9 @@ def restore(
 
     The new cluster's term starts at least 1000 above the snapshot's term, and its
     new revisions start about 16 million higher.
+
+    To restore only the document into a running cluster, pipe the output of
+    raftq snapshot show FILE --document into raftq data replace - instead.
     """
     if sys.platform == "win32":
         raise typer.Exit(fail("restoring a volume requires Linux or macOS", Exit.USAGE))

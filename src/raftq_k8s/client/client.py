@@ -407,12 +407,13 @@ class Client(WriteMethods):
         await self._call(HttpRequest("DELETE", "/v1/pause"), RetrySafety.IDEMPOTENT)
 
     @asynccontextmanager
-    async def snapshot(self) -> AsyncIterator[SnapshotStream]:
+    async def snapshot(self, server: str | None = None) -> AsyncIterator[SnapshotStream]:
         """Download a snapshot of the replicated state from one server. Use this as an async context manager.
 
-        The snapshot contains what that server has applied, so it can lack the latest writes.
+        The snapshot contains what that server has applied, so it can lack the latest writes. If `server` is `None`, any
+        server may respond.
         """
-        server = (await self._read("/v1/status")).server
+        server = (await self._read("/v1/status")).server if server is None else self._url_of(server)
         stream = self._transport.http.stream(server, HttpRequest("GET", "/v1/snapshot"), retries.STREAM_IDLE_TIMEOUT_S)
         try:
             async with aclosing(stream):

@@ -12,7 +12,7 @@ to the new cluster.
 import re
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 from zlib import crc32
 
 import msgspec
@@ -53,21 +53,26 @@ class BackupHeader(msgspec.Struct, frozen=True):
 
 def read_backup(path: Path) -> tuple[BackupHeader, StateMachine]:
     """Read and verify a backup file. Raises `OSError` or `SnapshotDamaged`."""
+    with path.open("rb") as file:
+        return read_backup_header(file), read_backup_state(file)
+
+
+def read_backup_state(file: BinaryIO) -> StateMachine:
+    """Read and verify what follows the first line of a backup. Raises `OSError` or `SnapshotDamaged`."""
     state = StateMachine()
     restore = state.start_restore()
-    with path.open("rb") as file:
-        header = _read_header(file.readline(_MAX_HEADER_BYTES))
-        try:
-            while chunk := file.read(_READ_BYTES):
-                restore.feed(chunk)
-            state.install(restore)
-        except SnapshotDamaged as error:
-            raise SnapshotDamaged(f"the backup is damaged ({error}); use another backup") from error
-    return header, state
+    try:
+        while chunk := file.read(_READ_BYTES):
+            restore.feed(chunk)
+        state.install(restore)
+    except SnapshotDamaged as error:
+        raise SnapshotDamaged(f"the backup is damaged ({error}); use another backup") from error
+    return state
 
 
-def _read_header(line: bytes) -> BackupHeader:
-    found = _FIRST_LINE.fullmatch(line)
+def read_backup_header(file: BinaryIO) -> BackupHeader:
+    """Read the first line of a backup. Raises `OSError` or `SnapshotDamaged`."""
+    found = _FIRST_LINE.fullmatch(file.readline(_MAX_HEADER_BYTES))
     if found is None:
         raise SnapshotDamaged("the file is not a raftq backup, or its first line is damaged; use another backup")
     version = int(found[1])

@@ -15,7 +15,7 @@ import pytest
 
 from raftq_k8s import NoLeader, Raftq
 from raftq_k8s.agent.startup_tasks import RecoveryRecord, read_recovery_record
-from raftq_k8s.cli import storage
+from raftq_k8s.cli import backups
 from raftq_k8s.cli.app import run
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -176,7 +176,7 @@ def test_saving_warns_unless_the_member_has_caught_up(raftq, tmp_path, monkeypat
     if state == "leaderless":
         monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
     elif state == "behind":
-        monkeypatch.setattr(storage, "_latest_revision", AsyncMock(return_value=1 << 40))
+        monkeypatch.setattr(backups, "_latest_revision", AsyncMock(return_value=1 << 40))
     code, out, error = raftq("snapshot", "save", str(tmp_path / "backup"), "--json")
     assert (code, json.loads(out)["caught_up"], error == "") == (0, state == "current", state == "current")
     assert raftq("snapshot", "show", str(tmp_path / "backup"))[0] == 0

@@ -22,7 +22,7 @@ def atomic_file(path: Path) -> Iterator[BinaryIO]:
     """Open a temporary file for writing, and rename it to `path` if the `with` block succeeds. Raises `OSError`.
 
     Symbolic links are followed, and a replaced file keeps its permissions. If several processes write the same path,
-    the last one to finish wins. Pipes, devices and other special files are written directly.
+    the last one to finish wins. Pipes, devices and other special files are written directly, and cannot be read back.
     """
     mode = path.stat().st_mode if path.exists() else None
     if mode is not None and not stat.S_ISREG(mode):
@@ -34,7 +34,7 @@ def atomic_file(path: Path) -> Iterator[BinaryIO]:
     descriptor, name = tempfile.mkstemp(_SUFFIX, f".{target.name}.", target.parent)
     incomplete = Path(name)
     try:
-        with os.fdopen(descriptor, "wb") as opened:
+        with os.fdopen(descriptor, "w+b") as opened:
             yield opened
             opened.flush()
             incomplete.chmod(_mode_of_new_files() if mode is None else stat.S_IMODE(mode))

@@ -96,6 +96,7 @@ class CommandClient(Client):
             ca_pem=access.ca_pem,
             server_name=access.server_name,
         )
+        self.servers = tuple(self._endpoints)
         self.remote = remote
         """The connection through the kubeconfig, or `None` if the client connects to `--server` directly."""
 

@@ -1,0 +1,86 @@
+"""Downloads a backup from a member that has caught up, and keeps it from replacing a better backup."""
+
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from raftq_k8s.cli.common.client_options import CommandClient
+from raftq_k8s.client.errors import Unreachable
+from raftq_k8s.client.http import DATA_PATH, HttpRequest
+from raftq_k8s.node.offline_recovery import read_backup_header, read_backup_state
+from raftq_k8s.state.machine import SnapshotDamaged
+
+_APPLIED_INDEX = "x-raftq-applied-index"
+
+
+class Download(NamedTuple):
+    server: str
+    size_bytes: int
+    applied_index: int
+    is_caught_up: bool
+    """Whether a leader has confirmed that the backup has every write that was acknowledged before the download."""
+
+
+class WorseBackup(Exception):
+    """A new backup must not replace an existing one. The message says why."""
+
+
+async def download(client: CommandClient, file: BinaryIO) -> Download:
+    """Write a backup to `file`. Raises `ClientError` or `OSError`."""
+    server, latest = await _choose_server(client)
+    size = 0
+    async with client.snapshot(server) as received:
+        async for chunk in received.chunks:
+            size += file.write(chunk)
+    index = int(received.headers.get(_APPLIED_INDEX, "0"))
+    # Behind a Service, the backup can come from another member than the confirmation.
+    return Download(server, size, index, is_caught_up=latest is not None and index >= latest)
+
+
+async def _choose_server(client: CommandClient) -> tuple[str, int | None]:
+    """Return the first server that has caught up and its revision, or else the first that responds and `None`."""
+    first = (await client.send(HttpRequest("GET", "/v1/status"))).server
+    for server in dict.fromkeys((first, *client.servers)):
+        if (latest := await _latest_revision(client, server)) is not None:
+            return server, latest
+    return first, None
+
+
+async def _latest_revision(client: CommandClient, server: str) -> int | None:
+    """Return a revision that includes all acknowledged writes, or `None` if no leader confirms one.
+
+    A member's own status cannot tell that it lags. A linearizable read can, and also waits for the member to catch up.
+    """
+    try:
+        response = await client.send_once(HttpRequest("GET", DATA_PATH, headers={"If-None-Match": "*"}), server)
+    except Unreachable:
+        return None
+    return int(response.headers[_APPLIED_INDEX]) if _APPLIED_INDEX in response.headers else None
+
+
+def check_replacement(existing: Path, new: BinaryIO) -> None:
+    """Raise `WorseBackup` if `existing` is a valid backup, and `new` is older or is another cluster's empty document.
+
+    The first lines normally decide, so that a routine backup decodes neither document.
+    """
+    if not existing.is_file():
+        return
+    new.seek(0)
+    try:
+        with existing.open("rb") as old:
+            reason = _why_worse(old, new)
+            if reason is not None:
+                read_backup_state(old)
+                raise WorseBackup(reason)
+    except (SnapshotDamaged, PermissionError):
+        return  # there are no two readable backups to compare
+
+
+def _why_worse(old: BinaryIO, new: BinaryIO) -> str | None:
+    before = read_backup_header(old)
+    after = read_backup_header(new)
+    if after.cluster == before.cluster:
+        is_older = after.index < before.index
+        return f"older (up to revision {after.index:,} instead of {before.index:,})" if is_older else None
+    document = read_backup_state(new).document
+    is_empty = document.key_count == 0 and document.whole()[0] == b"{}"
+    return f"an empty document of another cluster ({after.cluster} instead of {before.cluster})" if is_empty else None

@@ -1,0 +1,170 @@
+"""Neither `raftq snapshot save` nor the CronJob destroys a better backup, and a damaged backup is never restored."""
+
+import asyncio
+import json
+import os
+import subprocess
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+import yaml
+
+from raftq_k8s import NoLeader, Raftq
+from raftq_k8s.client import Client
+from raftq_k8s.node.offline_recovery import BackupHeader, read_backup
+from raftq_k8s.state.commands import ReplaceDocument, encode
+from raftq_k8s.state.machine import StateMachine
+from tests.support import processes
+from tests.support.agents.forked_shell_command import forked_raftq
+from tests.support.agents.shared_agents import forked_agents  # noqa: F401
+from tests.support.paths import REPOSITORY
+
+FAR_AHEAD = 1 << 40
+
+
+def backup(cluster: str = "other", index: int = FAR_AHEAD) -> bytes:
+    state = StateMachine()
+    state.apply(index, encode(ReplaceDocument(b'{"seat":"sold"}')))
+    return BackupHeader(cluster, index, 1).encode() + b"".join(state.freeze().chunks(1000))
+
+
+def document(file: Path) -> str:
+    return read_backup(file)[1].document.whole()[0].decode()
+
+
+def files(folder: Path) -> dict[str, bytes]:
+    return {each.name: each.read_bytes() for each in folder.iterdir()}
+
+
+@pytest.fixture
+def clusters(node):
+    return {"same": asyncio.run(Client(node.url).status()).cluster, "other": "other"}
+
+
+@pytest.fixture
+def lose_leader(monkeypatch):
+    return lambda: monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
+
+
+@pytest.mark.parametrize(("cluster", "index", "current"), [("same", FAR_AHEAD, '{"a":1}'), ("other", 1, "{}")])
+def test_better_backup_is_kept(raftq, clusters, tmp_path, cluster, index, current):
+    better = backup(clusters[cluster], index)
+    (tmp_path / "backup").write_bytes(better)
+    raftq("data", "replace", current)
+    code, out, error = raftq("snapshot", "save", str(tmp_path / "backup"), "--force")
+    assert (code, out) == (1, "")
+    assert str(tmp_path / "backup") in error
+    assert files(tmp_path) == {"backup": better}
+
+
+@pytest.mark.parametrize(
+    ("cluster", "index", "length", "current"),
+    [
+        pytest.param("same", 1, None, "{}", id="emptied-on-purpose"),
+        pytest.param("other", FAR_AHEAD, None, '{"a":1}', id="restored-into-a-new-cluster"),
+        pytest.param("other", FAR_AHEAD, None, "42", id="not-an-object"),
+        pytest.param("same", FAR_AHEAD, -3, "{}", id="newer-but-truncated"),
+        pytest.param("other", 1, -3, "{}", id="other-but-truncated"),
+        pytest.param("other", 1, 0, "{}", id="empty-file"),
+    ],
+)
+def test_any_other_file_is_replaced(raftq, clusters, tmp_path, cluster, index, length, current):
+    file = tmp_path / "backup"
+    file.write_bytes(backup(clusters[cluster], index)[:length])
+    raftq("data", "replace", current)
+    assert raftq("snapshot", "save", str(file), "--force")[0] == 0
+    assert document(file) == current
+
+
+def test_unconfirmed_backup_replaces_an_older_one(raftq, clusters, lose_leader, tmp_path):
+    file = tmp_path / "backup"
+    file.write_bytes(backup(clusters["same"], 1))
+    lose_leader()
+    assert raftq("snapshot", "save", str(file), "--force")[0] == 0
+    assert document(file) == "{}"
+
+
+def test_backup_comes_from_the_first_member_that_has_caught_up(raftq, node, closed_address, tmp_path, monkeypatch):
+    isolated = type(node)(node.token_file)
+    try:
+        monkeypatch.setattr(isolated._node, "read", AsyncMock(side_effect=NoLeader))
+        monkeypatch.setenv("RAFTQ_SERVER", f"{isolated.url} {closed_address} {node.url}")
+        raftq("data", "put", "a", "1", "--server", node.url)
+        code, out, error = raftq("snapshot", "save", str(tmp_path / "backup"), "--json")
+    finally:
+        isolated.stop()
+    assert (code, json.loads(out)["caught_up"], error) == (0, True, "")
+    assert document(tmp_path / "backup") == '{"a":1}'
+
+
+def shell(script: str, folder: Path, **variables: str) -> int:
+    async def run() -> int:
+        async with forked_raftq() as raftq:
+            process = await processes.create_subprocess_exec(
+                "sh", "-euc", raftq + script, cwd=folder, env=os.environ | variables, stdin=subprocess.DEVNULL
+            )
+            return await process.wait()
+
+    return asyncio.run(run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("content", "code", "result"),
+    [(backup(), 0, {"seat": "sold"}), (backup()[:-3], 2, {"a": 1}), (backup().replace(b"sold", b"free"), 2, {"a": 1})],
+    ids=["valid", "truncated", "damaged"],
+)
+def test_only_a_valid_backup_is_restored(raftq, tmp_path, content, code, result):
+    (tmp_path / "backup").write_bytes(content)
+    raftq("data", "put", "a", "1")
+    assert shell("raftq snapshot show backup --document | raftq data replace -", tmp_path) == code
+    assert json.loads(raftq("data", "get")[1]) == result
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("raftq")
+class TestCronJob:
+    EARLIER = tuple(f"backup-2020-01-0{day}T030000Z.raftq" for day in (1, 2, 3))
+
+    @pytest.fixture
+    def folder(self, tmp_path):
+        for name in (*self.EARLIER, "backup-by-hand.raftq"):
+            (tmp_path / name).write_bytes(backup())
+        return tmp_path
+
+    def run_job(self, folder: Path, keep: str = "2") -> int:
+        _, cronjob = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
+        [container] = cronjob["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+        return shell(container["command"][-1], folder, KEEP=keep)
+
+    def assert_job_fails_and_changes_nothing(self, folder: Path, keep: str = "2") -> None:
+        before = files(folder)
+        assert self.run_job(folder, keep) == 1
+        assert files(folder) == before
+
+    def test_first_run_saves_a_backup(self, tmp_path):
+        assert self.run_job(tmp_path) == 0
+        assert [document(each) for each in tmp_path.iterdir()] == ["{}"]
+
+    def test_only_the_oldest_of_its_own_files_are_pruned(self, raftq, folder):
+        raftq("data", "put", "a", "1")
+        assert self.run_job(folder) == 0
+        kept, new, by_hand = sorted(folder.iterdir())
+        assert (kept.name, by_hand.name) == (self.EARLIER[-1], "backup-by-hand.raftq")
+        assert (kept.read_bytes(), document(new)) == (backup(), '{"a":1}')
+
+    def test_unconfirmed_backup_fails(self, raftq, folder, lose_leader):
+        raftq("data", "put", "a", "1")
+        lose_leader()
+        self.assert_job_fails_and_changes_nothing(folder)
+
+    @pytest.mark.parametrize("newest", [backup(), backup()[:-3]], ids=["valid", "damaged"])
+    def test_empty_document_of_another_cluster_fails(self, folder, newest):
+        (folder / self.EARLIER[-1]).write_bytes(newest)
+        self.assert_job_fails_and_changes_nothing(folder)
+
+    @pytest.mark.parametrize("keep", ["0", "", "seven"])
+    def test_invalid_retention_fails(self, raftq, folder, keep):
+        raftq("data", "put", "a", "1")
+        self.assert_job_fails_and_changes_nothing(folder, keep)
