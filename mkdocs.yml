@@ -1,6 +1,6 @@
 # The documentation site: `make docs` writes it to build/site. It needs no network, neither to build nor to read.
 site_name: raftq
-site_description: Leader election and leader routing on Kubernetes
+site_description: Leader election, leader routing and replicated state on Kubernetes
 docs_dir: docs
 site_dir: build/site
 exclude_docs: |
@@ -33,11 +33,15 @@ nav:
       - Overview: overview.md
       - quick-start.md
       - route-to-leader.md
-      - keep-state.md
-      - examples/redis_replicas/README.md
       - change-your-application.md
       - caveats.md
       - monitoring.md
+  - Keep state:
+      - keep-state.md
+      - optional/data.md
+      - optional/client.md
+      - optional/backup.md
+      - examples/redis_replicas/README.md
   - Install and operate:
       - install.md
       - gitops.md
@@ -53,6 +57,7 @@ nav:
       - Alert runbooks:
           - runbooks/RaftqCertificateExpiring.md
           - runbooks/RaftqDirectRouteEmpty.md
+          - runbooks/RaftqDocumentFillingUp.md
           - runbooks/RaftqEventLoopStalls.md
           - runbooks/RaftqFrequentLeaderChanges.md
           - runbooks/RaftqKubernetesApiUnreachable.md
@@ -66,6 +71,7 @@ nav:
           - runbooks/RaftqNoLeaderEndpoint.md
           - runbooks/RaftqNoReadyStandby.md
           - runbooks/RaftqPausedTooLong.md
+          - runbooks/RaftqProposalsFailing.md
           - runbooks/RaftqProxyDroppingClients.md
           - runbooks/RaftqQuorumLost.md
           - runbooks/RaftqSlowDisk.md
@@ -100,9 +106,6 @@ nav:
       - optional/python-election.md
       - optional/leader-services.md
       - optional/leases.md
-      - optional/data.md
-      - optional/backup.md
-      - optional/client.md
       - optional/library.md
       - optional/operate-optional.md
       - optional/security-optional.md
@@ -121,7 +124,6 @@ nav:
           - runbooks/RaftqLimitReached.md
           - runbooks/RaftqProgramNoSpare.md
           - runbooks/RaftqProgramNotRunning.md
-          - runbooks/RaftqProposalsFailing.md
   - Design:
       - design/architecture.md
       - design/routing.md

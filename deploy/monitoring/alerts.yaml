@@ -84,6 +84,28 @@ groups:
     labels:
       raftq_cluster: raftq
       severity: critical
+  - alert: RaftqDocumentFillingUp
+    annotations:
+      description: Writes that would take the replicated document beyond its size limit are rejected. Delete keys
+        that you no longer need.
+      runbook_url: docs/runbooks/RaftqDocumentFillingUp.md
+      summary: The document of raftq cluster {{ $labels.namespace }}/raftq is {{ $value | humanizePercentage }}
+        full
+    expr: |
+      (
+        max by (namespace, cluster) (
+          (raftq_document_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_document_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_document_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150) / (raftq_document_limit_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_document_limit_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_document_limit_bytes{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)
+        ) >= 0.8
+      )
+      and on (cluster) (
+        label_replace(vector(1), "cluster", "raftq", "", "")
+        or last_over_time(raftq_term{namespace="raftq",raftq_cluster="raftq"}[1h])
+        or last_over_time(raftq_term{namespace="raftq",exported_cluster="raftq"}[1h])
+      )
+    for: 1m
+    labels:
+      raftq_cluster: raftq
+      severity: warning
   - alert: RaftqEventLoopStalls
     annotations:
       description: The agent's event loop stalls {{ $value | printf "%.0f" }} times per minute for more than 25%

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import pytest
 import pytest_asyncio
+import yaml
 
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster, free_ports
 from raftq_k8s.client.http import NoResponse, RequestNotSent
@@ -23,7 +24,7 @@ from tests.support.agents.one_way_network import Direction, OneWayNetwork
 from tests.support.agents.run_cluster import frozen
 from tests.support.agents.shared_agents import repaired
 from tests.support.agents.small_volumes import fill, free_space, use_small_volume
-from tests.support.deploy.prometheus_server import PrometheusServer, alert_rules
+from tests.support.deploy.prometheus_server import ALERTS, PrometheusServer, alert_rules
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import PROMETHEUS, USER_NAMESPACES
 from tests.support.waiting import until
@@ -52,6 +53,8 @@ SHORTER = {
     "> 120": "> 40",  # an idle member reads the pods every 32 s
 }
 """Replacements that shorten the time ranges in the alert expressions, so that the tests finish quickly."""
+DOCUMENT_ALERT = "RaftqDocumentFillingUp"
+"""This alert is tested with an agent of its own, because a full document does not fit the small volume."""
 WITHIN_S = 120.0
 EVERY_S = 0.25
 """Interval at which the tests poll Prometheus, which scrapes and evaluates every 0.5 seconds."""
@@ -373,5 +376,33 @@ async def test_alerts_are_quiet_after_the_repairs(watched):
         await until_quiet(watched, [alert])
 
 
+async def test_shipped_alert_fires_before_the_document_rejects_a_write(tmp_path):
+    cluster = LocalCluster(tmp_path, 1)
+    [agent] = cluster.agents
+    shipped = yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]
+    prometheus = PrometheusServer("prometheus", tmp_path, {agent.name: agent.http_port}, shipped)
+    alert = f'ALERTS{{alertname="{DOCUMENT_ALERT}"}}'
+
+    async def fill_percents(percents):
+        return {(await put(agent, f"key-{each}", "x" * ((64 << 20) // 100))).status for each in percents}
+
+    async def until_true(query):
+        await cluster.until(lambda: prometheus.now(query), query, WITHIN_S, EVERY_S)
+
+    async with cluster, prometheus:
+        await cluster.leader()
+        assert await fill_percents(range(79)) == {201}
+        await until_true("raftq_document_keys offset 2s == 79")  # the rules have been evaluated since then
+        assert not await prometheus.since_start(alert)
+
+        assert await fill_percents([79]) == {201}
+        await until_true(f'{alert} and ALERTS{{alertstate="firing"}}')
+        assert await fill_percents(range(80, 99)) == {201}
+        assert await fill_percents([99]) == {507}
+
+        await agent.request("PATCH", "/v1/data", json.dumps({f"key-{each}": None for each in range(20)}).encode())
+        await until_true(f"raftq_document_keys == 79 and on () absent({alert})")
+
+
 async def test_each_alert_has_a_cause():
-    assert set(chain(*CAUSES)) == {rule["alert"] for rule in alert_rules()}
+    assert {*chain(*CAUSES), DOCUMENT_ALERT} == {rule["alert"] for rule in alert_rules()}

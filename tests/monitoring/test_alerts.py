@@ -124,6 +124,10 @@ ONE_PAGE = {
 DROPPING = "RaftqProxyDroppingClients"
 
 
+def document(sizes: str, pod: str = "0") -> dict[str, str]:
+    return {f'raftq_document_bytes{{pod="{pod}"}}': sizes, f'raftq_document_limit_bytes{{pod="{pod}"}}': "1000x40"}
+
+
 def dropped(values: str, reason: str = "limit", pod: str = "0", release: str = "raftq") -> dict[str, str]:
     return {f'raftq_proxy_failures_total{{proxy_cluster="{release}",pod="{pod}",port="80",reason="{reason}"}}': values}
 
@@ -530,6 +534,9 @@ CASES = [
         *("RaftqEventLoopStalls", "after a burst of them", "20m"),
         {'raftq_event_loop_stalls_total{pod="0"}': "0+5x10 50x80"},
     ),
+    fires("RaftqDocumentFillingUp", "at 80%, beside an empty member", "2m", document("800x40") | document("2x40", "1")),
+    quiet("RaftqDocumentFillingUp", "below 80%", "10m", document("799x40") | document("799x40", "1")),
+    quiet("RaftqDocumentFillingUp", "while a restarted member replays deletions", "10m", document("900x2 100x37")),
     fires(
         *("RaftqVolumeFillingUp", "while one volume fills steadily", "180m"),
         {

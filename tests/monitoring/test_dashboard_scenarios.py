@@ -518,6 +518,15 @@ def test_panel_of_an_unused_feature_has_no_series_and_a_text_instead(shows, show
         shows(cluster(*THREE) | no_writes, query, {"": -1} if query["legendFormat"] == PLACEHOLDER else {})
 
 
+@pytest.mark.parametrize(("title", "value"), [("Document limit used", 25), ("Document size", 250), ("Keys", 9)])
+def test_document_is_shown_only_if_it_has_contents(shows, title, value):
+    empty = {"raftq_document_bytes": 2, "raftq_document_limit_bytes": 1000, "raftq_document_keys": 0}
+    filled = empty | {"raftq_document_bytes": 250, "raftq_document_keys": 9}
+    older_leader = agent(0, "leader") | agent(1, "follower", **filled) | agent(2, "follower", **empty)
+    shows(older_leader, target(panel(title)), {"": value})
+    shows(cluster(*THREE, **empty), target(panel(title)), {})
+
+
 def test_optional_features_are_in_collapsed_rows_whose_panels_do_not_overlap():
     assert [row["title"] for row in COLLAPSED_ROWS] == [
         *("Proxy", "Singletons", "Leader Services", "Lease releases", "Replicated data")

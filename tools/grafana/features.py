@@ -1,7 +1,8 @@
-"""The collapsed rows of the Overview dashboard, one for each optional feature."""
+"""The collapsed rows of the Overview dashboard, one for each feature that not every installation uses."""
 
 from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 
+from raftq_k8s.models.document_size import EMPTY_BYTES, NEARLY_FULL
 from tools.grafana.internals import commit_latency
 from tools.grafana.panels import (
     BAD,
@@ -11,9 +12,11 @@ from tools.grafana.panels import (
     Panels,
     Section,
     States,
+    coloured,
     events,
     graph,
     increments,
+    number,
     table,
     timeline,
 )
@@ -174,6 +177,7 @@ def _leader_services() -> Panels:
 def _replicated_data() -> Panels:
     requests = 'raftq_http_requests_total{route=~"/v1/(data|transactions|sessions|upload).*"}'
     return [
+        *_document_size(),
         commit_latency().span(12),
         graph(
             "Requests to the agents' data API",
@@ -185,6 +189,27 @@ def _replicated_data() -> Panels:
         )
         .no_value("No client read or wrote data in this time range")
         .span(12),
+    ]
+
+
+def _document_size() -> Panels:
+    unused = "Nothing is stored, or the agents are older than 0.9.0"
+    size = f"raftq_document_bytes > {EMPTY_BYTES}"
+    used = number(
+        "Document limit used",
+        "The size of the replicated document as a share of its limit. Writes beyond the limit fail with status 507.",
+        {"used": f"100 * max(({size}) / {joined('raftq_document_limit_bytes')})"},
+        "percent",
+        otherwise="-",
+    )
+    return [
+        coloured(used, {0: GOOD, round(100 * NEARLY_FULL): WARNING}).decimals(1).height(7),
+        graph("Document size", "The size of the replicated document's JSON.", {"size": f"max({size})"}, "bytes")
+        .no_value(unused)
+        .span(10),
+        graph("Keys", "The number of keys in the replicated document.", {"keys": "max(raftq_document_keys > 0)"})
+        .no_value(unused)
+        .span(10),
     ]
 
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.models.direct_route import DirectRouteReport
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
@@ -50,6 +51,8 @@ class StatusReport(NodeStatus, frozen=True):
     """Seconds since the agent's event loop last stalled for more than 25% of the minimum election timeout. `None` if it
     has not stalled since the agent started.
     """
+    document: DocumentSize | None = None
+    """Size of the member's copy of the replicated document."""
 
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
@@ -155,6 +158,7 @@ def summarize(
         outage=_longest_outage(current.values(), now) if endpoints == () else None,
         direct_route=leader_health.direct_route,
         ports=leader_health.ports,
+        document=_latest_document_size(current.values()),
     )
 
 
@@ -172,6 +176,12 @@ def _label_seen_by_follower(status: StatusReport) -> LabelReport | None:
     if status.label is None or not labelled:
         return status.label
     return replace(status.label, labelled_leaders=len(labelled), leaders=labelled)
+
+
+def _latest_document_size(answers: Iterable[Answer]) -> DocumentSize | None:
+    """Return the size of the most recent copy. Agents before 0.9.0 report none, and one of them may be the leader."""
+    reports = [each.status for each in answers if each.status.document is not None]
+    return max(reports, key=lambda status: status.applied_index).document if reports else None
 
 
 def _longest_outage(answers: Iterable[Answer], now: float) -> Outage | None:

@@ -47,15 +47,11 @@ CORE_METRICS = (
     ),
     # Leadership
     MetricInfo("raftq_is_leader", "gauge", "1 if this agent is the Raft leader, otherwise 0"),
-    MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, and 0 for the other roles", ("role",)),
+    MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, otherwise 0", ("role",)),
     MetricInfo("raftq_term", "gauge", "Current Raft term of this agent"),
+    MetricInfo("raftq_leader_info", "info", "The leader known to this agent; absent if it knows none", ("leader",)),
     MetricInfo(
-        "raftq_leader_info", "info", "The leader known to this agent; absent if no leader is known", ("leader",)
-    ),
-    MetricInfo(
-        "raftq_leaderless_seconds",
-        "gauge",
-        "Time without a known leader; 0 if a leader is known, and absent until the volume is open",
+        "raftq_leaderless_seconds", "gauge", "Time without a known leader, or 0; absent until the volume is open"
     ),
     MetricInfo(
         "raftq_leader_changes_total", "counter", "Leader changes observed by this agent, including its first leader"
@@ -70,11 +66,9 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_last_failover_timestamp_seconds",
         "gauge",
-        "Unix time of the last failover that this agent observed; absent if there was none",
+        "Unix time of the last failover that this agent observed, if any",
     ),
-    MetricInfo(
-        "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
-    ),
+    MetricInfo("raftq_failover_duration_seconds", "gauge", "Time without a leader during the last leader change"),
     MetricInfo(
         "raftq_leader_change_timestamp_seconds",
         "gauge",
@@ -83,40 +77,25 @@ CORE_METRICS = (
     ),
     # Members
     MetricInfo(
-        "raftq_tolerable_failures",
-        "gauge",
-        "Additional voters that can fail without losing the quorum; reported only by the leader",
+        "raftq_tolerable_failures", "gauge", "Additional voters that can fail without losing the quorum; leader only"
     ),
     MetricInfo(
         "raftq_members",
         "gauge",
-        "Number of voters (kind=voter), and of other voters connected to this agent (kind=connected)",
+        "Voters (kind=voter), and other voters connected to this agent (kind=connected)",
         ("kind",),
     ),
+    MetricInfo("raftq_member_info", "info", "Each member known to this agent, reachable or not", ("member",)),
+    MetricInfo("raftq_peer_lag_entries", "gauge", "Log entries by which a member lags behind; leader only", ("peer",)),
     MetricInfo(
-        "raftq_member_info",
-        "info",
-        "One series for each member known to this agent, even if it is unreachable",
-        ("member",),
+        "raftq_heartbeat_rtt_seconds", "gauge", "Latest round-trip time to a connected member; leader only", ("peer",)
     ),
-    MetricInfo(
-        "raftq_peer_lag_entries",
-        "gauge",
-        "Log entries by which a member lags behind; reported only by the leader",
-        ("peer",),
-    ),
-    MetricInfo(
-        "raftq_heartbeat_rtt_seconds",
-        "gauge",
-        "Latest round-trip time to a connected member; reported only by the leader",
-        ("peer",),
-    ),
-    MetricInfo("raftq_heartbeat_interval_seconds", "gauge", "Configured interval between the leader's heartbeats"),
+    MetricInfo("raftq_heartbeat_interval_seconds", "gauge", "Configured Raft heartbeat interval"),
     MetricInfo("raftq_minimum_election_timeout_seconds", "gauge", "Configured minimum Raft election timeout"),
     MetricInfo(
         "raftq_discovery_peers",
         "gauge",
-        "Discovered peers, by source: DNS records (dns), the pod list (kubernetes) or the peers setting (static)",
+        "Discovered peers, by source: dns, kubernetes (the pod list) or static (the peers setting)",
         ("source",),
     ),
     MetricInfo(
@@ -135,35 +114,30 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_certificate_expiry_timestamp_seconds",
         "gauge",
-        "Unix time at which this member's TLS certificate or one of its CAs first expires; absent without TLS "
-        "between members",
+        "Earliest expiry (Unix time) of this member's TLS certificate and its CAs; absent without TLS between members",
     ),
     MetricInfo(
         "raftq_http_certificate_expiry_timestamp_seconds",
         "gauge",
-        "Unix time at which the HTTP API's TLS certificate or one of its CAs first expires; absent without TLS",
+        "Earliest expiry (Unix time) of the HTTP API's TLS certificate and its CAs; absent without TLS",
     ),
     # Log and volume
-    MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
-    MetricInfo("raftq_applied_index", "gauge", "Index of the last Raft log entry that this agent has applied"),
-    MetricInfo("raftq_log_entries", "gauge", "Index of the last Raft log entry, whether or not it is committed"),
-    MetricInfo("raftq_log_base_index", "gauge", "Index of the last Raft log entry removed by compaction"),
-    MetricInfo("raftq_snapshot_index", "gauge", "Index of the last Raft log entry included in the snapshot"),
+    MetricInfo("raftq_commit_index", "gauge", "Index of the last log entry known to be committed"),
+    MetricInfo("raftq_applied_index", "gauge", "Index of the last log entry that this agent has applied"),
+    MetricInfo("raftq_log_entries", "gauge", "Index of the last log entry, committed or not"),
+    MetricInfo("raftq_log_base_index", "gauge", "Index of the last log entry removed by compaction"),
+    MetricInfo("raftq_snapshot_index", "gauge", "Index of the last log entry in the snapshot"),
     MetricInfo(
-        "raftq_snapshot_age_seconds",
-        "gauge",
-        "Time since this agent last wrote a Raft snapshot; absent if it wrote none since it started",
+        "raftq_snapshot_age_seconds", "gauge", "Time since this process last wrote a Raft snapshot; absent until then"
     ),
     MetricInfo(
-        "raftq_backup_age_seconds",
-        "gauge",
-        "Time since this agent last sent a complete backup; absent if it sent none since it started",
+        "raftq_backup_age_seconds", "gauge", "Time since this process last sent a complete backup; absent until then"
     ),
     MetricInfo(
         "raftq_volume_bytes",
         "gauge",
         "Disk space, by kind: files directly in the data directory (used), the Raft log since the snapshot (log), "
-        "the snapshot (snapshot), and free space (free)",
+        "snapshot and free",
         ("kind",),
     ),
     MetricInfo(
@@ -175,6 +149,10 @@ CORE_METRICS = (
         "gauge",
         "Duration of the last slow disk write; 0 unless the disk is slow enough to delay Raft elections",
     ),
+    # Replicated document
+    MetricInfo("raftq_document_bytes", "gauge", "Size of the replicated document's JSON"),
+    MetricInfo("raftq_document_limit_bytes", "gauge", "Size limit of the replicated document"),
+    MetricInfo("raftq_document_keys", "gauge", "Keys in the replicated document"),
     # Clients
     MetricInfo("raftq_commit_seconds", "histogram", "Time to commit and apply this agent's client and internal writes"),
     MetricInfo(
@@ -186,13 +164,13 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_http_requests_total",
         "counter",
-        'HTTP requests by route, method and status code; those rejected before a route is found count as "other"',
+        'HTTP requests by route, method and status code; those rejected before routing count as "other"',
         ("route", "method", "code"),
     ),
     MetricInfo(
         "raftq_http_request_seconds",
         "histogram",
-        "Duration of HTTP requests, excluding streams, by type of access: probe, read, write, candidate or administer",
+        "Duration of HTTP requests except streams, by access: probe, read, write, candidate or administer",
         ("access",),
     ),
     MetricInfo(
@@ -222,9 +200,7 @@ CORE_METRICS = (
         ("controller",),
     ),
     MetricInfo(
-        "raftq_label_pending",
-        "gauge",
-        "1 if the pods' role labels may not yet reflect the current Raft leader, otherwise 0",
+        "raftq_label_pending", "gauge", "1 if the pods' role labels may not yet reflect the Raft leader, otherwise 0"
     ),
     MetricInfo(
         "raftq_labelled_leaders", "gauge", "Pods that had the leader label when this agent last read them; normally 1"
@@ -251,25 +227,25 @@ CORE_METRICS = (
         "raftq_label_writes_total",
         "counter",
         "Attempts to write a pod's role label, by outcome: written, conflict, gone (no such pod), rejected, "
-        "unreachable, or withheld (not sent because leadership changed)",
+        "unreachable, or withheld (leadership changed)",
         ("outcome",),
     ),
     MetricInfo(
         "raftq_direct_route_pending",
         "gauge",
-        "1 if the direct route's EndpointSlices may not yet reflect the current Raft leader, otherwise 0",
+        "1 if the direct route's EndpointSlices may not yet reflect the Raft leader, otherwise 0",
     ),
     MetricInfo("raftq_direct_route_endpoints", "gauge", "Endpoints that the leader last saw in the direct route"),
     MetricInfo(
         "raftq_api_requests_total",
         "counter",
-        "Requests to the Kubernetes API, by method and status code; the code is none if no response arrived",
+        "Kubernetes API requests, by method and status code (none without a response)",
         ("method", "code"),
     ),
     MetricInfo(
         "raftq_api_last_success_timestamp_seconds",
         "gauge",
-        "Unix time of the last successful request to the Kubernetes API; initially the agent's start time",
+        "Unix time of the last successful Kubernetes API request; initially the agent's start time",
     ),
     # Application
     MetricInfo(
@@ -279,16 +255,14 @@ CORE_METRICS = (
         "routed port has lost its listener",
     ),
     # Process
-    MetricInfo("raftq_build_info", "info", "The raftq version that this agent runs", ("version",)),
+    MetricInfo("raftq_build_info", "info", "This agent's raftq version", ("version",)),
     MetricInfo(
         "raftq_event_loop_lag_seconds",
         "histogram",
-        "Delay of the event loop's timers; high values mean that the agent is blocked or short of CPU",
+        "Delay of the event loop's timers; high if the agent is blocked or short of CPU",
     ),
     MetricInfo(
-        "raftq_event_loop_stalls_total",
-        "counter",
-        "Event loop stalls that lasted longer than 25% of the minimum election timeout",
+        "raftq_event_loop_stalls_total", "counter", "Event loop stalls longer than 25% of the minimum election timeout"
     ),
     MetricInfo(
         "process_cpu_seconds_total", "counter", "Total user and system CPU time of the agent process, in seconds"

@@ -41,6 +41,7 @@ from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.raft.quorum import tolerable_failures
+from raftq_k8s.state.document import Document
 from raftq_k8s.storage.disk_space import free_bytes, used_bytes
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.condition import TRAFFIC_VALUES, find_condition, judge_scrape
@@ -169,6 +170,7 @@ class Metrics(Collector):
         yield from _node_metrics(status)
         yield from _member_metrics(status, answer.members)
         yield from _volume_metrics(status, self._volume_bytes)
+        yield from _document_metrics(self._raftq.state.document)
         yield from _duration_metrics(self._raftq.histograms)
         yield from self._failover_metrics()
         yield "raftq_heartbeat_interval_seconds", self._raftq.options.heartbeat / 1000
@@ -250,6 +252,12 @@ def _member_metrics(status: NodeStatus, members: Sequence[MemberStatus]) -> Read
         member.name: member.rtt_ms / 1000 for member in members if member.connected and member.rtt_ms is not None
     }
     yield "raftq_heartbeat_rtt_seconds", round_trips_s
+
+
+def _document_metrics(document: Document) -> Readings:
+    yield "raftq_document_bytes", document.size_bytes
+    yield "raftq_document_limit_bytes", document.limit_bytes
+    yield "raftq_document_keys", document.key_count
 
 
 def _volume_metrics(status: NodeStatus, volume_bytes: Mapping[str, int]) -> Readings:

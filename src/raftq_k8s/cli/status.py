@@ -17,18 +17,27 @@ from rich.text import Text
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.live_view import LiveView
-from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, format_milliseconds, format_seconds, print_result
+from raftq_k8s.cli.common.output import (
+    Exit,
+    FittedTable,
+    Panel,
+    format_bytes,
+    format_milliseconds,
+    format_seconds,
+    print_result,
+)
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.history import format_duration
 from raftq_k8s.client import Client
 from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 from raftq_k8s.verdict.facts import ClusterView, MemberView
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 
 _CALL_TIMEOUT_S = 3.0
-_VERDICT_FIELDS = ("leader_endpoints", "outage", "direct_route", "ports")
+_NOT_IN_JSON = ("leader_endpoints", "outage", "direct_route", "ports", "document")
 
 commands = typer.Typer()
 
@@ -72,8 +81,8 @@ async def status(
 
 
 def _json_fields(view: ClusterView) -> dict[str, object]:
-    """Return what `--json` prints. Scripts rely on its shape, so it lacks the fields that only the verdict needs."""
-    return {name: value for name, value in msgspec.to_builtins(view).items() if name not in _VERDICT_FIELDS}
+    """Return what `--json` prints. Scripts rely on its shape, so it lacks the newer fields of `/v1/cluster`."""
+    return {name: value for name, value in msgspec.to_builtins(view).items() if name not in _NOT_IN_JSON}
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
@@ -83,7 +92,8 @@ def _essentials(view: ClusterView) -> tuple[object, ...]:
     """
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
-    return raft, members, view.routing_problems, view.label_holder, view.leader_endpoints, view.ports
+    is_nearly_full = view.document is not None and view.document.is_nearly_full
+    return raft, members, view.routing_problems, view.label_holder, view.leader_endpoints, view.ports, is_nearly_full
 
 
 _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}
@@ -108,6 +118,8 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     yield _title(view)
     if may_be_cut_off(view):
         yield Text(f"as seen by {view.asked}; the voters that it cannot reach may still have a quorum", style="dim")
+    if view.document is not None and not view.document.is_empty:
+        yield Text(f"document {describe_document(view.document)}", "yellow" if view.document.is_nearly_full else "")
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
         yield Text(f"paused{reason} (to end the pause, run {selected().raftq('resume')})", style="yellow")
@@ -143,6 +155,13 @@ def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
     return ", ".join(f"a write on {name} took {format_milliseconds(taken)}" for name, taken in sync_times_ms.items())
 
 
+def describe_document(size: DocumentSize) -> str:
+    """Describe how full the document is, as in `25% full: 16.0 MiB of 64.0 MiB, 1,200 keys`."""
+    percent = 100 * size.size_bytes // size.limit_bytes  # rounded down, so that 80% always comes with the warning
+    used = f"{format_bytes(size.size_bytes)} of {format_bytes(size.limit_bytes)}"
+    return f"{percent}% full: {used}, {_count(size.key_count, 'key')}"
+
+
 def _title(view: ClusterView) -> RenderableType:
     if view.cluster is None:
         return Text.assemble((view.asked, "bold"), " does not belong to a cluster yet")
@@ -172,7 +191,7 @@ def _tolerance(view: ClusterView) -> tuple[str, str]:
 
 
 def _count(count: int, what: str) -> str:
-    return f"{count} {what}" if count == 1 else f"{count} {what}s"
+    return f"{count} {what}" if count == 1 else f"{count:,} {what}s"
 
 
 class _Facts:

@@ -6,6 +6,7 @@ import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
 from raftq_k8s.models.direct_route import DirectRouteReport
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.node import NodeStatus
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.util.renamed import deprecated_aliases
@@ -22,7 +23,10 @@ class Value(msgspec.Struct, frozen=True):
 
     @property
     def value(self) -> Any:
-        """The decoded JSON value."""
+        """A fresh copy of the decoded JSON value on every access.
+
+        To change it, keep it in a variable: `value = found.value`, `value["n"] += 1`, and then `put(key, value)`.
+        """
         return msgspec.json.decode(self.text)
 
 
@@ -60,7 +64,7 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def value(self) -> Any:
-        """The decoded new value.
+        """A fresh copy of the decoded new value on every access.
 
         It is `None` both for a deleted key and for JSON `null`; use `text` to distinguish them.
         """
@@ -142,6 +146,8 @@ class AgentStatus(NodeStatus, frozen=True):
     """State of the leader label. `None` if the agent does not label its pod."""
     health: HealthStatus = HealthStatus()
     """Readiness of the agent's pod and health of its application. Values that the agent does not report are `None`."""
+    document: DocumentSize | None = None
+    """Size of the agent's copy of the replicated document. `None` for agents before 0.9.0."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True):

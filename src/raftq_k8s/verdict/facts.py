@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.models.direct_route import DirectRouteReport
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.node.status import Failover
@@ -222,6 +223,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     """What the leader last saw of the direct route. `None` without a leader or a direct route, or if it is unknown."""
     ports: PortReport | None = None
     """What the leader has found on its routed ports. `None` without a leader or a port check, or if it is unknown."""
+    document: DocumentSize | None = None
+    """Size of the replicated document, according to the responding member that has applied the most log entries."""
 
     @property
     def last_election(self) -> Failover | None:

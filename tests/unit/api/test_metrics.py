@@ -22,7 +22,10 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.api.tls import TlsReport
+from raftq_k8s.client import AgentStatus
+from raftq_k8s.client.models import decode
 from raftq_k8s.kube.runtime import ReconcileMetrics, Reconciler, Result
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
 from tests.support import processes
@@ -482,3 +485,12 @@ async def test_metrics_of_missing_parts_are_absent(raftq: FakeRaftq) -> None:
     assert "label" not in page
     assert "reconcile" not in page
     assert "bad_frames" not in page
+
+
+async def test_metrics_and_status_have_the_size_of_the_document(http: ClientSession, raftq: FakeRaftq) -> None:
+    text = '{"a":1,"é":[2,3]}'.encode()
+    await http.put("/v1/data", data=text)
+    samples = await scrape(http)
+    status = decode(await (await http.get("/v1/status")).read(), AgentStatus)
+    exported = DocumentSize(*(int(samples[f"raftq_document_{name}"]) for name in ("bytes", "limit_bytes", "keys")))
+    assert exported == status.document == DocumentSize(len(text), raftq.state.document.limit_bytes, 2)

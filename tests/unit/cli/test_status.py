@@ -13,6 +13,7 @@ from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.status import _essentials, _json_fields, draw
 from raftq_k8s.client import AgentStatus, Failover
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
 from raftq_k8s.verdict.facts import HealthReport, LabelReport, RoutingProblem
@@ -122,6 +123,30 @@ def test_pause_is_shown_with_reason():
 def test_slow_disks_are_named():
     slow = {"raftq-0": status("raftq-0", slow_sync_ms=300.0)}
     assert re.search("raftq-0.*300 ms", picture(own=slow))
+
+
+def test_size_of_the_document_is_shown():
+    assert re.search(r"25%.*16\.0 MiB.*64\.0 MiB.*1,200", picture(document=DocumentSize(16 << 20, 64 << 20, 1200)))
+
+
+def test_empty_document_adds_nothing():
+    assert picture(document=DocumentSize(len("{}"), 64 << 20, 0)) == picture(document=None)
+
+
+@pytest.mark.parametrize(
+    ("of_leader", "shown"), [(DocumentSize(70, 100, 1), "70%"), (None, "30%")], ids=["current leader", "older leader"]
+)
+def test_size_is_that_of_the_most_recent_copy_that_is_reported(of_leader, shown):
+    followers = {
+        "raftq-0": status("raftq-0", applied_index=900, document=DocumentSize(90, 100, 1)),
+        "raftq-2": status("raftq-2", applied_index=1100, document=DocumentSize(30, 100, 1)),
+    }
+    assert shown in picture(own=followers, document=of_leader)
+
+
+def test_piped_watch_ignores_the_size_until_the_document_is_nearly_full():
+    small, larger, nearly_full = (_essentials(cluster(document=DocumentSize(size, 100, 1))) for size in (10, 79, 80))
+    assert small == larger != nearly_full
 
 
 def test_agent_without_cluster_says_what_it_waits_for(snapshot):

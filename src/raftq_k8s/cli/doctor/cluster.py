@@ -1,4 +1,4 @@
-"""Checks of the Raft cluster over HTTP: leader, voters, clocks, disks, stalls, labels and versions."""
+"""Checks of the Raft cluster over HTTP: leader, voters, clocks, disks, the document, stalls, labels and versions."""
 
 import asyncio
 import math
@@ -16,13 +16,14 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
-from raftq_k8s.cli.status import describe_slow_disks
+from raftq_k8s.cli.status import describe_document, describe_slow_disks
 from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
@@ -206,6 +207,7 @@ def check_members(
             "elections"
         )
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
+    yield from _check_document(cluster.document)
     yield from _check_stalls(reports)
     if cluster.label is not None:
         yield _check_labels(cluster, cluster.label)
@@ -304,6 +306,15 @@ def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:
         "and timestamps do"
     )
     return Finding.warning("clocks", f"these clocks differ from this machine's clock: {', '.join(wrong)}", advice)
+
+
+def _check_document(size: DocumentSize | None) -> Iterator[Finding]:
+    if size is not None and size.is_nearly_full:
+        advice = (
+            "delete keys that you no longer need, because writes beyond the limit fail with status 507; see "
+            "docs/runbooks/RaftqDocumentFillingUp.md"
+        )
+        yield Finding.warning("document", f"the replicated document is {describe_document(size)}", advice)
 
 
 def _check_stalls(reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:

@@ -47,13 +47,13 @@ _METRICS = (
     MetricInfo(
         "raftq_leader_service_active_info",
         "info",
-        "The pod to which a leader Service routes; reported only by the Raft leader",
+        "The pod to which a leader Service routes; Raft leader only",
         ("leader_service", "active_pod"),
     ),
     MetricInfo(
         "raftq_leader_service_spares",
         "gauge",
-        "Ready standby pods that could take over a leader Service; reported only by the Raft leader",
+        "Ready standby pods that could take over a leader Service; Raft leader only",
         ("leader_service",),
     ),
     MetricInfo(

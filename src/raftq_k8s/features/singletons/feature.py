@@ -65,19 +65,19 @@ _METRICS = (
         "gauge",
         "1 if the singleton (NAMESPACE/NAME) may be running, otherwise 0. With --on-outage keep, it is 0 after 10 "
         "seconds without a lease renewal. Absent if there is no holder or standby, except for 6 minutes after a "
-        "failure. Reported only by the Raft leader",
+        "failure. Raft leader only",
         ("election",),
     ),
     MetricInfo(
         "raftq_election_active_info",
         "info",
-        "The pod or machine that runs a singleton; reported only by the Raft leader",
+        "The pod or machine that runs a singleton; Raft leader only",
         ("election", "active_pod"),
     ),
     MetricInfo(
         "raftq_election_waiting",
         "gauge",
-        "Standby candidates that are waiting to run a singleton; reported only by the Raft leader",
+        "Standby candidates that are waiting to run a singleton; Raft leader only",
         ("election",),
     ),
     MetricInfo(

@@ -11,6 +11,7 @@ from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
 from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
 from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.node import Failover
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.verdict.facts import LabelReport
@@ -84,6 +85,7 @@ def test_healthy_cluster_needs_nothing():
         (cluster(by_member={0: {"volume_full": True}}), reports(), "volumes", Severity.ERROR),
         (cluster(by_member={0: {"other_clusters": {"raftq-1": "other"}}}), reports(), "clusters", Severity.ERROR),
         (cluster(by_member={0: {"slow_sync_ms": 300.0}}), reports(), "disks", Severity.WARNING),
+        (cluster(document=DocumentSize(800, 1000, 5)), reports(), "document", Severity.WARNING),
         (cluster(), reports(stalled_s_ago=3.0), "stalls", Severity.WARNING),
         (cluster(label=LabelReport(), by_member={0: {"label": "pending"}}), reports(), "label", Severity.ERROR),
         (cluster(label=LabelReport(labelled_leaders=2)), reports(), "label", Severity.ERROR),
@@ -119,6 +121,11 @@ def test_recovery_is_advised_only_if_quorum_is_gone(by_member, members_say, lead
     [leader] = [finding for finding in check_members(seen, members_say) if finding.check == "leader"]
     snapshot(leader.advice)
     assert ("raftq recover" in leader.advice) == recovers
+
+
+@pytest.mark.parametrize("size", [DocumentSize(799, 1000, 5), None], ids=["below 80%", "older agents"])
+def test_document_is_not_mentioned_unless_it_is_nearly_full(size):
+    assert "document" not in states(check_members(cluster(document=size), reports()))
 
 
 def test_slow_disk_is_named_with_its_duration():
