@@ -11,7 +11,7 @@ import yaml
 from tests.support.paths import REPOSITORY
 
 DOCS = REPOSITORY / "docs"
-MAIN_SECTIONS = ("Start", "Install and operate", "Understand")
+MAIN_SECTIONS = ("Start", "Keep state", "Install and operate", "Understand")
 _LINK = re.compile(r'\[[^\]]*\]\([^)]*\)|<a id="[^"]*">')
 
 
