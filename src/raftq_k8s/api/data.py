@@ -21,7 +21,7 @@ from urllib.parse import unquote_to_bytes
 
 from aiohttp import hdrs, web
 
-from raftq_k8s.api import problems, spec
+from raftq_k8s.api import mistaken_writes, problems, spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, encode_json, redirect_if_asked, route, stream_response
 from raftq_k8s.api.problems import Problem
@@ -38,8 +38,6 @@ MAX_LARGE_READS = 4
 """Maximum number of concurrent downloads of a large document from `GET /v1/data`. A document is large if it exceeds
 `CHUNK_BYTES`.
 """
-
-_ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
 _WRITTEN = spec.fields(revision=spec.REVISION)
 _KEY_IN_PATH = spec.parameter(
@@ -207,17 +205,16 @@ class DataApi:
         "PATCH /v1/data",
         Access.WRITE,
         _WRITE_RESPONSES,
-        spec.WRITE_PROBLEMS | spec.EXPENSIVE_PATCH | {415: "JSON Patch (RFC 6902) is not supported"},
+        spec.WRITE_PROBLEMS | spec.EXPENSIVE_PATCH | spec.MISTAKEN_PATCH,
         _WRITE,
         spec.body(spec.ANY, "application/merge-patch+json", "application/json"),
     )
     async def patch_document(self, request: web.BaseRequest) -> web.StreamResponse:
         """Apply a JSON Merge Patch (RFC 7396) to the document."""
         if request.content_type == "application/json-patch+json":
-            detail = "only JSON Merge Patch (RFC 7396) is supported, not JSON Patch; nothing was done"
-            raise Problem(415, "not-a-merge-patch", "Not a merge patch", detail, headers=_ACCEPT_PATCH)
+            raise mistaken_writes.json_patch_unsupported()
         redirect_if_asked(self._raftq, request)
-        return await self._write(request, None, commands.PatchDocument(await self._read_document(request)))
+        return await self._write(request, None, mistaken_writes.merge_patch(await self._read_document(request)))
 
     async def _read_document(self, request: web.BaseRequest) -> bytes:
         body = await self._bodies.read(request)

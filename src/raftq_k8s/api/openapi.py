@@ -153,7 +153,7 @@ _PROBLEM: Json = {
         "limit": {"type": "string", "description": "name of the setting whose limit the request exceeds"},
         "outcome": {
             "const": "unknown",
-            "description": "the request may or may not have taken effect: check before you retry",
+            "description": "the request may have taken effect, or may do so later",
         },
         "token_kind": {"const": "pod", "description": "the request's service account token is missing or was rejected"},
     },

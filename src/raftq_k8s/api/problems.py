@@ -156,7 +156,10 @@ def from_error(error: Exception) -> Problem:
             )
             return Problem(507, "volume-full", "Volume full", detail)
         case errors.OutcomeUnknown():
-            detail = "the change was submitted, but it is unknown whether it took effect: check before you retry"
+            detail = (
+                "the change was submitted, and may have taken effect or may do so later: retry a write only with a "
+                "condition or in a session"
+            )
             return Problem(504, "outcome-unknown", "Outcome unknown", detail, members={"outcome": "unknown"})
         case errors.TooManySessions():
             return Problem(429, "too-many-sessions", "Too many sessions", str(error), headers=RETRY_AFTER)

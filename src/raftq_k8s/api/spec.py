@@ -109,6 +109,7 @@ WRITE_PROBLEMS = {
 }
 INVALID_WRITE = {422: f"the request body is invalid, {WRITE_PROBLEMS[422]}"}
 EXPENSIVE_PATCH = {413: "the request body is too large, or the objects that a patch would merge are too large"}
+MISTAKEN_PATCH = {415: "the patch is a JSON Patch (RFC 6902), or was encoded twice"}
 REFUSED = {409: "the agent refused the request for the reason given in `detail`; nothing was done"}
 PLAIN = response(TEXT, content_type="text/plain")
 EVENTS = "text/event-stream"

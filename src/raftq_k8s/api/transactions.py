@@ -24,7 +24,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, Raw, UnsetType
 
-from raftq_k8s.api import spec
+from raftq_k8s.api import mistaken_writes, spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import BodyReader, json_response, path_parameter, redirect_if_asked, route
 from raftq_k8s.api.problems import Problem, from_document_rejection, not_json
@@ -88,6 +88,7 @@ class DocumentWriter:
 
         Raise `Problem` if the change is rejected or `Idempotency-Key` is invalid. Errors of `Raftq.submit` propagate.
         """
+        mistaken_writes.refuse_ignored_parameters(request)
         submitted: commands.DocumentCommand | commands.SessionCommand
         if IDEMPOTENCY_KEY in request.headers:
             submitted = _in_session(", ".join(request.headers.getall(IDEMPOTENCY_KEY)), command)
@@ -173,6 +174,7 @@ class TransactionApi:
         | spec.REDIRECTED,
         spec.WRITE_PROBLEMS
         | spec.INVALID_WRITE
+        | spec.MISTAKEN_PATCH
         | {409: f"this agent is not the leader in `term`, or {spec.WRITE_PROBLEMS[409]}"}
         | {413: f"the transaction has too many conditions or operations, {spec.EXPENSIVE_PATCH[413]}"},
         (spec.REDIRECT, spec.IDEMPOTENCY_KEY),
@@ -180,6 +182,7 @@ class TransactionApi:
     )
     async def post_transaction(self, request: web.BaseRequest) -> web.StreamResponse:
         """Apply several changes atomically if all conditions are met."""
+        mistaken_writes.refuse_condition_headers(request)
         transaction, term = parse_transaction(await self._bodies.read(request))
         if term is None:
             redirect_if_asked(self._raftq, request)
@@ -299,7 +302,7 @@ def _operation(body: OperationBody) -> commands.Operation:
                 _check_key(key)
                 return commands.DeleteKey(key)
             case {"patch": Raw() as patch, **others} if not others:
-                return commands.PatchDocument(validate_document(bytes(patch)))
+                return mistaken_writes.merge_patch(validate_document(bytes(patch)))
             case {"replace": Raw() as document, **others} if not others:
                 return commands.ReplaceDocument(validate_document(bytes(document)))
             case _:
