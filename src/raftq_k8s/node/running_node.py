@@ -131,6 +131,8 @@ class RunningNode:
         """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError("this node runs on another event loop: call it with asyncio.run_coroutine_threadsafe")
         token = Token(next(self._tokens))
         future = self._loop.create_future()
         self._calls[token] = _Call(future, outcome_if_stopped)
