@@ -56,8 +56,8 @@ class TokenUnreadable(ClientError):
 class RequestOutcomeUnknown(ClientError):
     """The request was sent, but its outcome is unknown. It may have taken effect, or may take effect later.
 
-    Read the current state before you retry the request. A write in a session raises this only after its automatic
-    retries have failed.
+    A read cannot tell you that a write has failed, so retry it only with a condition or a request ID. A write in a
+    session raises this only after its automatic retries have failed.
     """
 
 
@@ -66,9 +66,9 @@ class InvalidResponse(ClientError):
 
 
 class _ProblemError(ClientError):
-    def __init__(self, message: str, problem: ProblemDetails) -> None:
+    def __init__(self, message: str, problem: ProblemDetails | None = None) -> None:
         super().__init__(message)
-        self.problem = problem
+        self.problem = problem or ProblemDetails()  # unpickling passes only the message, and then sets the attributes
 
 
 class Unavailable(_ProblemError):

@@ -26,8 +26,11 @@ from raftq_k8s.client.retries import RetryingTransport, RetrySafety
 from raftq_k8s.client.shared_transport import LoopIdentity, current_loop
 from raftq_k8s.state.json_text import encode_value
 from raftq_k8s.util.renamed import deprecated_aliases
+from raftq_k8s.util.text_input import to_utf8
 
 REPLY_WINDOW = 32
+_CLOSE_TIMEOUT_S = 1.0
+"""Time limit for closing a session. It is short, because it delays the cancellation of the caller."""
 _EXPIRED = "no-such-session"
 _ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})(?:-[a-z]+)?"')
 """Pattern that extracts the revision from an ETag.
@@ -75,9 +78,12 @@ class Delete(msgspec.Struct, frozen=True, rename={"key": "delete"}):
 
 
 class Patch(msgspec.Struct, frozen=True):
-    """A transaction operation that applies a JSON merge patch (RFC 7396) to the whole document."""
+    """A transaction operation that applies a JSON merge patch (RFC 7396) to the whole document, like `patch`."""
 
     patch: Any
+
+    def __post_init__(self) -> None:
+        _refuse_encoded(self.patch)
 
 
 class Replace(msgspec.Struct, frozen=True, rename={"document": "replace"}):
@@ -111,6 +117,7 @@ class WriteMethods(ABC):
         """Set a key to a JSON value. Returns the new revision and whether the key existed before."""
         path = key_path(key)
         if term is not UNSET or not fits_in_url(path):
+            key = _as_in_url(key)
             done = await self.transact([Put(key, value)], _conditions(key, if_revision), term=term)
             return WriteResult(done.revision, done.existed[0])
         headers = _key_condition_headers(if_revision)
@@ -120,6 +127,7 @@ class WriteMethods(ABC):
         """Delete a key. Returns whether the key existed."""
         path = key_path(key)
         if term is not UNSET or not fits_in_url(path):
+            key = _as_in_url(key)
             return (await self.transact([Delete(key)], _conditions(key, if_revision), term=term)).existed[0]
         try:
             await self.send(HttpRequest("DELETE", path, headers=_key_condition_headers(if_revision)))
@@ -130,7 +138,12 @@ class WriteMethods(ABC):
         return True
 
     async def patch(self, patch: Any, *, if_revision: int | None = None, term: int | UnsetType = UNSET) -> int:
-        """Apply a JSON merge patch (RFC 7396) to the document. Returns the new revision."""
+        """Apply a JSON merge patch (RFC 7396) to the document. Returns the new revision.
+
+        Pass a dictionary. A patch that is not an object, such as `None` or a list, replaces the whole document. Only a
+        JSON Patch (RFC 6902) and an object that is already encoded are refused.
+        """
+        _refuse_encoded(patch)
         if term is not UNSET:
             return (await self.transact([Patch(patch)], _conditions(None, if_revision), term=term)).revision
         return await self._write_document("PATCH", patch, if_revision)
@@ -161,6 +174,17 @@ class WriteMethods(ABC):
         """Run a transaction that is given in the JSON format of `POST /v1/transactions`."""
         response = await self.send(HttpRequest("POST", "/v1/transactions", body=text))
         return decode(response.body, TransactionResult)
+
+
+def _as_in_url(key: str | bytes) -> str:
+    """Return the key as an agent reads it from a URL. In JSON, bytes would become base64, which is another key."""
+    return key.decode() if isinstance(key, bytes | bytearray) else key
+
+
+def _refuse_encoded(patch: object) -> None:
+    """Raise `TypeError` for the bytes of a JSON object. As base64, the agent could not recognize the mistake."""
+    if isinstance(patch, bytes | bytearray) and to_utf8(bytes(patch)).lstrip().startswith(b"{"):
+        raise TypeError("the patch is already encoded, and would replace all keys: pass a dict, or msgspec.Raw(patch)")
 
 
 def _write_result(response: HttpResponse) -> WriteResult:
@@ -233,8 +257,9 @@ class WriteSession(WriteMethods):
     async def __aexit__(self, *_: object) -> None:
         """Close the session. Errors are ignored, because an unused session expires automatically."""
         if self._id is not None and self._loop == current_loop():  # a forked process leaves it to its parent
-            with contextlib.suppress(ClientError):
-                await self._call(HttpRequest("DELETE", f"/v1/sessions/{self._id}"))
+            with contextlib.suppress(ClientError, TimeoutError):
+                async with asyncio.timeout(_CLOSE_TIMEOUT_S):
+                    await self._call(HttpRequest("DELETE", f"/v1/sessions/{self._id}"))
 
     async def send(self, request: HttpRequest) -> HttpResponse:
         session = await self._open()

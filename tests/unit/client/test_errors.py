@@ -1,3 +1,5 @@
+import pickle
+
 import pytest
 
 from raftq_k8s.client import (
@@ -27,3 +29,8 @@ def test_errors_of_executed_requests_are_not_errors_of_unexecuted_ones(unknown):
     """A caller that repeats after `Unreachable`, `Unavailable` or `RequestRejected` never repeats an executed write."""
     assert issubclass(unknown, ClientError)
     assert not issubclass(unknown, Unreachable | Unavailable | RequestRejected)
+
+
+def test_rejection_keeps_its_details_when_it_is_pickled():
+    error = pickle.loads(pickle.dumps(PreconditionFailed("changed", ProblemDetails(found=7))))
+    assert (type(error), str(error), error.found) == (PreconditionFailed, "changed", 7)

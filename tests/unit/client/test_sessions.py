@@ -7,6 +7,7 @@ from raftq_k8s.client import (
     Client,
     InvalidResponse,
     NotLeaderInTerm,
+    Patch,
     PreconditionFailed,
     Presence,
     Put,
@@ -14,7 +15,7 @@ from raftq_k8s.client import (
 )
 from raftq_k8s.client.http import HttpResponse
 from raftq_k8s.client.sessions import REPLY_WINDOW, WriteSession
-from tests.support.api.scripted_server import CloseConnection, Reply, ScriptedServer, json_reply, problem
+from tests.support.api.scripted_server import CloseConnection, Reply, ScriptedServer, Silence, json_reply, problem
 
 DONE = json_reply(200, {"revision": 7}, ETag='"7"')
 
@@ -221,3 +222,28 @@ async def test_result_in_place_of_its_revision_is_named_as_the_mistake():
         written = await client.put("a", 1)
         with pytest.raises(TypeError, match="if_revision"):
             await client.put("a", 2, if_revision=written)
+
+
+async def test_bytes_name_the_same_key_with_and_without_a_term():
+    async with ScriptedServer(json_reply(200, {"revision": 7, "existed": [True]})) as server:
+        client = Client(server.url)
+        await client.put(b"k", 1)
+        await client.put(b"k", 1, if_revision=3, term=1)
+        await client.delete(b"k", term=1)
+    put, deletion = (json.loads(request.body) for request in server.received[1:])
+    assert server.requests[0] == "PUT /v1/data/k"
+    assert put["if"][0]["key"] == put["do"][0]["put"] == deletion["do"][0]["delete"] == "k"
+
+
+async def test_patch_in_bytes_is_refused():
+    async with ScriptedServer(DONE) as server:
+        with pytest.raises(TypeError):
+            await Client(server.url).patch(b' {"a": 1}')
+    with pytest.raises(TypeError):
+        Patch(b"{}")
+
+
+async def test_closing_a_session_does_not_wait_for_the_timeout_of_the_client():
+    async with ScriptedServer(OPENED, Silence()) as server, Client(server.url, timeout_s=86_400).session():
+        pass
+    assert server.requests[-1] == "DELETE /v1/sessions/5"
