@@ -32,6 +32,8 @@ from raftq_k8s.client.models import (
     WriteResult,
 )
 from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch, Presence, Put, Replace, WriteSession
+from raftq_k8s.client.state import State
+from raftq_k8s.client.state_data import StateData
 from raftq_k8s.models.node import Failover
 from raftq_k8s.util.renamed import deprecated_aliases
 
@@ -65,6 +67,8 @@ __all__ = [
     "RequestOutcomeUnknown",
     "RequestRejected",
     "SnapshotStream",
+    "State",
+    "StateData",
     "StorageFull",
     "TokenUnreadable",
     "TransactionResult",

@@ -1,0 +1,246 @@
+"""`State` with one real agent. `test_bank.py` adds faults."""
+
+import asyncio
+import contextvars
+import math
+
+import msgspec
+import pytest
+import pytest_asyncio
+
+from raftq_k8s.client import Client, RequestOutcomeUnknown, RequestRejected, State, Unavailable
+from tests.support import timeouts
+from tests.support.agents.patient_cluster import PatientCluster
+
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("client-state")]
+
+
+class RecordingClient(Client):
+    def __init__(self, url):
+        super().__init__(url, timeout_s=timeouts.CONDITION_S)
+        self.transactions = []
+
+    async def transact_json(self, text):
+        self.transactions.append(msgspec.json.decode(text))
+        return await super().transact_json(text)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def url(tmp_path_factory):
+    async with PatientCluster(tmp_path_factory.mktemp("state"), 1) as cluster:
+        yield (await cluster.leader()).url
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def client(url):
+    async with RecordingClient(url) as client:
+        await client.replace({})
+        yield client
+
+
+@pytest.fixture
+def state(client, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", math.inf)  # so that a slow machine shares as much
+    return State(client, timeout_s=timeouts.CONDITION_S)
+
+
+async def count(data, key="n"):
+    data.put(key, await data.get(key, 0) + 1)
+    return await data.get(key)
+
+
+async def put(data, values):
+    for key, value in values.items():
+        data.put(key, value)
+
+
+async def stored(client):
+    return (await client.document()).value
+
+
+async def test_waiting_calls_share_one_transaction_that_names_the_term(state, client):
+    assert await asyncio.gather(*(state.run(count) for _ in range(3))) == [1, 2, 3]
+    term = (await client.leader()).term
+    assert client.transactions == [
+        {"if": [{"key": "n", "revision": 0}], "do": [{"put": "n", "value": 3}], "term": term}
+    ]
+
+
+async def test_no_call_joins_a_transaction_after_a_slow_function(client):
+    state = State(client)
+    await asyncio.gather(state.run(lambda data: asyncio.sleep(0.1)), state.run(count))
+    assert [len(each["do"]) for each in client.transactions] == [0, 1]
+
+
+@pytest.mark.parametrize(("keys", "length", "sizes"), [(30, 1, [60, 30]), (1, 600_000, [1, 1, 1])])
+async def test_calls_are_split_before_they_exceed_a_limit(state, client, keys, length, sizes):
+    await asyncio.gather(*(state.run(put, {f"{call}{n}": "x" * length for n in range(keys)}) for call in "abc"))
+    assert [len(each["do"]) for each in client.transactions] == sizes
+
+
+async def test_null_differs_from_a_deleted_key(state, client):
+    async def change(data):
+        data.delete("a")
+        return await data.get("a", "absent"), await data.get("b", "absent")
+
+    await client.replace({"a": 1, "b": None})
+    assert await state.run(change) == ("absent", None)
+    assert await stored(client) == {"b": None}
+
+
+@pytest.mark.parametrize("ending", ["write", "return", "raise"])
+@pytest.mark.parametrize("edit", ["patch", "replace"])
+async def test_outcome_of_an_outdated_read_never_leaves(state, client, ending, edit):
+    async def function(data):
+        if (seen := await data.get("n")) == 1:
+            await getattr(client, edit)({"n": 2})
+            if ending == "raise":
+                raise LookupError
+            if ending == "write":
+                data.put("outdated", seen)
+        return seen
+
+    await client.put("n", 1)
+    assert await state.run(function) == 2
+    assert await stored(client) == {"n": 2}
+
+
+async def test_writer_of_another_key_causes_no_conflict(state, client):
+    async def function(data):
+        await count(data)
+        await client.put("other", 1)
+
+    await state.run(function)
+    assert len(client.transactions) == 1
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ({"a": math.nan}, ValueError),
+        ({"a": object()}, TypeError),
+        ({"a": msgspec.Raw(b'1},{"delete":"n"')}, ValueError),
+        ({"": 1}, ValueError),
+        ({"\ud800": 1}, ValueError),
+        ({b"a": 1}, TypeError),
+        ({str(n): 1 for n in range(64)}, ValueError),
+        ({"k" * 513: 1}, RequestRejected),
+        ({"a": "x" * (1 << 20)}, RequestRejected),
+    ],
+)
+async def test_invalid_call_fails_alone_and_changes_nothing(state, client, values, error):
+    calls = state.run(count), state.run(put, {"n": 100} | values), state.run(count)
+    first, failed, last = await asyncio.gather(*calls, return_exceptions=True)
+    assert isinstance(failed, error)
+    assert (first, last, await stored(client)) == (1, 2, {"n": 2})
+
+
+@pytest.mark.parametrize("error", [TimeoutError, asyncio.CancelledError])
+async def test_caller_gets_the_exception_of_its_function(state, client, error):
+    async def function(data):
+        await count(data)
+        raise error
+
+    with pytest.raises(error):
+        await state.run(function)
+    assert await stored(client) == {}
+
+
+async def test_cancelled_calls_fail_alone(state, client):
+    ended = asyncio.Event()
+
+    async def hang(data):
+        await count(data)
+        running.cancel()
+        waiting.cancel()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.set()
+
+    first, running, waiting, last = (asyncio.create_task(state.run(each)) for each in (count, hang, count, count))
+    assert (await first, await last, await stored(client)) == (1, 2, {"n": 2})
+    assert ended.is_set()
+
+
+async def test_call_that_always_conflicts_does_not_block_others(state, client):
+    async def contended(data):
+        await count(data, "hot")
+        await client.put("hot", 0)
+
+    losing = asyncio.create_task(state.run(contended))
+    assert await asyncio.create_task(state.run(count)) == 1
+    assert losing.cancel()
+    with pytest.raises((Unavailable, RequestOutcomeUnknown)):
+        await State(client, timeout_s=0.2).run(contended)
+
+
+async def test_timeout_in_a_function_reports_that_nothing_changed(client):
+    with pytest.raises(Unavailable):
+        await State(client, timeout_s=0.1).run(lambda data: asyncio.Event().wait())
+    assert client.transactions == []
+
+
+async def test_timeout_during_the_transaction_has_an_unknown_outcome(state, client, monkeypatch):
+    await state.run(count)
+    limit = asyncio.timeout(None)
+
+    async def expire(text):
+        limit.reschedule(0)
+        await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(client, "transact_json", expire)
+    monkeypatch.setattr(asyncio, "timeout", lambda _: limit)
+    with pytest.raises(RequestOutcomeUnknown):
+        await state.run(put, {"a": 1})
+
+
+async def test_call_with_an_unknown_outcome_is_not_repeated(state, client, monkeypatch):
+    async def lose_response(text):
+        await Client.transact_json(client, text)
+        raise RequestOutcomeUnknown
+
+    monkeypatch.setattr(client, "transact_json", lose_response)
+    errors = await asyncio.gather(state.run(count), state.run(count), return_exceptions=True)
+    assert [type(each) for each in errors] == 2 * [RequestOutcomeUnknown]
+    assert await stored(client) == {"n": 2}
+
+
+async def test_change_in_place_is_stored_by_put_and_refused_without_it(state, client):
+    async def function(data, *, puts):
+        (await data.get("a"))["n"] += 1
+        if puts:
+            data.put("a", await data.get("a"))
+        return await data.get("a")
+
+    await client.put("a", {"n": 0})
+    calls = (state.run(function, puts=puts) for puts in (True, False, True))
+    first, forgotten, last = await asyncio.gather(*calls, return_exceptions=True)
+    assert (first, type(forgotten), last) == ({"n": 1}, RuntimeError, {"n": 2})
+    assert await stored(client) == {"a": {"n": 2}}
+
+
+async def test_nested_call_is_refused(state):
+    with pytest.raises(RuntimeError):
+        await state.run(lambda data: state.run(count))
+
+
+async def test_write_after_the_call_is_refused(state):
+    data = await state.run(lambda data: asyncio.sleep(0, data))
+    with pytest.raises(RuntimeError):
+        data.put("a", 1)
+
+
+async def test_function_sees_the_context_variables_of_its_caller(state):
+    user = contextvars.ContextVar("user")
+
+    async def call(name):
+        user.set(name)
+        return await state.run(lambda data: asyncio.sleep(0, user.get()))
+
+    assert await asyncio.gather(call("ann"), call("bob")) == ["ann", "bob"]
+
+
+async def test_threads_share_a_state(state):
+    counts = await asyncio.gather(*(asyncio.to_thread(lambda: asyncio.run(state.run(count))) for _ in range(8)))
+    assert sorted(counts) == list(range(1, 9))
