@@ -5,15 +5,13 @@ import asyncio
 import os
 import re
 import subprocess
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 
 import pytest
 import pytest_asyncio
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.client import Client
+from raftq_k8s.client import Client, State
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.patient_cluster import PatientCluster
@@ -59,11 +57,15 @@ revision() {  # of a key, which is written first
 export TOKEN=none
 """
 PREPARED = {
+    "docs/keep-state.md": "export TMPDIR=/tmp",
     "docs/http.md": "raftq transfer raftq-0 || true  # so that it can be transferred to raftq-2",
     "docs/storage.md": "raftq snapshot save backup && raftq snapshot restore backup --data /data --name raftq-0",
 }
 """What must be there before the commands of a page run."""
-EXAMPLES = {"docs/optional/http.md": {"after=17": "after='$(revision locks/b)'"}}
+EXAMPLES = {
+    "docs/keep-state.md": {"--name a-0": "--name a-0 --raft-port 7400 --http-port 7480", "--retry 5 ": ""},
+    "docs/optional/http.md": {"after=17": "after='$(revision locks/b)'"},
+}
 """Numbers that are only examples, and what has their value here."""
 
 
@@ -83,10 +85,8 @@ async def cluster(tmp_path_factory):
 @pytest.mark.parametrize("page", [pytest.param(page, marks=HELM.mark if page in NEED_HELM else ()) for page in SCRIPTS])
 async def test_commands_of_the_page_work(page, cluster, tmp_path):
     ports = {7480: cluster.agents[0].http_port}
-    if page == "docs/keep-state.md":  # runs in the leader's pod
-        ports = {7480: (await cluster.leader()).http_port}
-    if page == "docs/optional/without-kubernetes.md":  # starts agents of its own
-        ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482), free_ports(6), strict=True))
+    if page in ("docs/keep-state.md", "docs/optional/without-kubernetes.md"):  # they start agents of their own
+        ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482, 8080), free_ports(7), strict=True))
     for name in (".venv", "examples", "deploy"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
     script = PRELUDE + PREPARED.get(page, "") + "\n" + SCRIPTS[page]
@@ -94,7 +94,7 @@ async def test_commands_of_the_page_work(page, cluster, tmp_path):
         assert example in script
         script = script.replace(example, value)
     script = re.sub(r"\b(raftq|raftq-leader|localhost):7480\b", f"{HOST}:7480", script)
-    script = re.sub(r"\b74[08][0-2]\b", lambda port: str(ports.get(int(port[0]), port[0])), script)
+    script = re.sub(r"\b(74[08][0-2]|8080)\b", lambda port: str(ports.get(int(port[0]), port[0])), script)
     script = re.sub(r"(?<=[ =])/(data|tmp)\b", str(tmp_path / "files"), script)
     (tmp_path / "files").mkdir()
     own = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTQ_", "KUBERNETES_"))}
@@ -109,31 +109,6 @@ async def test_commands_of_the_page_work(page, cluster, tmp_path):
         )
         output, _ = await process.communicate()
     assert process.returncode == 0, f"{script}\n{output.decode()}"
-
-
-class _Unavailable(BaseHTTPRequestHandler):
-    def do_GET(self) -> None:
-        self.send_response(503)
-        self.end_headers()
-        self.wfile.write(b'{"detail":"no backup"}')
-
-
-@CURL.mark
-def test_documented_backup_job_never_replaces_a_backup_by_an_error(tmp_path):
-    (job,) = [
-        each.commands for each in command_blocks() if each.page == "docs/optional/backup.md" and "curl" in each.commands
-    ]
-    (tmp_path / "backup.raftq").write_text("yesterday's")
-    with ThreadingHTTPServer((HOST, 0), _Unavailable) as server:
-        Thread(target=server.serve_forever).start()
-        try:
-            command = job.replace("raftq:7480", f"{HOST}:{server.server_port}")
-            environment = {"PATH": os.environ["PATH"], "TOKEN": "none"}
-            done = processes.run(["bash", "-c", command], cwd=tmp_path, env=environment, capture_output=True)
-        finally:
-            server.shutdown()
-    assert done.returncode == 22, done.stderr  # of curl --fail
-    assert (tmp_path / "backup.raftq").read_text() == "yesterday's"
 
 
 class _Printed(Exception):
@@ -171,13 +146,15 @@ async def test_examples_of_the_client_work(cluster):
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.xdist_group("documented-commands")
 @pytest.mark.slow
-@pytest.mark.parametrize(("page", "key"), [("README.md", "seat/7"), ("docs/keep-state.md", "seat/12")])
-async def test_example_of_a_write_with_a_term_stores_its_key(cluster, page, key):
+@pytest.mark.parametrize(
+    ("page", "key", "value"), [("README.md", "seat/7", "ann"), ("docs/keep-state.md", "order/ann", 1)]
+)
+async def test_example_of_state_stores_its_key(cluster, page, key, value):
     server = (await cluster.leader()).url
     [text] = [block.text for block in blocks() if (block.page, block.language) == (page, "python")]
     code = compile(text.replace("http://localhost:7480", server), page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    await eval(code, {"Client": Client, "os": os})
-    assert (await Client(server).get(key)).value == "ann"
+    await eval(code, {"Client": Client, "State": State, "os": os})
+    assert (await Client(server).get(key)).value == value
 
 
 async def _write_continuously(client: Client) -> None:

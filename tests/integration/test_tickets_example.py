@@ -3,12 +3,13 @@
 import asyncio
 import random
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
 from aiohttp.test_utils import TestClient, TestServer
 
-from raftq_k8s.client import Client, NotLeaderInTerm, PreconditionFailed, RequestOutcomeUnknown
+from raftq_k8s.client import Client, NotLeaderInTerm, PreconditionFailed, RequestOutcomeUnknown, State
 from raftq_k8s.client.http import HttpRequest
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS, repaired
@@ -46,11 +47,15 @@ class SlowClient(Client):
         await super().transact_json(self.delayed)
 
 
-@asynccontextmanager
-async def seller(client, **guards):
+def example(**guards):
     module = {"__name__": "tickets"}
     exec(server_source(**guards), module)
-    async with TestClient(TestServer(module["create_app"](client))) as http:
+    return module
+
+
+@asynccontextmanager
+async def seller(client, **guards):
+    async with TestClient(TestServer(example(**guards)["create_app"](client))) as http:
         yield http
 
 
@@ -118,7 +123,7 @@ async def test_term_alone_stops_the_late_write_of_a_former_leader(cluster, term,
 
 
 @pytest.mark.parametrize(("conditions", "sold_twice"), [(True, 0), (False, 1)])
-async def test_only_the_conditions_stop_a_write_that_is_delayed_past_the_reload(cluster, conditions, sold_twice):
+async def test_only_the_conditions_stop_a_write_that_is_delayed_past_the_next_sale(cluster, conditions, sold_twice):
     client = SlowClient((await cluster.leader()).url)
     async with seller(client, conditions=conditions) as http:
         assert [await order(http, "ann"), await order(http, "bob")] == [None, 1]
@@ -127,7 +132,7 @@ async def test_only_the_conditions_stop_a_write_that_is_delayed_past_the_reload(
     assert audit([], await document(cluster)).sold_twice == sold_twice
 
 
-async def test_seller_loads_a_write_whose_outcome_was_unknown(cluster):
+async def test_seller_sees_a_write_whose_outcome_was_unknown(cluster):
     client = SlowClient((await cluster.leader()).url)
     async with seller(client) as http:
         assert await order(http, "ann") is None
@@ -135,13 +140,26 @@ async def test_seller_loads_a_write_whose_outcome_was_unknown(cluster):
         assert [await order(http, "bob"), await order(http, "ann")] == [2, 1]
 
 
-async def test_seller_recovers_from_a_write_that_takes_effect_after_the_reload(cluster):
-    client = SlowClient((await cluster.leader()).url)
+async def test_seller_refuses_the_document_of_the_earlier_seller_until_the_counter_is_set(cluster):
+    client = Client((await cluster.leader()).url)
     await client.replace({"order/old": 1, "ticket/1": "old"})
     async with seller(client) as http:
         assert [await order(http, "ann"), await order(http, "old")] == [None, 1]
-        await client.deliver()
-        assert [await order(http, "bob"), await order(http, "bob"), await order(http, "ann")] == [None, 3, 2]
+        await client.put("last-ticket", 1)
+        assert await order(http, "ann") == 2
+
+
+async def test_expiry_deletes_only_old_orders_and_frees_no_ticket(cluster):
+    client = Client((await cluster.leader()).url)
+    await client.replace({"last-ticket": 100} | {f"order/{number}": number for number in range(1, 101)})
+    module = example()
+    async with seller(client) as http:
+        module["asyncio"] = SimpleNamespace(sleep=lambda _: order(http, "ann"))  # an order arrives during the wait
+        await module["expire_orders"](client, State(client))
+        assert await document(cluster) == {"last-ticket": 101, "order/ann": 101}
+        await module["expire_orders"](client, State(client))
+        assert await document(cluster) == {"last-ticket": 101}
+        assert await order(http, "bob") == 102
 
 
 async def kill_leader(cluster):

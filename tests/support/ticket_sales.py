@@ -19,14 +19,23 @@ _RETRY_S = 0.05
 _order_numbers = count()
 
 
+_WEAKENED_STATE = """
+def State(client, create=State):
+    get, transact = client.get, client.transact
+    client.get = lambda key, **_: get(key)  # a local read would rely on the conditions
+    client.transact = lambda operations, conditions, term: transact(operations, {guards})
+    return create(client)
+"""
+
+
 def server_source(*, term: bool = True, conditions: bool = True) -> str:
-    """Return the example's code. For a control, leave out one of its guards, or both."""
+    """Return the example's code. For a control, its transactions leave out one of the guards, or both."""
     source = (EXAMPLE / "server.py").read_text()
-    for is_kept, guard in (term, ", term=term"), (conditions, ", both_are_new"):
-        assert source.count(guard) == 1
-        if not is_kept:
-            source = source.replace(guard, "")
-    return source
+    if term and conditions:
+        return source
+    guards = ", ".join(guard for is_kept, guard in ((conditions, "conditions"), (term, "term=term")) if is_kept)
+    definitions, main, start = source.partition("if __name__")
+    return definitions + _WEAKENED_STATE.format(guards=guards) + main + start
 
 
 class Sale(NamedTuple):
@@ -46,7 +55,7 @@ class Audit(NamedTuple):
 def audit(sales: list[Sale], document: Mapping[str, Any]) -> Audit:
     confirmed = {(sale.order, sale.ticket) for sale in sales}
     stored = {(key.removeprefix("order/"), ticket) for key, ticket in document.items() if key.startswith("order/")}
-    kept = {(order, ticket) for order, ticket in stored if document.get(f"ticket/{ticket}") == order}
+    kept = {(order, ticket) for order, ticket in stored if ticket <= document["last-ticket"]}
     buyers = Counter(ticket for _, ticket in confirmed | stored)
     return Audit(len(confirmed - kept), sum(number > 1 for number in buyers.values()))
 
