@@ -7,48 +7,25 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s.release import VERSION
-from tests.support.cluster.cluster_access import Image, run
+from tests.support.cluster.backup_manual import Manual, commands_with
+from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release
-from tests.support.documented_commands import blocks
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 
-PAGE, IMAGE = "docs/optional/backup.md", f"localhost/raftq:{VERSION}"
 FIRST, SECOND, _ = MEMBERS
-
-
-def _commands_with(words: str) -> str:
-    """Return the page's only block of kubectl commands that contains these words."""
-    (commands,) = (each.commands for each in blocks() if each.matches((PAGE, "kubectl")) and words in each.commands)
-    return commands
-
-
-class Manual:
-    """The commands of the page for Kubernetes, in the namespace of a release."""
-
-    def __init__(self, release: Release, image: Image, folder: Path) -> None:
-        self._namespace, self._folder = release.namespace, folder
-        self.save = _commands_with("snapshot save - > backup.raftq")
-        self.stop, self.restore = map(_commands_with, ("--replicas=0", "snapshot restore"))
-        (pod,) = (each.text for each in blocks() if each.page == PAGE and each.language == "yaml")
-        assert IMAGE in pod
-        self._pod = pod.replace(IMAGE, image.name)
-
-    def run(self, commands: str, member: str = FIRST) -> None:
-        (self._folder / "restore.yaml").write_text(self._pod.replace(FIRST, member))
-        commands = commands.replace("--namespace raftq", f"--namespace {self._namespace}")
-        run("bash", "-ec", f"cd '{self._folder}'\n{commands}")
+STOP = commands_with("--replicas=0")
+RESTORE = commands_with("snapshot restore /dev/stdin")
 
 
 @pytest.fixture
 def manual(release: Release, image: Image, tmp_path: Path) -> Manual:
     """With a backup in which `colour` is blue. It is red now."""
-    manual = Manual(release, image, tmp_path)
+    manual = Manual(release.namespace, image, tmp_path)
     write(release, "blue")
     eventually(lambda: set(applied(release)) == {"blue"}, "blue on every member")
-    manual.run(manual.save)
+    manual.run(commands_with("raftq --namespace raftq snapshot save"))
     write(release, "red")
     return manual
 
@@ -97,8 +74,8 @@ def wait_explained(release: Release) -> list[str]:
 def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Release, manual: Manual) -> None:
     """Whether the restored member waits for a person depends on which pod starts first. With an empty volume instead of
     the old one, there is one cluster again."""
-    manual.run(manual.stop.replace(f"data-{SECOND}", ""))
-    manual.run(manual.restore)
+    manual.run(STOP.replace(f"data-{SECOND}", ""))
+    manual.run(RESTORE)
     wait_explained(release)
     release.kubectl("delete", "pvc", f"data-{SECOND}", "--wait=false")
     release.kubectl("delete", "pod", SECOND)
@@ -108,10 +85,10 @@ def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Re
 
 def test_backup_restored_on_every_volume_has_one_leader(release: Release, manual: Manual) -> None:
     """The last test: two members stay unready."""
-    manual.run(manual.stop.replace("delete pvc", "get pvc"))
-    restore, scale, replicas = manual.restore.partition("kubectl --namespace raftq scale")
+    manual.run(STOP.replace("delete pvc", "get pvc"))
+    restore, scale, replicas = RESTORE.partition("kubectl --namespace raftq scale")
     for ordinal, member in enumerate(MEMBERS):
-        manual.run(restore.replace(f"--name {FIRST}", f"--name {member} --first-ordinal {ordinal}"), member)
+        manual.run(restore.replace(f"--name {FIRST}", f"--name {member} --first-ordinal {ordinal}"), f"data-{member}")
     manual.run(scale + replicas)
     unready = wait_explained(release)
     leader = release.wait_correctly_labelled()
