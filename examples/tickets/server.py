@@ -14,7 +14,7 @@ from aiohttp import web
 
 from raftq_k8s.client import Client, ClientError, State, StateData
 
-KEEP_ORDERS_S = 3600  # longer than any client repeats an order
+KEEP_ORDERS_S = 3600  # longer than any client repeats an order, and shorter than the life of a pod
 
 
 class CounterMissing(Exception):

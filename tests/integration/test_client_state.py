@@ -3,12 +3,13 @@
 import asyncio
 import contextvars
 import math
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.client import Client, RequestOutcomeUnknown, RequestRejected, State, Unavailable
+from raftq_k8s.client import Client, RequestOutcomeUnknown, RequestRejected, State, Unavailable, Value
 from tests.support import timeouts
 from tests.support.agents.patient_cluster import PatientCluster
 
@@ -166,13 +167,11 @@ async def test_cancelled_calls_fail_alone(state, client):
 async def test_call_that_always_conflicts_does_not_block_others(state, client):
     async def contended(data):
         await count(data, "hot")
-        await client.put("hot", 0)
+        if await client.get("n") is None:
+            await client.put("hot", 0)
 
-    losing = asyncio.create_task(state.run(contended))
-    assert await asyncio.create_task(state.run(count)) == 1
-    assert losing.cancel()
-    with pytest.raises((Unavailable, RequestOutcomeUnknown)):
-        await State(client, timeout_s=0.2).run(contended)
+    await asyncio.gather(state.run(contended), state.run(count))
+    assert await stored(client) == {"hot": 1, "n": 1}
 
 
 async def test_timeout_in_a_function_reports_that_nothing_changed(client):
@@ -218,6 +217,56 @@ async def test_change_in_place_is_stored_by_put_and_refused_without_it(state, cl
     first, forgotten, last = await asyncio.gather(*calls, return_exceptions=True)
     assert (first, type(forgotten), last) == ({"n": 1}, RuntimeError, {"n": 2})
     assert await stored(client) == {"a": {"n": 2}}
+
+
+async def test_default_behaves_like_a_stored_value(state, client):
+    empty = []
+
+    async def function(data, *, puts):
+        (await data.get("cart", empty)).append(1)
+        if puts:
+            data.put("cart", await data.get("cart", empty))
+
+    with pytest.raises(RuntimeError):
+        await state.run(function, puts=False)
+    await state.run(function, puts=True)
+    assert (empty, await stored(client)) == ([], {"cart": [1]})
+
+
+async def test_concurrent_reads_of_a_key_agree(state, client, monkeypatch):
+    revision = (await client.put("n", 2)).revision
+    responses = iter([Value(b"1", revision - 1)])
+    monkeypatch.setattr(client, "get", lambda *_, **__: asyncio.sleep(0, next(responses, Value(b"2", revision))))
+    assert await state.run(lambda data: asyncio.gather(data.get("n"), data.get("n"))) == [2, 2]
+
+
+async def test_caller_that_leaves_a_shared_transaction_strands_nobody(state):
+    async def cancel_first(data):
+        first.cancel()
+        return await count(data)
+
+    first = asyncio.create_task(state.run(count))
+    assert await asyncio.create_task(state.run(cancel_first)) == 2
+
+
+async def test_calls_share_again_after_a_rejection(state, client):
+    calls = state.run(put, {"k" * 513: 1}), *(state.run(count) for _ in range(7))
+    await asyncio.gather(*calls, return_exceptions=True)
+    assert [each["do"][0]["value"] for each in client.transactions[-3:]] == [1, 3, 7]
+
+
+async def test_call_that_is_nearly_out_of_time_does_not_run_again(state, client, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr("raftq_k8s.client.state.time", clock)
+
+    async def contended(data):
+        await count(data)
+        await client.put("n", 0)
+        clock.monotonic = lambda: 0.9 * timeouts.CONDITION_S
+
+    with pytest.raises(Unavailable):
+        await state.run(contended)
+    assert len(client.transactions) == 1
 
 
 async def test_nested_call_is_refused(state):

@@ -2,14 +2,14 @@
 
 import asyncio
 import random
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
 from aiohttp.test_utils import TestClient, TestServer
 
-from raftq_k8s.client import Client, NotLeaderInTerm, PreconditionFailed, RequestOutcomeUnknown, State
+from raftq_k8s.client import Change, Client, NotLeaderInTerm, PreconditionFailed, RequestOutcomeUnknown, State
 from raftq_k8s.client.http import HttpRequest
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS, repaired
@@ -160,6 +160,17 @@ async def test_expiry_deletes_only_old_orders_and_frees_no_ticket(cluster):
         await module["expire_orders"](client, State(client))
         assert await document(cluster) == {"last-ticket": 101}
         assert await order(http, "bob") == 102
+
+
+async def test_running_seller_expires_orders_but_none_that_has_changed(cluster):
+    client = Client((await cluster.leader()).url)
+    revision = await client.replace({"last-ticket": 2, "order/ann": 2})
+    module = example()
+    await State(client).run(module["forget"], [("order/ann", 1)])
+    assert "order/ann" in await document(cluster)
+    module["KEEP_ORDERS_S"] = 0.01
+    async with TestServer(module["create_app"](client)), aclosing(client.watch(revision)) as writes:
+        assert (await anext(writes)).changes == (Change("order/ann", None),)
 
 
 async def kill_leader(cluster):

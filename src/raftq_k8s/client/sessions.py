@@ -182,8 +182,8 @@ def _as_in_url(key: str | bytes) -> str:
 
 
 def _refuse_encoded(patch: object) -> None:
-    """Raise `TypeError` for the bytes of a JSON object. As base64, the agent could not recognize the mistake."""
-    if isinstance(patch, bytes | bytearray) and to_utf8(bytes(patch)).lstrip().startswith(b"{"):
+    """Raise `TypeError` for a patch in JSON bytes. As base64, the agent could not recognize the mistake."""
+    if isinstance(patch, bytes | bytearray) and to_utf8(bytes(patch)).lstrip().startswith((b"{", b"[")):
         raise TypeError("the patch is already encoded, and would replace all keys: pass a dict, or msgspec.Raw(patch)")
 
 

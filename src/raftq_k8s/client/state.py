@@ -11,6 +11,7 @@ rejection thus ends up alone. After a success, the number doubles again.
 
 import asyncio
 import contextvars
+import copy
 import random
 import time
 from collections import deque
@@ -30,6 +31,8 @@ _MAX_SHARING_CALLS = 64
 _MAX_COLLECTING_S = 0.05
 """Time after which no further call joins a transaction, so that the first call does not wait for many slow ones."""
 _MAX_CONFLICT_PAUSE_S = 0.05
+_MAX_WAITING_SHARE = 0.8
+"""Part of the timeout after which a function no longer starts. In an overload, all calls would end too late."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -40,6 +43,7 @@ _current_draft: contextvars.ContextVar[CallDraft | None] = contextvars.ContextVa
 @dataclass
 class _StateCall:
     function: Callable[[StateData], Awaitable[Any]]
+    start_by: float
     confirmed: asyncio.Future[None] = field(default_factory=asyncio.Future)
     """What the caller waits for. It is cancelled when the caller gives up."""
     context: contextvars.Context = field(default_factory=contextvars.copy_context)
@@ -95,7 +99,8 @@ class State:
         """
         if (outer := _current_draft.get()) and not outer.has_ended:
             raise RuntimeError("calls of State.run cannot be nested: call the other function directly with `data`")
-        call = _StateCall(lambda data: function(data, *args, **kwargs))
+        start_by = time.monotonic() + _MAX_WAITING_SHARE * self._timeout_s
+        call = _StateCall(lambda data: function(data, *args, **kwargs), start_by)
         self._queue().append(call)
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -108,7 +113,7 @@ class State:
         return result
 
     def _timeout_error(self, call: _StateCall) -> errors.ClientError:
-        late = f"the call did not finish within {self._timeout_s:g} seconds"
+        late = f"the call could not finish within {self._timeout_s:g} seconds"
         if call.may_take_effect:
             return errors.RequestOutcomeUnknown(f"{late}, and may still take effect")
         return errors.Unavailable(
@@ -170,9 +175,11 @@ class State:
         deadline = time.monotonic() + _MAX_COLLECTING_S
         while waiting and len(calls) < max_calls and time.monotonic() < deadline:
             call = waiting.popleft()
+            if call.confirmed.cancelled() or time.monotonic() > call.start_by:
+                _finish([call], self._timeout_error(call))
+                continue
             draft = CallDraft(self._client, accesses)
-            if not call.confirmed.cancelled():
-                await call.attempt(draft)
+            await call.attempt(draft)
             if call.confirmed.cancelled() or not draft.has_ended:
                 continue
             combined = accesses.followed_by(draft.own)
@@ -207,5 +214,6 @@ def _finish(calls: Iterable[_StateCall], error: Exception | None = None) -> None
     for call in calls:
         if not call.confirmed.cancelled():
             if error is not None:
-                call.error = error
+                call.error = copy.copy(error)  # each caller adds its own traceback
+                call.error.__cause__ = error
             call.confirmed.set_result(None)

@@ -1,5 +1,7 @@
 """Records what the functions of `State.run` read and write, and combines several calls into one transaction."""
 
+import copy
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -51,11 +53,14 @@ class StateData:
 
         If you change a list or dictionary that you have read, `put` it. Otherwise the call raises `RuntimeError`.
         """
-        text = await self._draft.read(key)
-        return default if text is None else self._draft.decode(key, text)
+        if (text := await self._draft.read(key)) is not None:
+            return self._draft.working_copy(key, lambda: msgspec.json.decode(text))
+        if isinstance(default, list | dict):
+            return self._draft.working_copy(key, lambda: copy.deepcopy(default))
+        return default
 
     def put(self, key: str, value: Any) -> None:
-        """Set a key to a copy of `value`. Raises `TypeError` or `ValueError` if JSON cannot represent the value."""
+        """Set a key to `value` as it is now. Raises `TypeError` or `ValueError` if JSON cannot represent it."""
         self._draft.write(key, validate_value(encode_value(value)))
 
     def delete(self, key: str) -> None:
@@ -72,7 +77,8 @@ class CallDraft:
         self._client = client
         self._earlier = earlier
         self._keys: set[str] = set()
-        self._decoded: dict[str, tuple[bytes, Any]] = {}
+        self._originals: dict[str, Any] = {}
+        self._copies: dict[str, Any] = {}
 
     async def read(self, key: str) -> bytes | None:
         self._use(key)
@@ -86,20 +92,22 @@ class CallDraft:
         self.own.reads.setdefault(key, await self._client.get(key, consistency="local"))
         return await self.read(key)
 
-    def decode(self, key: str, text: bytes) -> Any:
+    def working_copy(self, key: str, create: Callable[[], Any]) -> Any:
         """Return the same object for a key until the key is written, so that no change is made to a lost copy."""
-        if key not in self._decoded:
-            self._decoded[key] = text, msgspec.json.decode(text)
-        return self._decoded[key][1]
+        original = create()
+        if key not in self._copies or self._originals[key] != original:  # two reads can have different defaults
+            self._originals[key] = original
+            self._copies[key] = create()
+        return self._copies[key]
 
     def write(self, key: str, text: bytes | None) -> None:
         self._use(key)
         self.own.writes[key] = text
-        self._decoded.pop(key, None)
+        self._copies.pop(key, None)
 
     def refuse_forgotten_put(self) -> None:
-        for key, (text, value) in self._decoded.items():
-            if value != msgspec.json.decode(text):
+        for key, value in self._copies.items():
+            if value != self._originals[key]:
                 raise RuntimeError(f"the value of {key!r} was changed but not stored: call data.put, or change a copy")
 
     def _use(self, key: str) -> None:

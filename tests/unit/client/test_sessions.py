@@ -240,7 +240,7 @@ async def test_patch_in_bytes_is_refused():
         with pytest.raises(TypeError):
             await Client(server.url).patch(b' {"a": 1}')
     with pytest.raises(TypeError):
-        Patch(b"{}")
+        Patch(b'[{"op": "remove", "path": "/a"}]')
 
 
 async def test_closing_a_session_does_not_wait_for_the_timeout_of_the_client():
