@@ -127,15 +127,19 @@ def _apply_without_session(self: SessionTable, command: SessionCommand, apply: C
 
 # --------------------------------------------------------------------------------------------------------- transactions
 
-_transact, _become = Document._apply_transaction, Document._commit
+_transact, _change = Document._apply_transaction, DocumentDraft._change
 
 
 @mutation(
-    "half-a-transaction", Invariant.LINEARIZABILITY, "only the first change of a transaction is made", Document._commit
+    "half-a-transaction",
+    Invariant.LINEARIZABILITY,
+    "only the first change of a transaction is made",
+    DocumentDraft._change,
 )
-def _first_step_only(self: Document, index: Index, draft: DocumentDraft) -> None:
-    del draft.steps[1:]
-    _become(self, index, draft)
+def _first_step_only(self: DocumentDraft, key: str, value: bytes | None) -> bool:
+    if self.steps and self.keys is not None:
+        return self.keys.get(key) is not None
+    return _change(self, key, value)
 
 
 @mutation(

@@ -13,10 +13,8 @@ A read takes one of these values for `?consistency=`:
 - `local`: the response shows what this node has applied. It may be stale, but it is always committed.
 """
 
-import asyncio
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterable, Iterator
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import hdrs, web
@@ -30,7 +28,7 @@ from raftq_k8s.node.errors import KeyTooLong, NoLeader
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import NO_INDEX
 from raftq_k8s.state import commands
-from raftq_k8s.state.cow_map import VersionedValue
+from raftq_k8s.state.cow_map import FrozenMap
 from raftq_k8s.state.document import NoKeysError
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 
@@ -184,14 +182,12 @@ class DataApi:
             return web.Response(status=304, headers=headers)
         chunks = self._document_chunks(request)
         if size_bytes <= CHUNK_BYTES:
-            return web.Response(body=b"".join(chunks()), headers=headers)
+            return web.Response(body=b"".join(chunks), headers=headers)
         if self._large_reads >= MAX_LARGE_READS:
             raise problems.too_many_readers(MAX_LARGE_READS)
         self._large_reads += 1
         try:
-            if "prefix" in request.query:
-                size_bytes = await _total_size(chunks())
-            return await stream_response(request, headers, chunks(), size_bytes)
+            return await stream_response(request, headers, chunks, None if "prefix" in request.query else size_bytes)
         finally:
             self._large_reads -= 1
 
@@ -223,21 +219,19 @@ class DataApi:
         except InvalidJson as error:
             raise problems.not_json(error) from None
 
-    def _document_chunks(self, request: web.BaseRequest) -> Callable[[], Iterable[bytes]]:
-        """Return a function that yields the body for `GET /v1/data` in chunks. The body shows the document as it is
-        now.
+    def _document_chunks(self, request: web.BaseRequest) -> Iterable[bytes]:
+        """Return the body for `GET /v1/data` in chunks. The body shows the document as it is now.
 
-        The function can be called repeatedly, and always uses the same snapshot. Raise `Problem` if a prefix is
-        requested but the document is not a JSON object.
+        Raise `Problem` if a prefix is requested but the document is not a JSON object.
         """
         snapshot, prefix = self._raftq.state.document.snapshot(), request.query.get("prefix")
-        if snapshot.segments is None:
+        if snapshot.keys is None:
             if prefix is not None:
                 raise problems.document_has_no_keys()
-            return partial(iter, (snapshot.text,))
+            return (snapshot.text,)
         if prefix is None:
-            return partial(whole_document, snapshot.segments)
-        return partial(keys_with_revisions, snapshot.segments, prefix, snapshot.changed, snapshot.minimum_revision)
+            return whole_document(snapshot.keys)
+        return keys_with_revisions(snapshot.keys, prefix, snapshot.changed)
 
     # ------------------------------------------------------------------------------------------------- reads and writes
 
@@ -407,18 +401,14 @@ def _bad_condition(detail: str) -> Problem:
 # ------------------------------------------------------------------------------------------------ the document as text
 
 
-def whole_document(segments: Sequence[dict[str, VersionedValue]]) -> Iterator[bytes]:
+def whole_document(keys: FrozenMap) -> Iterator[bytes]:
     """Yield the document as JSON, in chunks. Encoding a large document in one step would delay Raft heartbeats."""
     yield b"{"
-    yield from _join(
-        (b"%s:%s" % (encode_json(key), value) for key, (value, _) in segment.items()) for segment in segments
-    )
+    yield from _join((b"%s:%s" % (encode_json(key), value) for key, value, _ in batch) for batch in keys.batches())
     yield b"}"
 
 
-def keys_with_revisions(
-    segments: Sequence[dict[str, VersionedValue]], prefix: str, revision: int, minimum_revision: int = 0
-) -> Iterator[bytes]:
+def keys_with_revisions(keys: FrozenMap, prefix: str, revision: int) -> Iterator[bytes]:
     """Yield the keys that start with `prefix`, with their revisions and values, as JSON in chunks.
 
     Example: `{"revision": 21, "keys": {"locks/a": {"revision": 12, "value": {"by": "me"}}}}`. The outer `revision` is
@@ -426,24 +416,20 @@ def keys_with_revisions(
     """
     yield b'{"revision":%d,"keys":{' % revision
     yield from _join(
-        (
-            b'%s:{"revision":%d,"value":%s}' % (encode_json(key), max(key_revision, minimum_revision), value)
-            for key, (value, key_revision) in segment.items()
-            if key.startswith(prefix)
-        )
-        for segment in segments
+        (b'%s:{"revision":%d,"value":%s}' % (encode_json(key), changed, value) for key, value, changed in batch)
+        for batch in keys.batches(prefix)
     )
     yield b"}}"
 
 
-def _join(segments: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
+def _join(batches: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
     """Join encoded `"key":value` pairs with commas, and yield the result in chunks.
 
-    A chunk is yielded when it reaches `CHUNK_BYTES`, and at the end of each inner iterable of `segments`. That last
+    A chunk is yielded when it reaches `CHUNK_BYTES`, and at the end of each inner iterable of `batches`. That last
     chunk may be empty: it still gives the caller a chance to yield to the event loop.
     """
     separator = b""
-    for members in segments:
+    for members in batches:
         chunk: list[bytes] = []
         size_bytes = 0
         for member in members:
@@ -457,11 +443,3 @@ def _join(segments: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
             separator = b","
         else:
             yield b""
-
-
-async def _total_size(chunks: Iterable[bytes]) -> int:
-    size_bytes = 0
-    for chunk in chunks:
-        size_bytes += len(chunk)
-        await asyncio.sleep(0)
-    return size_bytes

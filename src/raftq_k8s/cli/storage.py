@@ -157,13 +157,12 @@ def _read_volume(directory: Path) -> _Contents:
 def _summarize(contents: _Contents) -> dict[str, object]:
     heading = contents.heading
     document = contents.state.document
-    segments = document.snapshot().segments
     return {
         "cluster": heading.cluster,
         "index": heading.index,
         "term": heading.term,
         "revision": document.revision,
-        "keys": None if segments is None else sum(map(len, segments)),
+        "keys": None if document.snapshot().keys is None else document.key_count,
         "bytes": document.size_bytes,
         "sessions": len(contents.state.sessions),
         "paused": contents.state.paused,

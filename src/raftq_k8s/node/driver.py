@@ -65,6 +65,9 @@ The limit applies to each call of `next_actions`, and the remaining entries are 
 batch of large patches from delaying heartbeats.
 """
 
+MAX_APPLIED_BYTES: Final = 128 << 10
+"""Bytes of commands after which the node pauses in the same way, as between the pieces of an upload."""
+
 
 class Driver:
     def __init__(
@@ -476,6 +479,7 @@ class Driver:
             return
         document = self._state.document
         until = document.merged_bytes + MAX_MERGED_BYTES
+        applied_bytes = 0
         for last, entry in enumerate(committed, start=1):
             match entry.kind:
                 case EntryKind.COMMAND:
@@ -486,7 +490,8 @@ class Driver:
                 case EntryKind.NOOP:
                     result = None
             self._proposals.committed(entry.index, entry.term, result)
-            if document.merged_bytes >= until:
+            applied_bytes += len(entry.command)
+            if document.merged_bytes >= until or applied_bytes >= MAX_APPLIED_BYTES:
                 committed, self._to_apply = committed[:last], committed[last:]
                 break
         assert isinstance(self._phase, Consensus)

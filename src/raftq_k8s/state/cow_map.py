@@ -1,116 +1,255 @@
 """Copy-on-write map of the document's keys, in insertion order.
 
-Copying one dict with 500,000 keys stalls the process, and so does growing it. So the keys are stored in segments, each
-a small dict. A snapshot shares the segments; from then on a segment is copied before it is changed. A changed key keeps
-its position, and a key that was deleted and set again goes to the end, as in a plain dict.
+A dict needs about 260 bytes for each key with its value and revision, and a full document can have millions of keys.
+This map needs about 25 bytes in addition to the text, because it creates no Python object for a key.
+
+**Records.** A key is stored as `FF key FE value FE revision`. UTF-8 never contains the bytes FF and FE, so a search for
+`FF key FE` finds exactly that key. A large value is kept in a dict instead, and its record has an empty value.
+
+**Segments.** Consecutive records form a segment, which is a short, immutable string of bytes. A write replaces one
+segment, and a snapshot shares all of them. A changed key keeps its position, and a key that was deleted and set again
+goes to the end, as in a dict.
+
+**Pages.** Consecutive segments form a page. A key's address is the name of its page, and the slot that its segment had
+in that page when the key was added. When deletions have thinned a page out, its segments are joined in pairs. Each
+segment then serves twice as many slots, so no address ever changes. An empty page is removed.
+
+**Index.** A key's hash selects a bucket and a fingerprint. A bucket is a string with four 16-bit characters for each
+key: the fingerprint, the slot, and the page's name. Only fingerprints have the highest bit set, so one search for a
+character finds the candidates. The number of buckets is fixed, because rehashing would stall the process. Hashes differ
+between processes, but affect neither the contents nor their order.
+
+A large merge patch runs `swap` 50,000 times while heartbeats wait. That is why it searches and writes in one pass, and
+why a rejected command is rolled back instead of being checked first. After changing it, run
+`python -m benchmarks.state writes`.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeAlias
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final, TypeAlias, TypeVar
+
+import msgspec
 
 VersionedValue: TypeAlias = tuple[bytes, int]
 """An encoded value and the revision of its last change."""
 
-SEGMENT_KEYS: Final = 512
-"""Maximum number of keys in one segment. A `CowMap` stores its data in many small dicts, called segments."""
+KeyItem: TypeAlias = tuple[str, bytes, int]
+"""A key, its encoded value and its revision."""
 
-INDEX_BUCKETS: Final = 256
-"""Number of dicts into which a `CowMap` splits its key index.
+SEGMENT_BYTES: Final = 472
+"""Size up to which a segment is filled. Longer segments make each read and write slower.
 
-The index maps each key to its segment. Splitting it keeps each dict small enough to grow quickly.
+With its header, a segment fits the 512 bytes up to which Python uses its fast allocator.
 """
+
+MAX_PACKED_BYTES: Final = 512
+"""Maximum size of a value that is stored in its record."""
+
+BATCH_SEGMENTS: Final = 32
+"""Number of segments that are searched and decoded in one step."""
+
+_SEARCHES_PER_PAUSE: Final = 32
+"""A search that finds nothing yields an empty batch after this many steps, so that its caller can do other work."""
+
+PAGE_SLOTS: Final = 128
+"""Number of segments in a page before any are joined."""
+
+_BITS: Final = 15
+"""Width of a bucket's number, and of the number in each character of the index."""
+_HIGH_BIT: Final = 1 << _BITS
+_MASK: Final = _HIGH_BIT - 1
+
+_T = TypeVar("_T")
+
+
+class _Page(msgspec.Struct, gc=False):
+    name: str
+    segments: list[bytes]
+    size_bytes: int = 0
+    joins: int = 0
+    """How often the segments were joined in pairs. The segment of a slot is `segments[slot >> joins]`."""
+
+
+class _Undo(msgspec.Struct, gc=False):
+    """The former contents of everything that was written since the last commit. `None` means that it did not exist."""
+
+    length: int
+    last_page: str
+    pages: dict[str, _Page | None] = {}
+    buckets: dict[int, str] = {}
+    large_values: dict[str, bytes | None] = {}
+
+
+class FrozenMap(msgspec.Struct, frozen=True):
+    """The contents of a `CowMap` at one moment."""
+
+    segments: tuple[bytes, ...]
+    large_values: dict[str, bytes]
+    minimum_revision: int
+
+    def batches(self, prefix: str = "") -> Iterator[list[KeyItem]]:
+        """Yield the keys that start with `prefix`, in order. Each batch takes little time, and may be empty."""
+        start = b"\xff" + prefix.encode("utf-8", "surrogatepass")
+        for number, first in enumerate(range(0, len(self.segments), BATCH_SEGMENTS)):
+            records = b"".join(self.segments[first : first + BATCH_SEGMENTS])
+            if prefix:
+                records = b"".join([start + rest.partition(b"\xff")[0] for rest in records.split(start)[1:]])
+            if records:
+                yield self._decode(records)
+            elif number % _SEARCHES_PER_PAUSE == 0:
+                yield []
+
+    def _decode(self, records: bytes) -> list[KeyItem]:
+        fields = records.replace(b"\xff", b"\xfe").split(b"\xfe")
+        keys = map(bytes.decode, fields[1::3])
+        revisions = msgspec.json.decode(b"[%b]" % b",".join(fields[3::3]))  # much faster than `int` for each
+        minimum = self.minimum_revision
+        return [
+            (key, value or self.large_values[key], revision if revision > minimum else minimum)
+            for key, value, revision in zip(keys, fields[2::3], revisions, strict=True)
+        ]
 
 
 class CowMap:
-    __slots__ = ("_last", "_length", "_segment_of", "_segments", "_shared", "minimum_revision")
+    """A map whose writes are visible at once. Each series of writes must end with `commit` or `roll_back`."""
 
-    def __init__(self, items: Iterable[tuple[str, VersionedValue]] = ()) -> None:
-        self._segment_of: tuple[dict[str, int], ...] = tuple({} for _ in range(INDEX_BUCKETS))
-        """Index that maps each key to the number of the dict in `_segments` that holds it.
-
-        It is split into buckets by the hash of the key.
-        """
-        self._length = 0
+    def __init__(self) -> None:
         self.minimum_revision = 0
         """Lower bound for the revisions of all keys. A key with a lower stored revision is reported with this one.
 
         Raising it updates all keys in constant time.
         """
-        self._segments: dict[int, dict[str, VersionedValue]] = {}
-        """The small dicts (segments) that hold the keys, by ascending segment number. Empty ones are removed."""
-        self._shared: set[int] = set()
-        """Identifies the dicts in `_segments` that are shared with a snapshot. Each is copied before it is modified."""
-        self._last = 0
-        for key, value in items:
-            self.put(key, value)
+        self._length = 0
+        self._buckets: dict[int, str] = {}
+        self._large_values: dict[str, bytes] = {}
+        self._last_page = _Page(_page_name(0), [b""])
+        self._pages = {self._last_page.name: self._last_page}
+        self._pages_created = 1
+        self._undo = _Undo(0, self._last_page.name)
 
     def __len__(self) -> int:
         return self._length
 
     def get(self, key: str) -> VersionedValue | None:
-        number = self._segment_of[hash(key) % INDEX_BUCKETS].get(key)
-        if number is None:
-            return None
-        found = self._segments[number][key]
-        return found if found[1] >= self.minimum_revision else (found[0], self.minimum_revision)
+        code = hash(key)
+        fingerprint = chr(code >> _BITS & _MASK | _HIGH_BIT)
+        candidates = self._buckets.get(code & _MASK, "")
+        while candidates := candidates.partition(fingerprint)[2]:
+            page = self._pages[candidates[1:3]]
+            segment = page.segments[ord(candidates[0]) >> page.joins]
+            if rest := segment.partition(b"\xff" + key.encode("utf-8", "surrogatepass") + b"\xfe")[2]:
+                value, _, revision = rest.partition(b"\xff")[0].partition(b"\xfe")
+                return value or self._large_values[key], max(int(revision), self.minimum_revision)
+        return None
 
-    def put(self, key: str, value: VersionedValue) -> None:
-        bucket = self._segment_of[hash(key) % INDEX_BUCKETS]
-        number = bucket.get(key)
-        if number is None:
-            number = bucket[key] = self._segment_with_space()
+    def swap(self, key: str, value: bytes | None, revision: int) -> bytes | None:
+        """Set a key, or delete it if `value` is `None`. Return its former value, or `None` if it did not exist."""
+        code = hash(key)
+        bucket = code & _MASK
+        fingerprint = chr(code >> _BITS & _MASK | _HIGH_BIT)
+        head = b"\xff" + key.encode() + b"\xfe"
+        entries = self._buckets.get(bucket, "")
+        offset = -1
+        while (offset := entries.find(fingerprint, offset + 1)) >= 0:
+            page = self._pages[entries[offset + 2 : offset + 4]]
+            position = ord(entries[offset + 1]) >> page.joins
+            segment = page.segments[position]
+            before, found, rest = segment.partition(head)
+            if not found:
+                continue
+            fields, separator, after = rest.partition(b"\xff")
+            former = fields.partition(b"\xfe")[0] or self._pop_large_value(key)
+            if value is None:
+                self._undo.buckets.setdefault(bucket, entries)
+                self._buckets[bucket] = entries[:offset] + entries[offset + 4 :]
+                self._length -= 1
+                changed = before + separator + after
+            else:
+                changed = b"".join((before, head, self._pack(key, value, revision), separator, after))
+            if page.name not in self._undo.pages:
+                self._save(page)
+            page.segments[position] = changed
+            page.size_bytes += len(changed) - len(segment)
+            return former
+        if value is not None:
+            address = self._append(head + self._pack(key, value, revision))
+            self._undo.buckets.setdefault(bucket, entries)
+            self._buckets[bucket] = f"{entries}{fingerprint}{address}"
             self._length += 1
-        self._writable_segment(number)[key] = value
+        return None
 
-    def pop(self, key: str) -> VersionedValue | None:
-        number = self._segment_of[hash(key) % INDEX_BUCKETS].pop(key, None)
-        if number is None:
-            return None
-        self._length -= 1
-        segment = self._writable_segment(number)
-        value = segment.pop(key)
-        if not segment:
-            del self._segments[number]
+    def commit(self) -> None:
+        """Keep the writes since the last commit."""
+        for name in self._undo.pages:
+            if name != self._last_page.name:
+                self._shrink(self._pages[name])
+        self._undo = _Undo(self._length, self._last_page.name)
+
+    def roll_back(self) -> None:
+        """Undo the writes since the last commit, including their effect on the order of the keys."""
+        undo = self._undo
+        _put_back(self._pages, undo.pages)
+        _put_back(self._large_values, undo.large_values)
+        self._buckets.update(undo.buckets)
+        self._length = undo.length
+        self._last_page = self._pages[undo.last_page]
+        self._undo = _Undo(undo.length, undo.last_page)
+
+    def freeze(self) -> FrozenMap:
+        """Return a snapshot that later writes do not change. No key or value is copied."""
+        segments = tuple(chain.from_iterable(page.segments for page in self._pages.values()))
+        return FrozenMap(segments, self._large_values.copy(), self.minimum_revision)
+
+    def _pack(self, key: str, value: bytes, revision: int) -> bytes:
+        """Return `value FE revision` for the key's record. If a record cannot hold the value, store it separately."""
+        if not 0 < len(value) <= MAX_PACKED_BYTES or 0xFF in value or 0xFE in value:
+            self._undo.large_values.setdefault(key, None)
+            self._large_values[key] = value
+            value = b""
+        return b"%b\xfe%d" % (value, revision)
+
+    def _pop_large_value(self, key: str) -> bytes:
+        value = self._large_values.pop(key)
+        self._undo.large_values.setdefault(key, value)
         return value
 
-    def items(self) -> Iterator[tuple[str, VersionedValue]]:
-        minimum = self.minimum_revision
-        for segment in self._segments.values():
-            for key, (value, revision) in segment.items():
-                yield key, (value, max(revision, minimum))
+    def _save(self, page: _Page) -> None:
+        self._undo.pages[page.name] = _Page(page.name, page.segments.copy(), page.size_bytes, page.joins)
 
-    def take_dicts(self) -> list[dict[str, Any]]:
-        """Return the map's internal dicts, and leave the map unusable.
+    def _append(self, record: bytes) -> str:
+        """Add a record after all others, and return its address."""
+        page = self._last_page
+        if page.name not in self._undo.pages:
+            self._save(page)
+        if len(page.segments[-1]) + len(record) <= SEGMENT_BYTES:
+            page.segments[-1] += record
+        elif len(page.segments) < PAGE_SLOTS:
+            page.segments.append(record)
+        else:
+            page = self._last_page = _Page(_page_name(self._pages_created), [record])
+            self._pages_created += 1
+            self._pages[page.name] = page
+            self._undo.pages[page.name] = None
+        page.size_bytes += len(record)
+        return chr(len(page.segments) - 1) + page.name
 
-        The caller frees the dicts gradually, because freeing hundreds of thousands of keys in one step would stall the
-        process.
-        """
-        dicts: list[dict[str, Any]] = [*self._segments.values(), *self._segment_of]
-        self._segments = {}
-        self._segment_of = ()
-        self._length = 0
-        return dicts
+    def _shrink(self, page: _Page) -> None:
+        """Remove the page if it is empty. Otherwise, join its segments until they are a third full on average."""
+        if not page.size_bytes:
+            del self._pages[page.name]
+            return
+        while (count := len(page.segments)) > 1 and page.size_bytes < count * SEGMENT_BYTES // 3:
+            page.segments = [b"".join(page.segments[first : first + 2]) for first in range(0, count, 2)]
+            page.joins += 1
 
-    def freeze(self) -> tuple[dict[str, VersionedValue], ...]:
-        """Return a snapshot of the map as a tuple of dicts. Later writes to the map do not change these dicts.
 
-        The keys are in insertion order.
+def _page_name(number: int) -> str:
+    return chr(number >> _BITS) + chr(number & _MASK)
 
-        The caller must treat any revision below `minimum_revision` in them as `minimum_revision`.
-        """
-        self._shared.update(self._segments)
-        return tuple(self._segments.values())
 
-    def _segment_with_space(self) -> int:
-        last = self._segments.get(self._last)
-        if last is None or len(last) >= SEGMENT_KEYS:
-            self._last += 1
-            self._segments[self._last] = {}
-        return self._last
-
-    def _writable_segment(self, number: int) -> dict[str, VersionedValue]:
-        segment = self._segments[number]
-        if number in self._shared:
-            self._shared.discard(number)
-            segment = self._segments[number] = segment.copy()
-        return segment
+def _put_back(current: dict[str, _T], former: dict[str, _T | None]) -> None:
+    for key, value in former.items():
+        if value is None:
+            current.pop(key, None)
+        else:
+            current[key] = value

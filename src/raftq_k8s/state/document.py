@@ -9,15 +9,15 @@ order, and the size limit is the same on every member.
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from raftq_k8s.raft.types import NO_INDEX, Index
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Applied, DeleteKey, DocumentResult, PutKey, PutKeyIf, RevisionMismatch
-from raftq_k8s.state.cow_map import CowMap, VersionedValue
-from raftq_k8s.state.json_text import BRACES, MergeTooExpensive, encode_key, member_size, members_of
+from raftq_k8s.state.cow_map import CowMap, FrozenMap, KeyItem, VersionedValue
+from raftq_k8s.state.json_text import BRACES, MergeTooExpensive, encode_key, members_of, size_after_change
 from raftq_k8s.state.transaction import MAX_MERGED_BYTES, DocumentDraft, KeyOnNonObject
 
 MAX_DOCUMENT_BYTES: Final = 64 << 20
@@ -27,9 +27,6 @@ commands."""
 
 _KEY_OVERHEAD_BYTES: Final = 12
 """Estimated overhead in bytes of each key in a snapshot. It covers the key's revision and the framing."""
-
-
-_FREED_DICTS: Final = 8
 
 
 class NoKeysError(Exception):
@@ -112,15 +109,13 @@ class ChangeHistory:
 class DocumentSnapshot(msgspec.Struct, frozen=True):
     """An immutable view of the document at one log index.
 
-    If the document is a JSON object, `segments` holds its keys in order. Otherwise `segments` is `None`, and `text`
-    holds its JSON. A key's revision below `minimum_revision` counts as `minimum_revision`.
+    If the document is a JSON object, `keys` holds its keys. Otherwise `keys` is `None`, and `text` holds its JSON.
     """
 
     applied_index: Index
     changed: Index
-    segments: tuple[dict[str, VersionedValue], ...] | None
+    keys: FrozenMap | None
     text: bytes
-    minimum_revision: int = 0
 
 
 class Document:
@@ -137,11 +132,6 @@ class Document:
         """JSON of the document if it is not an object. In that case, `_keys` is `None`."""
         self._changed: Index = NO_INDEX
         self.changes = ChangeHistory()
-        self._replaced: list[dict[str, Any]] = []
-        """Dicts of former documents that are waiting to be freed.
-
-        They are added when an upload replaces the document, and `free_some` frees them gradually.
-        """
         self.merged_bytes = 0
         """Total work that JSON merge patches have done so far, measured in bytes.
 
@@ -179,7 +169,8 @@ class Document:
 
         Raises `NoKeysError` if the document is not an object.
         """
-        return self._object().items()
+        batches = self._object().freeze().batches()
+        return ((key, (value, revision)) for batch in batches for key, value, revision in batch)
 
     def _object(self) -> CowMap:
         if self._keys is None:
@@ -191,13 +182,6 @@ class Document:
         """Revision of the document's last change, or 0 if the document has never changed."""
         return self._changed
 
-    def free_some(self) -> None:
-        """Free some of the memory of documents that uploads have replaced.
-
-        Freeing a large document in one step would stall the process, so each call frees at most 8 of its dicts.
-        """
-        del self._replaced[-_FREED_DICTS:]
-
     @property
     def key_count(self) -> int:
         return len(self._keys or ())
@@ -206,8 +190,9 @@ class Document:
         """Return the document as JSON, and the revision of its last change."""
         if self._keys is None:
             return self._text, self._changed
-        members = [encode_key(key) + b":" + value for key, (value, _) in self._keys.items()]
-        return b"{" + b",".join(members) + b"}", self._changed
+        batches = filter(None, self._keys.freeze().batches())
+        parts = (b",".join([encode_key(key) + b":" + value for key, value, _ in batch]) for batch in batches)
+        return b"{%b}" % b",".join(parts), self._changed
 
     @property
     def snapshot_bytes(self) -> int:
@@ -215,15 +200,14 @@ class Document:
         return self.size_bytes + _KEY_OVERHEAD_BYTES * self.key_count
 
     def snapshot(self) -> DocumentSnapshot:
-        segments = None if self._keys is None else self._keys.freeze()
-        minimum = 0 if self._keys is None else self._keys.minimum_revision
-        return DocumentSnapshot(self.applied_index, self._changed, segments, self._text, minimum)
+        keys = None if self._keys is None else self._keys.freeze()
+        return DocumentSnapshot(self.applied_index, self._changed, keys, self._text)
 
     def restore(self, applied_index: Index, changed: Index, text: bytes | None) -> None:
         """Initialize an empty document from the header of a snapshot.
 
         `text` is the JSON of a document that is not an object. For an object, pass `None` and add its keys with
-        `restore_key`.
+        `restore_keys`.
         """
         self.applied_index = applied_index
         self._changed = changed
@@ -233,26 +217,30 @@ class Document:
             self._text = text
             self.size_bytes = len(text)
 
-    def restore_key(self, key: str, value: VersionedValue) -> bool:
-        """Add a key that was read from a snapshot, and return whether it was added.
+    def restore_keys(self, items: list[KeyItem]) -> str | None:
+        """Add keys that were read from a snapshot. Return the first key that is refused, or `None`.
 
-        The key is refused if it already exists, or if the document is not a JSON object.
+        A key is refused if it already exists, or if the document is not a JSON object. The document must then be
+        discarded.
         """
-        if self._keys is None or self._keys.get(key) is not None:
-            return False
-        self.size_bytes += self._added_size(key, value[0])
-        self._keys.put(key, value)
-        return True
+        for key, value, revision in items:
+            if self._keys is None or self._keys.swap(key, value, revision) is not None:
+                return key
+            self.size_bytes = size_after_change(self.size_bytes, key, None, value)
+        if self._keys is not None:
+            self._keys.commit()
+        return None
 
     def _put(self, index: Index, key: str, value: bytes) -> DocumentResult:
         if self._keys is None:
             return commands.DocumentNotObject(index)
-        before = self._keys.get(key)
-        growth = self._added_size(key, value) if before is None else len(value) - len(before[0])
-        if self.size_bytes + growth > self.limit_bytes:
+        before = self._keys.swap(key, value, index)
+        size_bytes = size_after_change(self.size_bytes, key, before, value)
+        if size_bytes > self.limit_bytes:
+            self._keys.roll_back()
             return commands.DocumentTooLarge(index, self.limit_bytes)
-        self._keys.put(key, (value, index))
-        self.size_bytes += growth
+        self._keys.commit()
+        self.size_bytes = size_bytes
         self._changed = index
         self.changes.add(index, key, value)
         return Applied(index, existed=before is not None)
@@ -266,16 +254,17 @@ class Document:
     def _delete(self, index: Index, key: str) -> DocumentResult:
         if self._keys is None:
             return commands.DocumentNotObject(index)
-        before = self._keys.pop(key)
+        before = self._keys.swap(key, None, index)
+        self._keys.commit()
         if before is None:
             return Applied(index, existed=False)
-        self.size_bytes -= self._added_size(key, before[0])
+        self.size_bytes = size_after_change(self.size_bytes, key, before, None)
         self._changed = index
         self.changes.add(index, key, None)
         return Applied(index, existed=True)
 
     def add_members(self, index: Index, text: bytes) -> DocumentResult:
-        """Copy each key of the JSON object `text` into the document.
+        """Copy each key of the JSON object `text` into the document of an upload, whose history nobody reads.
 
         If a key is rejected, stop and return the rejection. The keys before it stay in the document. Raises
         `UnreadableCommand`, without changing the document, for invalid JSON.
@@ -284,15 +273,19 @@ class Document:
             members = members_of(text)
         except (ValueError, RecursionError) as error:
             raise UnreadableCommand(index, str(error)) from error
+        keys = self._object()
         for key, value in members.items():
+            if size_after_change(self.size_bytes, key, None, value) <= self.limit_bytes:  # it needs no rollback
+                self.size_bytes = size_after_change(self.size_bytes, key, keys.swap(key, value, index), value)
+                continue
+            keys.commit()
             if not isinstance(result := self._put(index, key, value), Applied):
                 return result
+        keys.commit()
         return Applied(index, existed=True)
 
     def replace_by(self, index: Index, other: "Document") -> DocumentResult:
         """Replace all keys by those of `other`, without copying them. `other` must not be used afterwards."""
-        if self._keys is not None:
-            self._replaced += self._keys.take_dicts()
         self._keys = other._object()
         self._text = b""
         self.size_bytes = other.size_bytes
@@ -305,10 +298,6 @@ class Document:
     def _revision_of(keys: CowMap, key: str) -> int:
         value = keys.get(key)
         return NO_INDEX if value is None else value[1]
-
-    def _added_size(self, key: str, value: bytes) -> int:
-        """Return how many bytes a new key and its value add to the document's JSON, including any separating comma."""
-        return member_size(key, value) + bool(self._keys)
 
     def _apply_transaction(self, index: Index, transaction: commands.Transaction) -> DocumentResult:
         for number, condition in enumerate(transaction.conditions):
@@ -330,9 +319,13 @@ class Document:
 
         Return a tuple that tells for each operation whether its key existed, or a rejection if nothing was applied.
         """
-        draft = DocumentDraft(self._keys, self.size_bytes)
+        draft = DocumentDraft(self._keys, self.size_bytes, index)
         try:
             existed = tuple([draft.apply(operation) for operation in operations])
+            if draft.size_bytes > self.limit_bytes:
+                return commands.DocumentTooLarge(index, self.limit_bytes)
+            self._commit(index, draft)
+            return existed
         except KeyOnNonObject:
             return commands.DocumentNotObject(index)
         except MergeTooExpensive:
@@ -341,25 +334,20 @@ class Document:
             raise UnreadableCommand(index, str(error)) from error
         finally:
             self.merged_bytes += draft.merged_bytes
-        if draft.size_bytes > self.limit_bytes:
-            return commands.DocumentTooLarge(index, self.limit_bytes)
-        self._commit(index, draft)
-        return existed
+            if self._keys is not None:
+                self._keys.roll_back()  # does nothing after a commit
 
     def _commit(self, index: Index, draft: DocumentDraft) -> None:
-        if draft.replaced:
-            self._keys, self._text = (CowMap(), b"") if draft.text is None else (None, draft.text)
-        for key, value in draft.steps:
-            assert self._keys is not None  # a draft that is not an object has no steps
-            if value is None:
-                self._keys.pop(key)
-            else:
-                self._keys.put(key, (value, index))
+        self._keys = draft.keys
+        if self._keys is not None:
+            self._keys.commit()
         self.size_bytes = draft.size_bytes
         if draft.replaced:
+            self._text = draft.text
             self._changed = index
             self.changes.add(index, None, self.whole()[0])
         elif draft.steps or draft.patched:
             self._changed = index
-            for key, value in draft.steps:
+            # One change more than the history keeps is enough to mark this revision as incomplete.
+            for key, value in draft.steps[-MAX_CHANGES - 1 :]:
                 self.changes.add(index, key, value)

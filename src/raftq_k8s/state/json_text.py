@@ -103,14 +103,21 @@ encode_key = _encode
 _split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
-def member_size(key: str, value: bytes) -> int:
-    """Return the size in bytes of `"key":value` in a JSON object, without a comma."""
-    return len(encode_key(key)) + len(b":") + len(value)
+def size_after_change(size_bytes: int, key: str, before: bytes | None, after: bytes | None) -> int:
+    """Return the new size of a JSON object of `size_bytes` after a key's value has changed. `None` means absent."""
+    if before is not None and after is not None:
+        return size_bytes + len(after) - len(before)
+    # Each key comes with a colon and a comma, except that the only key has no comma.
+    if after is not None:
+        return size_bytes + len(encode_key(key)) + len(after) + (2 if size_bytes > BRACES else 1)
+    if before is not None:
+        size_bytes -= len(encode_key(key)) + len(before) + 2
+    return size_bytes if size_bytes > BRACES else BRACES
 
 
 def is_object(text: bytes) -> bool:
     """Return whether `text` is a JSON object. It must be valid JSON without leading whitespace."""
-    return text.startswith(b"{")
+    return text[:1] == b"{"
 
 
 def members_of(text: bytes) -> dict[str, bytes]:

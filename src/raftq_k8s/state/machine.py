@@ -165,7 +165,6 @@ class StateMachine:
         except msgspec.DecodeError as error:
             raise UnreadableCommand(index, str(error)) from error
         self.document.applied_index = index
-        self.document.free_some()
         return result
 
     def _apply(self, index: Index, command: commands.Command) -> commands.CommandResult:
@@ -349,7 +348,7 @@ class StateSnapshot:
 
     def _frames(self) -> Iterator[_Frame]:
         document = self._document
-        text = document.text if document.segments is None else None
+        text = document.text if document.keys is None else None
         yield _HeaderFrame(
             SNAPSHOT_FORMAT, document.applied_index, document.changed, self._sessions.log_time, self._flags, text
         )
@@ -366,9 +365,10 @@ class StateSnapshot:
     def _keys_frames(document: DocumentSnapshot) -> Iterator[_KeysFrame]:
         members: list[tuple[str, bytes, int]] = []
         size = 0
-        for segment in document.segments or ():
-            for key, (value, revision) in segment.items():
-                members.append((key, value, max(revision, document.minimum_revision)))
+        for batch in () if document.keys is None else document.keys.batches():
+            for member in batch:
+                key, value, _ = member
+                members.append(member)
                 size += len(key) + len(value)
                 if size >= _FRAME_BYTES:
                     yield _KeysFrame(members)
@@ -441,9 +441,8 @@ class SnapshotRestore:
                 self._start(frame)
             case _KeysFrame(members):
                 document = self._document if self.upload is None else self.upload.document
-                for key, value, revision in members:
-                    if not document.restore_key(key, (value, revision)):
-                        raise SnapshotDamaged(f"the snapshot contains an invalid key: {key[:100]!r}")
+                if (key := document.restore_keys(members)) is not None:
+                    raise SnapshotDamaged(f"the snapshot contains an invalid key: {key[:100]!r}")
             case _SessionsFrame(sessions):
                 for session in sessions:
                     if not self._sessions.restore(session):

@@ -1,13 +1,13 @@
 """Atomic execution of several operations.
 
-The operations run on a draft. If all of them succeed, the document replays the steps that the draft recorded.
+The operations write to the document's keys directly. If one of them fails, the document rolls all of them back.
 """
 
 from typing import Final
 
 from raftq_k8s.state.commands import DeleteKey, Operation, PatchDocument, PutKey, ReplaceDocument
 from raftq_k8s.state.cow_map import CowMap
-from raftq_k8s.state.json_text import BRACES, MergePatcher, is_object, member_size, members_of
+from raftq_k8s.state.json_text import BRACES, MergePatcher, is_object, members_of, size_after_change
 
 MAX_MERGED_BYTES: Final = 32 << 20
 """Maximum number of bytes that the JSON merge patches of one command may parse.
@@ -22,28 +22,26 @@ class KeyOnNonObject(Exception):
 
 
 class DocumentDraft:
-    """Collects the changes of a transaction without modifying the document.
+    """The uncommitted changes of a transaction, which get the given revision.
 
-    `keys` holds the document's current keys, or is `None` if the document is not a JSON object.
+    `keys` holds the document's current keys, or is `None` if the document is not a JSON object. The caller must commit
+    them or roll them back.
     """
 
-    def __init__(self, keys: CowMap | None, size_bytes: int) -> None:
+    def __init__(self, keys: CowMap | None, size_bytes: int, revision: int) -> None:
+        self.keys = keys
+        """The resulting keys. If `replaced` is true, they are in a new map."""
         self.size_bytes = size_bytes
         self.replaced = False
         """Whether an operation has replaced the whole document, which discards all existing keys."""
-        self.text: bytes | None = None
-        """JSON of the replacement document if it is not an object, otherwise `None`."""
+        self.text = b""
+        """JSON of the replacement document if it is not an object."""
         self.steps: list[tuple[str, bytes | None]] = []
-        """The changes to make, in order, as pairs of a key and its new value. A value of `None` deletes the key.
-
-        If `replaced` is true, the changes apply to an empty object.
-        """
+        """The changes in order, as pairs of a key and its new value. A value of `None` means a deletion."""
         self.patched = False
         """Whether a merge patch was applied. If so, the document gets a new revision even if no value changed."""
-        self._keys = keys
+        self._revision = revision
         self._merger = MergePatcher(MAX_MERGED_BYTES)
-        self._count = len(keys) if keys is not None else 0
-        self._changed: dict[str, bytes | None] = {}
 
     @property
     def merged_bytes(self) -> int:
@@ -57,73 +55,53 @@ class DocumentDraft:
         """
         match operation:
             case PutKey(key, value):
-                return self._put(key, value)
+                return self._change(key, value)
             case DeleteKey(key):
-                return self._delete(key)
+                return self._change(key, None)
             case ReplaceDocument(text):
                 self._replace(text)
             case PatchDocument(patch):
                 self._merge(patch)
         return True
 
-    def _get(self, key: str) -> bytes | None:
-        if key in self._changed:
-            return self._changed[key]
-        if self._keys is None:
+    def _change(self, key: str, value: bytes | None) -> bool:
+        """Set a key, or delete it if `value` is `None`. Return whether the key existed."""
+        if self.keys is None:
             raise KeyOnNonObject
-        value = self._keys.get(key)
-        return None if value is None else value[0]
-
-    def _put(self, key: str, value: bytes) -> bool:
-        before = self._get(key)
-        if before is None:
-            self.size_bytes += member_size(key, value) + (self._count > 0)
-            self._count += 1
-        else:
-            self.size_bytes += len(value) - len(before)
-        self._record_step(key, value)
+        before = self.keys.swap(key, value, self._revision)
+        if before is None and value is None:
+            return False
+        self.size_bytes = size_after_change(self.size_bytes, key, before, value)
+        self.steps.append((key, value))
         return before is not None
 
-    def _delete(self, key: str) -> bool:
-        before = self._get(key)
-        if before is None:
-            return False
-        self._count -= 1
-        self.size_bytes -= member_size(key, before) + (self._count > 0)
-        self._record_step(key, None)
-        return True
-
-    def _record_step(self, key: str, value: bytes | None) -> None:
-        self._changed[key] = value
-        self.steps.append((key, value))
-
     def _replace(self, text: bytes) -> None:
-        members = members_of(text) if is_object(text) else None
         self.replaced = True
-        self._changed = {}
-        self.steps = []
-        self._count = 0
-        if members is None:
-            self._keys = None
+        if not is_object(text):
+            self.keys = None
             self.text = text
             self.size_bytes = len(text)
             return
-        self._keys = CowMap()
-        self.text = None
+        self.keys = CowMap()
+        self.text = b""
         self.size_bytes = BRACES
-        for key, value in members.items():
-            self._put(key, value)
+        for key, value in members_of(text).items():
+            self._change(key, value)
 
     def _merge(self, patch: bytes) -> None:
         self.patched = True
         if not is_object(patch):
             self._replace(patch)
             return
-        members = members_of(patch)
-        if self._keys is None:
+        if self.keys is None:
             self._replace(b"{}")
-        for key, value in members.items():
+        assert self.keys is not None
+        for key, value in members_of(patch).items():
             if value == b"null":
-                self._delete(key)
-            elif (merged := self._merger.merge(self._get(key), value)) is not None:
-                self._put(key, merged)
+                self._change(key, None)
+            elif not is_object(value):
+                self._change(key, value)
+            else:
+                found = self.keys.get(key)
+                if (merged := self._merger.merge(None if found is None else found[0], value)) is not None:
+                    self._change(key, merged)

@@ -12,7 +12,7 @@ from raftq_k8s.api.http import CHUNK_BYTES
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, TooLarge, VolumeFull
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument
-from raftq_k8s.state.cow_map import SEGMENT_KEYS, CowMap
+from raftq_k8s.state.cow_map import CowMap
 from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
 
 LIMIT = 1 << 16
@@ -215,10 +215,10 @@ async def test_large_document_is_consistent_during_writes(http: ClientSession, r
     async with http.get(f"/v1/data{query}") as response:
         revision = int(response.headers["ETag"].strip('"'))
         shown = await response.json()
-        assert int(response.headers["Content-Length"]) == len(await response.read())
+        assert response.content_length == (None if query else len(await response.read()))
         assert "Connection" not in response.headers
     changing.cancel()
-    assert turns >= 3000 // SEGMENT_KEYS
+    assert turns >= 5
     if query:
         assert shown["revision"] == revision
         keys = shown["keys"]
@@ -229,12 +229,12 @@ async def test_large_document_is_consistent_during_writes(http: ClientSession, r
 
 
 def test_chunks_are_small() -> None:
-    keys = CowMap((f"{number}", (b"1" * 40_000, number)) for number in range(600))
+    keys = CowMap()
+    for number in range(600):
+        keys.swap(f"{number}", b"1" * 40_000, number)
     for chunks in keys_with_revisions(keys.freeze(), "5", 600), whole_document(keys.freeze()):
         assert max(map(len, chunks)) < CHUNK_BYTES + 50_000
-    assert b"" in list(
-        keys_with_revisions(CowMap((f"{number}", (b"1", number)) for number in range(2000)).freeze(), "x", 1)
-    )
+    assert b"" in list(keys_with_revisions(keys.freeze(), "x", 1))
 
 
 async def test_concurrent_large_reads_are_limited(http: ClientSession, api: HttpApi, raftq: FakeRaftq) -> None:

@@ -1,59 +1,115 @@
-"""The copy-on-write map compared with a dict, and frozen content with a copy."""
+"""The copy-on-write map compared with a dict, and the memory that it needs."""
+
+import random
+import tracemalloc
+import zlib
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from raftq_k8s.state import cow_map
-from raftq_k8s.state.cow_map import CowMap, VersionedValue
+from raftq_k8s.state.cow_map import MAX_PACKED_BYTES, CowMap, FrozenMap, KeyItem, VersionedValue
 
-steps = st.lists(
-    st.tuples(st.sampled_from(["put", "put", "pop", "freeze"]), st.sampled_from("abcdefgh")), min_size=1, max_size=60
-)
-
-
-@pytest.mark.parametrize("segment", [1, 2, 3, 512])
-def test_frozen_map_never_changes(segment: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cow_map, "SEGMENT_KEYS", segment)
-
-    @given(steps)
-    def holds(sequence: list[tuple[str, str]]) -> None:
-        ours, model = CowMap(), dict[str, VersionedValue]()
-        pictures: list[tuple[tuple[dict[str, VersionedValue], ...], list[tuple[str, VersionedValue]]]] = []
-        for number, (step, key) in enumerate(sequence):
-            match step:
-                case "put":
-                    ours.put(key, (b"1", number))
-                    model[key] = (b"1", number)
-                case "pop":
-                    assert ours.pop(key) == model.pop(key, None)
-                case _:
-                    pictures.append((ours.freeze(), list(model.items())))
-            assert list(ours.items()) == list(model.items())
-            assert ours.get(key) == model.get(key)
-            assert len(ours) == len(model)
-        for picture, was in pictures:
-            assert [item for segment in picture for item in segment.items()] == was
-            assert all(picture)
-
-    holds()
+KEYS = ("", "a", "ab", "1", "é", "\xff", "\xfe", "\0", "\U0001f511", "k" * 600, *(f"a/{n}" for n in range(50)))
+PREFIXES = ("", "", "a", "a/1", "1", "é", "\xff", "none", "\ud800")
+VALUES = (*[b"1", b'"a"', b"a/1"] * 4, b"", b"\xffa", b"a\xfe", b"1" * MAX_PACKED_BYTES, b"2" * (MAX_PACKED_BYTES + 1))
+HASHES: dict[str, Callable[[str], int]] = {
+    "spread": lambda key: zlib.crc32(repr(key).encode()) - (1 << 31),
+    "one-bucket": lambda key: zlib.crc32(repr(key).encode()) << 15,
+    "colliding": lambda key: len(key) % 2,
+}
 
 
-def test_only_changed_segments_are_copied() -> None:
-    ours = CowMap((str(number), (b"1", 1)) for number in range(4 * cow_map.SEGMENT_KEYS))
-    before = ours.freeze()
-    assert [len(segment) for segment in before] == [cow_map.SEGMENT_KEYS] * 4
-    ours.put("0", (b"2", 2))
-    copied = ours._segments[1]
-    ours.put("1", (b"2", 2))
-    assert ours._segments[1] is copied  # once
-    after = ours.freeze()
-    assert [one is other for one, other in zip(before, after, strict=True)] == [False, True, True, True]
+def listed(model: dict[str, VersionedValue], prefix: str = "") -> list[KeyItem]:
+    return [(key, value, revision) for key, (value, revision) in model.items() if key.startswith(prefix)]
 
 
-def test_empty_segments_are_removed() -> None:
-    ours = CowMap()
-    for number in range(10 * cow_map.SEGMENT_KEYS):
-        ours.put(str(number), (b"1", 1))
-        ours.pop(str(number))
-    assert ours.freeze() == ()
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))])
+@pytest.mark.parametrize("hashes", HASHES)
+@pytest.mark.parametrize(("segment_bytes", "slots"), [(1, 1), (30, 4), (60, 7), (cow_map.SEGMENT_BYTES, 128)])
+def test_map_behaves_like_a_dict(
+    seed: int, hashes: str, segment_bytes: int, slots: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cow_map, "SEGMENT_BYTES", segment_bytes)
+    monkeypatch.setattr(cow_map, "PAGE_SLOTS", slots)
+    monkeypatch.setattr(cow_map, "BATCH_SEGMENTS", 2)
+    monkeypatch.setattr(cow_map, "hash", HASHES[hashes], raising=False)
+    rng = random.Random(seed)
+    ours, model = CowMap(), dict[str, VersionedValue]()
+    readers: list[tuple[Iterator[KeyItem], list[KeyItem], list[KeyItem]]] = []
+    for revision in range(1, 150):
+        draft, deletions = dict(model), rng.random()
+        for key in rng.choices(KEYS, k=rng.choice((1, 3, 40))):
+            value = None if rng.random() < deletions else rng.choice(VALUES)
+            assert ours.swap(key, value, revision) == (draft[key][0] if key in draft else None)
+            if value is None:
+                draft.pop(key, None)
+            else:
+                draft[key] = value, revision
+            assert ours.get(key) == draft.get(key)
+        if rng.random() < 0.3:
+            ours.roll_back()
+        else:
+            ours.commit()
+            model = draft
+        if rng.random() < 0.03:
+            ours.minimum_revision = revision
+            model = {key: (value, revision) for key, (value, _) in model.items()}
+        assert len(ours) == len(model)
+        assert {key: found for key in (*KEYS, "\ud800") if (found := ours.get(key))} == model
+        frozen, prefix = ours.freeze(), rng.choice(PREFIXES)
+        assert list(chain.from_iterable(frozen.batches())) == listed(model)
+        assert all(model[key][0] == value for key, value in frozen.large_values.items())
+        for reader, read, _ in readers:  # each snapshot is read one key at a time, between later writes
+            read.extend(islice(reader, 1))
+        readers.append((chain.from_iterable(frozen.batches(prefix)), [], listed(model, prefix)))
+    for reader, read, expected in readers:
+        assert [*read, *reader] == expected
+
+
+def tickets(count: int) -> CowMap:
+    keys = CowMap()
+    for number in range(count):
+        keys.swap(f"ticket/{number}", b'"ord-%08d"' % number, number)
+    keys.commit()
+    return keys
+
+
+def test_write_copies_only_its_segment() -> None:
+    ours = tickets(1000)
+    before = ours.freeze().segments
+    ours.swap("ticket/500", b"2", 2)
+    ours.commit()
+    assert sum(one is not other for one, other in zip(before, ours.freeze().segments, strict=True)) == 1
+
+
+def test_prefix_decodes_only_the_matching_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    decoded: list[bytes] = []
+    monkeypatch.setattr(FrozenMap, "_decode", lambda self, records: decoded.append(records))
+    list(tickets(2000).freeze().batches("ticket/123"))
+    assert b"".join(decoded).count(b"ticket/") == 11
+
+
+@pytest.mark.parametrize("deleted", ["oldest", "random", "all-but-each-tenth"])
+def test_memory_stays_bounded_while_keys_come_and_go(deleted: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cow_map, "hash", lambda key: hash(key) & ~0x7FF0, raising=False)  # as full as in a large map
+    monkeypatch.setattr(cow_map, "PAGE_SLOTS", 16)
+    rng, numbers, alive = random.Random(1), list(range(10_000)), list[int]()
+    tracemalloc.start()
+    try:
+        ours = CowMap()
+        for number in numbers:
+            ours.swap(f"ticket/{number}", b'"ord-%08d"' % number, number)
+            if deleted != "all-but-each-tenth" or number % 10:
+                alive.append(number)
+            if len(alive) > 500:
+                ours.swap(f"ticket/{alive.pop(rng.randrange(500) if deleted == 'random' else 0)}", None, number)
+            ours.commit()
+        held_bytes, _ = tracemalloc.get_traced_memory()
+        count = len(ours)
+        del ours
+        held_bytes -= tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert held_bytes / count < 70

@@ -279,12 +279,12 @@ def test_invalid_json_document_stops_and_changes_nothing() -> None:
 def test_failed_transaction_changes_nothing(last: Operation, result: object) -> None:
     document = Document(100)
     applied(document, ReplaceDocument(b'{"a":1,"b":2,"c":3}'))
-    before, held, segments = document.whole(), document.get("a"), document.snapshot().segments
+    before, held, keys = document.whole(), document.get("a"), document.snapshot().keys
     first: tuple[Operation, ...] = (DeleteKey("a"), PutKey("b", b"9"))
     if isinstance(result, DocumentNotObject):
         first = (DeleteKey("a"), ReplaceDocument(b"[]"))
     assert applied(document, Transaction((), (*first, last))) == [result]
-    assert (document.whole(), document.get("a"), document.snapshot().segments) == (before, held, segments)
+    assert (document.whole(), document.get("a"), document.snapshot().keys) == (before, held, keys)
     assert document.changes.since(1) == ()
 
 

@@ -155,7 +155,7 @@ def test_only_valid_uploads_enter_the_log(replica: Replica) -> None:
         replica.upload(UploadKeys(b'{"a":}'))
 
 
-def test_replaced_document_is_freed_step_by_step() -> None:
+def test_second_upload_replaces_all_keys_of_the_first() -> None:
     replica = Replica(1 << 20)
     replica.upload(UploadKeys(msgspec.json.encode({f"k{number}": number for number in range(5000)})))
     replica.upload(FinishUpload(5000, ()))
