@@ -14,6 +14,7 @@ from tests.support import timeouts
 from tests.support.cluster.backup_manual import Manual, commands_with
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
+from tests.support.cluster.route_history import states
 from tests.support.waiting import Unanswered, eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3 * timeouts.LONG_CLUSTER_TEST_S)]
@@ -61,6 +62,11 @@ def digest(release: Release, member: str) -> str:
     return hashlib.sha256(eventually(read, f"the document of {member}")).hexdigest()
 
 
+def ever_restarted(release: Release) -> set[str]:
+    """Return the pods in which a container has restarted, including those that have been replaced since."""
+    return {pod.name for _, pods in states(release.watch.pods.history) for pod in pods.values() if pod.restarts}
+
+
 def peak_mib(release: Release) -> int:
     """Return the most memory that any of the running agents has had."""
     lines = [release.kubectl("exec", member, "--", "grep", "VmHWM", "/proc/1/status") for member in MEMBERS]
@@ -78,7 +84,7 @@ def test_full_document_survives_a_backup_a_rollout_a_lost_volume_and_a_restore(
         after = release.wait_settled()
         took_s = time.monotonic() - began
         figures.append(f"{name}: {took_s:.0f} s, {after.term - before.term} new terms, peak {peak_mib(release)} MiB")
-        assert [pod.name for pod in release.pods.values() if pod.restarts] == []
+        assert ever_restarted(release) == set()
         assert may_elect or after == before
 
     manual = Manual(release.namespace, image, tmp_path)
