@@ -13,7 +13,7 @@ from raftq_k8s.state.legacy_tags import TODAYS_TAGS, retagged, with_todays_repli
 from raftq_k8s.state.machine import StateMachine
 from tests.support import processes
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, in_clusters, source_of
 
 LIMIT_BYTES = 260
 KEYS = ("", "a", "colour", "é\U0001f511", "a/b", "constructor")
@@ -105,3 +105,34 @@ def test_released_main_applies_the_log_like_this_release(main):
     assert list(frames(snapshot)) == list(frames(b"".join(state.freeze().chunks(1 << 16))))
     expected = {*TODAYS_TAGS.values(), "applied", "transacted", "not-an-object", "session-opened", "session-closed"}
     assert expected - kinds <= {"rejected", "patch-too-expensive"}, "the log is too simple"
+
+
+def log_with_many_keys(rng):
+    """Patches, transactions and uploads that span many segments, and often exceed a limit of 80,000 bytes."""
+
+    def members():
+        values = (None, None, 1, "é" * 20, {"a": rng.choice((1, None))})
+        keys = {f"key/{rng.randrange(6000)}": rng.choice(values) for _ in range(rng.choice((3, 900)))}
+        return msgspec.json.encode(keys | {f"key/{rng.randrange(9)}": "x" * rng.randrange(1200)})
+
+    yield c.OpenSession()
+    for sequence in range(1, 40):
+        yield c.PatchDocument(members())
+        yield c.Transaction((), (c.PatchDocument(members()), c.DeleteKey("key/1"), c.PatchDocument(members())))
+        yield c.Transaction((), (c.PatchDocument(members()), c.ReplaceDocument(b"1"), c.DeleteKey("key/1")))
+        yield c.SessionCommand(1, sequence, c.encode(c.UploadKeys(members())))
+
+
+@pytest.mark.parametrize("main", in_clusters(WITH_ELECTIONS))
+def test_nearly_full_document_has_the_snapshot_of_the_released_main(main):
+    log = [c.encode(command) for command in log_with_many_keys(random.Random(7))]
+    program = [sys.executable, "-c", APPLY, "80000"]
+    source = {"PYTHONPATH": str(source_of(main) / "src")}
+    theirs = processes.run(program, env=source, input=msgspec.msgpack.encode(log), capture_output=True, check=True)
+    results, snapshot = msgspec.msgpack.decode(theirs.stdout)
+    state = StateMachine(80_000, 4, 1000)
+    ours = [state.apply(Index(index), command) for index, command in enumerate(log, 1)]
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(ours)) == results
+    assert b"".join(state.freeze().chunks(1 << 16)) == snapshot
+    for of_one_kind in ours[1::4], ours[2::4], ours[4::4]:
+        assert any(isinstance(result, c.DocumentTooLarge) for result in of_one_kind), "the log is too simple"

@@ -10,6 +10,7 @@ import random
 
 import pytest
 
+from raftq_k8s.client import Client
 from tests.soak.torture import Torture
 from tests.soak.torture_faults import Disks, FaultInjector
 from tests.soak.torture_history import History
@@ -125,3 +126,36 @@ async def test_member_of_other_release_forwards_conditional_writes(main, leader,
         refused = await follower.request("PUT", "/v1/data/key", b"2", headers={"If-None-Match": "*"})
         assert refused.status == 412, refused.body
         assert json.loads(refused.body)["found"] > 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("main", RELEASED[-1:])
+@pytest.mark.parametrize("sender", ["released", "today"])
+async def test_member_of_other_release_installs_the_leaders_snapshot(main, sender, tmp_path):
+    cluster = PatientCluster(tmp_path, arguments=("--profile", "steady"))
+    *senders, receiver = cluster.agents
+    for agent in senders if sender == "released" else [receiver]:
+        run_by(agent, main)
+    async with cluster:
+        await cluster.all_ready()
+        await receiver.stop()
+        leader = await cluster.leader()
+        async with Client([leader.url], timeout_s=60.0) as client:
+            await client.patch({f"é/{number}": number for number in range(5000)})
+            await client.patch({f"é/{number}": None for number in range(0, 5000, 3)})
+            await client.patch({"é/0": {"moved": True}, "é/1": "x" * 600})
+            for _ in range(20):  # enough for a snapshot, and more than the leader keeps of its log
+                await client.put("padding", "x" * 900_000)
+
+        async def has_snapshot():
+            return (status := await leader.status()) is not None and status.snapshot_index > 0
+
+        await cluster.until(has_snapshot, "the leader's snapshot")
+        receiver.start()
+        await cluster.all_ready()
+        theirs, ours = [(await agent.get("/v1/data?prefix=")).body for agent in (leader, receiver)]
+        assert ours == theirs
+        assert len(json.loads(ours)["keys"]) == 3335
+        assert (await receiver.status()).snapshot_index > 0
+        assert "saved a snapshot" in leader.log.read_text()
+        assert "saved a snapshot" not in receiver.log.read_text(), "it has replayed the log instead"

@@ -65,7 +65,7 @@ The limit applies to each call of `next_actions`, and the remaining entries are 
 batch of large patches from delaying heartbeats.
 """
 
-MAX_APPLIED_BYTES: Final = 128 << 10
+MAX_APPLIED_BYTES: Final = 64 << 10
 """Bytes of commands after which the node pauses in the same way, as between the pieces of an upload."""
 
 

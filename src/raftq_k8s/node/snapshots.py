@@ -340,6 +340,7 @@ class SnapshotManager:
         """Start restoring the state from the snapshot on the volume. `metadata` describes that snapshot."""
         self._last = metadata
         self._entries_since = self._bytes_since = 0
+        self._state.drop_upload()  # the snapshot may hold a document and an upload too, and four would not fit
         self._restore = _StateRestore(metadata, self._state.start_restore())
 
     def next_load(self) -> LoadStateChunk | None:

@@ -1,7 +1,7 @@
 """Copy-on-write map of the document's keys, in insertion order.
 
 A dict needs about 260 bytes for each key with its value and revision, and a full document can have millions of keys.
-This map needs about 25 bytes in addition to the text, because it creates no Python object for a key.
+This map needs about 20 bytes in addition to the text, because it creates no Python object for a key.
 
 **Records.** A key is stored as `FF key FE value FE revision`. UTF-8 never contains the bytes FF and FE, so a search for
 `FF key FE` finds exactly that key. A large value is kept in a dict instead, and its record has an empty value.
@@ -24,7 +24,7 @@ why a rejected command is rolled back instead of being checked first. After chan
 `python -m benchmarks.state writes`.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final, TypeAlias, TypeVar
 
@@ -35,6 +35,9 @@ VersionedValue: TypeAlias = tuple[bytes, int]
 
 KeyItem: TypeAlias = tuple[str, bytes, int]
 """A key, its encoded value and its revision."""
+
+Merge: TypeAlias = Callable[[str, bytes | None, bytes], bytes | None]
+"""Takes a key, its current value if any, and a patch. Returns the value to store, or `None` to change nothing."""
 
 SEGMENT_BYTES: Final = 472
 """Size up to which a segment is filled. Longer segments make each read and write slower.
@@ -54,8 +57,12 @@ _SEARCHES_PER_PAUSE: Final = 32
 PAGE_SLOTS: Final = 128
 """Number of segments in a page before any are joined."""
 
+_BUCKET_MASK: Final = (1 << 14) - 1
+"""Selects one of 16,384 buckets. With more, Python's allocator would mix them with the segments, and could return
+hardly any memory of a replaced document to the operating system."""
+
 _BITS: Final = 15
-"""Width of a bucket's number, and of the number in each character of the index."""
+"""Width of the number in each character of the index."""
 _HIGH_BIT: Final = 1 << _BITS
 _MASK: Final = _HIGH_BIT - 1
 
@@ -133,7 +140,7 @@ class CowMap:
     def get(self, key: str) -> VersionedValue | None:
         code = hash(key)
         fingerprint = chr(code >> _BITS & _MASK | _HIGH_BIT)
-        candidates = self._buckets.get(code & _MASK, "")
+        candidates = self._buckets.get(code & _BUCKET_MASK, "")
         while candidates := candidates.partition(fingerprint)[2]:
             page = self._pages[candidates[1:3]]
             segment = page.segments[ord(candidates[0]) >> page.joins]
@@ -142,10 +149,13 @@ class CowMap:
                 return value or self._large_values[key], max(int(revision), self.minimum_revision)
         return None
 
-    def swap(self, key: str, value: bytes | None, revision: int) -> bytes | None:
-        """Set a key, or delete it if `value` is `None`. Return its former value, or `None` if it did not exist."""
+    def swap(self, key: str, value: bytes | None, revision: int, merge: Merge | None = None) -> bytes | None:
+        """Set a key, or delete it if `value` is `None`. Return its former value, or `None` if it did not exist.
+
+        With `merge`, `value` is a patch, from which that function computes the new value.
+        """
         code = hash(key)
-        bucket = code & _MASK
+        bucket = code & _BUCKET_MASK
         fingerprint = chr(code >> _BITS & _MASK | _HIGH_BIT)
         head = b"\xff" + key.encode() + b"\xfe"
         entries = self._buckets.get(bucket, "")
@@ -158,7 +168,12 @@ class CowMap:
             if not found:
                 continue
             fields, separator, after = rest.partition(b"\xff")
-            former = fields.partition(b"\xfe")[0] or self._pop_large_value(key)
+            packed = fields.partition(b"\xfe")[0]
+            former = packed or self._large_values[key]
+            if merge and value is not None and (value := merge(key, former, value)) is None:
+                return former
+            if not packed:
+                self._undo.large_values.setdefault(key, self._large_values.pop(key))
             if value is None:
                 self._undo.buckets.setdefault(bucket, entries)
                 self._buckets[bucket] = entries[:offset] + entries[offset + 4 :]
@@ -171,6 +186,8 @@ class CowMap:
             page.segments[position] = changed
             page.size_bytes += len(changed) - len(segment)
             return former
+        if merge and value is not None:
+            value = merge(key, None, value)
         if value is not None:
             address = self._append(head + self._pack(key, value, revision))
             self._undo.buckets.setdefault(bucket, entries)
@@ -207,11 +224,6 @@ class CowMap:
             self._large_values[key] = value
             value = b""
         return b"%b\xfe%d" % (value, revision)
-
-    def _pop_large_value(self, key: str) -> bytes:
-        value = self._large_values.pop(key)
-        self._undo.large_values.setdefault(key, value)
-        return value
 
     def _save(self, page: _Page) -> None:
         self._undo.pages[page.name] = _Page(page.name, page.segments.copy(), page.size_bytes, page.joins)

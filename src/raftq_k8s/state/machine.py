@@ -225,6 +225,10 @@ class StateMachine:
             self.document.snapshot(), self.sessions.snapshot(), self._flags.snapshot, elections, upload
         )
 
+    def drop_upload(self) -> None:
+        """Free the memory of an unfinished upload. A snapshot must be installed before the next command is applied."""
+        self._upload = None
+
     def start_restore(self) -> "SnapshotRestore":
         """Return a `SnapshotRestore` that decodes a snapshot as its bytes are fed to it.
 

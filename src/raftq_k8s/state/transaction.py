@@ -102,6 +102,11 @@ class DocumentDraft:
             elif not is_object(value):
                 self._change(key, value)
             else:
-                found = self.keys.get(key)
-                if (merged := self._merger.merge(None if found is None else found[0], value)) is not None:
-                    self._change(key, merged)
+                self.keys.swap(key, value, self._revision, self._merge_value)
+
+    def _merge_value(self, key: str, before: bytes | None, patch: bytes) -> bytes | None:
+        merged = self._merger.merge(before, patch)
+        if merged is not None:
+            self.size_bytes = size_after_change(self.size_bytes, key, before, merged)
+            self.steps.append((key, merged))
+        return merged

@@ -170,6 +170,23 @@ def test_expensive_patches_are_applied_in_several_steps(monkeypatch: pytest.Monk
     assert cluster["a"].document.get("k") == (b'{"x":3}', together[0] + 5)
 
 
+def test_large_commands_are_applied_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = DriverCluster("a")
+    cluster.elect()
+    driver = cluster["a"].driver
+    first, has_applied, portions = driver.applied_index, driver._applied, []
+
+    def noted(consensus: Consensus, index: Index, term: Term) -> None:
+        portions.append(index - first)
+        has_applied(consensus, index, term)
+
+    monkeypatch.setattr(driver, "_applied", noted)
+    command = encode(PutKey("k", b"1"))
+    monkeypatch.setattr(driver_of_node, "MAX_APPLIED_BYTES", len(command) + 1)
+    cluster.submit("a", command, command, command)
+    assert portions == [2, 3]
+
+
 def test_installed_snapshot_replaces_entries_to_apply() -> None:
     cluster = DriverCluster("a")
     driver = cluster["a"].driver

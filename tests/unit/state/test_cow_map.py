@@ -21,6 +21,10 @@ HASHES: dict[str, Callable[[str], int]] = {
 }
 
 
+def extend_or_skip(key: str, before: bytes | None, patch: bytes) -> bytes | None:
+    return None if patch == b"1" else (before or key.encode()) + patch
+
+
 def listed(model: dict[str, VersionedValue], prefix: str = "") -> list[KeyItem]:
     return [(key, value, revision) for key, (value, revision) in model.items() if key.startswith(prefix)]
 
@@ -42,11 +46,13 @@ def test_map_behaves_like_a_dict(
         draft, deletions = dict(model), rng.random()
         for key in rng.choices(KEYS, k=rng.choice((1, 3, 40))):
             value = None if rng.random() < deletions else rng.choice(VALUES)
-            assert ours.swap(key, value, revision) == (draft[key][0] if key in draft else None)
+            before = draft[key][0] if key in draft else None
+            merge = rng.choice((None, None, extend_or_skip))
+            assert ours.swap(key, value, revision, merge) == before
             if value is None:
                 draft.pop(key, None)
-            else:
-                draft[key] = value, revision
+            elif (stored := merge(key, before, value) if merge else value) is not None:
+                draft[key] = stored, revision
             assert ours.get(key) == draft.get(key)
         if rng.random() < 0.3:
             ours.roll_back()
@@ -84,6 +90,16 @@ def test_write_copies_only_its_segment() -> None:
     assert sum(one is not other for one, other in zip(before, ours.freeze().segments, strict=True)) == 1
 
 
+def test_thinned_out_segments_are_joined() -> None:
+    ours = tickets(10_000)
+    before = len(ours.freeze().segments)
+    for number in range(10_000):
+        if number % 20:
+            ours.swap(f"ticket/{number}", None, 1)
+    ours.commit()
+    assert len(ours.freeze().segments) < before / 3
+
+
 def test_prefix_decodes_only_the_matching_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     decoded: list[bytes] = []
     monkeypatch.setattr(FrozenMap, "_decode", lambda self, records: decoded.append(records))
@@ -91,7 +107,7 @@ def test_prefix_decodes_only_the_matching_keys(monkeypatch: pytest.MonkeyPatch) 
     assert b"".join(decoded).count(b"ticket/") == 11
 
 
-@pytest.mark.parametrize("deleted", ["oldest", "random", "all-but-each-tenth"])
+@pytest.mark.parametrize("deleted", ["oldest", "random"])
 def test_memory_stays_bounded_while_keys_come_and_go(deleted: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cow_map, "hash", lambda key: hash(key) & ~0x7FF0, raising=False)  # as full as in a large map
     monkeypatch.setattr(cow_map, "PAGE_SLOTS", 16)
@@ -101,8 +117,7 @@ def test_memory_stays_bounded_while_keys_come_and_go(deleted: str, monkeypatch: 
         ours = CowMap()
         for number in numbers:
             ours.swap(f"ticket/{number}", b'"ord-%08d"' % number, number)
-            if deleted != "all-but-each-tenth" or number % 10:
-                alive.append(number)
+            alive.append(number)
             if len(alive) > 500:
                 ours.swap(f"ticket/{alive.pop(rng.randrange(500) if deleted == 'random' else 0)}", None, number)
             ours.commit()

@@ -1,9 +1,14 @@
 """Uploads: readers see the old document or the new one, and a broken upload changes nothing."""
 
+import weakref
+
 import msgspec
 import pytest
 
-from raftq_k8s.raft.types import Index
+from raftq_k8s.node.snapshots import SnapshotBounds, SnapshotManager
+from raftq_k8s.raft.membership import Membership
+from raftq_k8s.raft.messages import SnapshotMetadata
+from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.state.commands import (
     AdvanceTime,
     Applied,
@@ -160,5 +165,18 @@ def test_second_upload_replaces_all_keys_of_the_first() -> None:
     replica.upload(UploadKeys(msgspec.json.encode({f"k{number}": number for number in range(5000)})))
     replica.upload(FinishUpload(5000, ()))
     replica.upload(UploadKeys(b'{"a":1}'))
+    replica.upload(FinishUpload(1, ()))
+    assert replica.document == b'{"a":1}'
+
+
+def test_member_frees_its_upload_before_it_reads_a_snapshot(replica: Replica) -> None:
+    replica.upload(UploadKeys(b'{"a":1}'))
+    upload = weakref.ref(replica.state._upload)
+    snapshot = b"".join(replica.state.freeze().chunks(1 << 16))
+    manager = SnapshotManager(replica.state, SnapshotBounds())
+    manager.restore(SnapshotMetadata(Index(9), Term(1), Membership(()), len(snapshot), 0))
+    assert upload() is None
+    assert replica.document == OLD
+    assert manager.loaded(manager.next_load(), snapshot)
     replica.upload(FinishUpload(1, ()))
     assert replica.document == b'{"a":1}'
