@@ -42,9 +42,9 @@ async def three_etcds() -> AsyncIterator[int]:
     clients, peers = ports[::2], ports[1::2]
     initial = ",".join(f"etcd-{number}=http://{HOST}:{port}" for number, port in enumerate(peers))
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-etcd-") as folder:
-        processes = [_start_etcd(Path(folder), number, clients[number], peers[number], initial) for number in range(3)]
+        processes = [start_etcd(Path(folder), number, clients[number], peers[number], initial) for number in range(3)]
         try:
-            yield await _etcd_leader(clients)
+            yield await etcd_leader(clients)
         finally:
             for process in processes:
                 process.terminate()
@@ -57,7 +57,7 @@ def etcd_bytes(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def _start_etcd(folder: Path, number: int, client: int, peer: int, initial: str) -> subprocess.Popen[bytes]:
+def start_etcd(folder: Path, number: int, client: int, peer: int, initial: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [
             *("etcd", "--name", f"etcd-{number}", "--data-dir", str(folder / str(number)), "--log-level", "error"),
@@ -72,8 +72,8 @@ def _start_etcd(folder: Path, number: int, client: int, peer: int, initial: str)
     )
 
 
-async def _etcd_leader(clients: list[int]) -> int:
-    deadline = time.monotonic() + START_TIMEOUT_S
+async def etcd_leader(clients: list[int], within_s: float = START_TIMEOUT_S) -> int:
+    deadline = time.monotonic() + within_s
     request = HttpRequest("POST", "/v3/maintenance/status", body=b"{}")
     async with HttpTransport() as http:
         while time.monotonic() < deadline:
@@ -86,7 +86,7 @@ async def _etcd_leader(clients: list[int]) -> int:
                 if response.status == 200 and status.get("leader") == status["header"]["member_id"]:
                     return port
             await asyncio.sleep(0.1)
-    raise ClusterFailed(f"etcd did not elect a leader within {START_TIMEOUT_S:g} s")
+    raise ClusterFailed(f"etcd did not elect a leader within {within_s:g} s")
 
 
 # ------------------------------------------------------------------------------------------------------------ PySyncObj

@@ -1,0 +1,1 @@
+"""Benchmarks of the replicated document, and of a service that keeps its state there."""

@@ -1,0 +1,100 @@
+"""Measures what a large document costs, with real agents on loopback. It needs Linux."""
+
+import argparse
+import asyncio
+import sys
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from benchmarks.peers import INSTALL, installed_peers
+from benchmarks.progress import say
+from benchmarks.state.etcd import etcd_mib
+from benchmarks.state.sizes import MeasuredSize, measure_size
+from benchmarks.state.workload import fitting, ticket_keys
+from benchmarks.state.writes import ComparedFigure, compare_patches, compare_small_writes
+from raftq_k8s.cli.bench import LoadFailed
+from raftq_k8s.cli.demo.local_cluster import ClusterFailed
+from raftq_k8s.client import ClientError
+
+_SIZES = ("10000", "100000", "1000000", "full")
+_MIN_KEYS = 10_000
+
+
+def _key_count(text: str) -> int:
+    if text == "full":
+        return sum(1 for _ in fitting(ticket_keys()))
+    if not text.isdecimal() or int(text) < _MIN_KEYS:
+        raise argparse.ArgumentTypeError(f"must be full, or a number of at least {_MIN_KEYS}")
+    return int(text)
+
+
+def _parse(words: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.state", description=__doc__)
+    parts = parser.add_subparsers(dest="part", required=True)
+    sizes = parts.add_parser("sizes", help="memory, restart time and stalls for each number of keys (15 minutes)")
+    sizes.add_argument("--keys", nargs="+", type=_key_count, help=f"numbers of keys (default: {' '.join(_SIZES)})")
+    sizes.add_argument("--no-etcd", action="store_true", help="leave out etcd")
+    writes = parts.add_parser("writes", help="writes and patches beside 0.8.0, from the Git history (5 minutes)")
+    writes.add_argument("--keys", type=_key_count, default=500_000, help="keys to patch among (default: %(default)s)")
+    writes.add_argument("--rounds", type=int, default=9, help="rounds of patches (default: %(default)s)")
+    for part in sizes, writes:
+        part.add_argument("--json", action="store_true", help="print all figures as JSON")
+    options = parser.parse_args(words)
+    if options.part == "writes" and options.rounds < 1:
+        writes.error("--rounds must be at least 1")
+    if options.part == "sizes" and not options.no_etcd and "etcd" not in installed_peers():
+        sizes.error(f"etcd is not installed; run `{INSTALL['etcd']}`, or pass --no-etcd")
+    return options
+
+
+def _table(heading: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in (heading, ["---"] * len(heading), *rows))
+
+
+def _size_column(size: MeasuredSize) -> dict[str, str]:
+    phases = size.phases
+    return {
+        "Memory at rest, MiB": f"{phases['fill'].rest_mib:.0f}",
+        "Memory after a restore, MiB": f"{phases['snapshot'].rest_mib:.0f}",
+        "Peak memory, MiB": f"{max(phase.peak_mib for phase in phases.values()):.0f}",
+        "etcd's memory at rest, MiB": "-" if size.etcd_mib is None else f"{size.etcd_mib:.0f}",
+        "Restart, s": f"{phases['restart'].seconds}",
+        "Longest stall, ms": f"{max(phase.stall_ms for phase in phases.values())}",
+        "Elections": f"{sum(phase.elections for phase in phases.values())}",
+        "Prefix with ten keys, ms": f"{size.prefix_ms:.0f}",
+    }
+
+
+async def _sizes(options: argparse.Namespace) -> tuple[list[MeasuredSize], str]:
+    sizes = []
+    for keys in options.keys or map(_key_count, _SIZES):
+        say(f"storing {keys:,} keys")
+        size = await measure_size(keys)
+        if not options.no_etcd:
+            say(f"storing {keys:,} keys in etcd")
+            size.etcd_mib = await etcd_mib(keys)
+        sizes.append(size)
+    columns = [_size_column(size) for size in sizes]
+    rows = ([name, *(column[name] for column in columns)] for name in columns[0])
+    return sizes, _table(["Keys", *(f"{size.keys:,}" for size in sizes)], rows)
+
+
+async def _writes(options: argparse.Namespace) -> tuple[dict[str, ComparedFigure], str]:
+    figures = await compare_small_writes(4 * options.rounds)  # these rounds are shorter, and vary more
+    figures |= await compare_patches(options.rounds, options.keys)
+    rows = ([name, f"{one.released:,.0f}", f"{one.current:,.0f}", f"{one.ratio:.2f}"] for name, one in figures.items())
+    return figures, _table(["", "0.8.0", "Current", "Ratio"], rows)
+
+
+def main(words: Sequence[str] | None = None) -> None:
+    options = _parse(words)
+    try:
+        figures, table = asyncio.run(_sizes(options)) if options.part == "sizes" else asyncio.run(_writes(options))
+    except (ClientError, ClusterFailed, LoadFailed) as error:
+        sys.exit(f"the benchmark failed: {error}")
+    print(msgspec.json.encode(figures).decode() if options.json else table)
+
+
+if __name__ == "__main__":
+    main()
