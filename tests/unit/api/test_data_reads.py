@@ -1,7 +1,7 @@
 """Read consistency and prefixes."""
 
 import pytest
-from aiohttp import ClientSession
+from aiohttp import ClientSession, HttpVersion10
 
 from raftq_k8s.node.errors import NoLeader, Overloaded
 from raftq_k8s.state.commands import PutKey
@@ -88,3 +88,9 @@ async def test_prefix_needs_a_document_with_keys(http: ClientSession) -> None:
     await http.put("/v1/data", data=b"[1]")
     async with http.get("/v1/data?prefix=a") as response:
         await problem(response, 409)
+
+
+async def test_listing_without_a_length_ends_for_a_client_of_http_1_0(http: ClientSession) -> None:
+    url = (await http.put("/v1/data", json={"a": 1, "large": "x" * 100_000})).url
+    async with ClientSession(version=HttpVersion10) as old, old.get(url, params={"prefix": "a"}) as response:
+        assert list((await response.json())["keys"]) == ["a"]
