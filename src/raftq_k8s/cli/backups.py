@@ -6,7 +6,7 @@ from typing import BinaryIO, NamedTuple
 from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client.errors import Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
-from raftq_k8s.node.offline_recovery import read_backup_header, read_backup_state
+from raftq_k8s.node.offline_recovery import BackupHeader, read_backup_header, read_backup_state
 from raftq_k8s.state.machine import SnapshotDamaged
 
 _APPLIED_INDEX = "x-raftq-applied-index"
@@ -60,27 +60,30 @@ async def _latest_revision(client: CommandClient, server: str) -> int | None:
 def check_replacement(existing: Path, new: BinaryIO) -> None:
     """Raise `WorseBackup` if `existing` is a valid backup, and `new` is older or is another cluster's empty document.
 
-    The first lines normally decide, so that a routine backup decodes neither document.
+    A response that is no backup at all, such as a proxy's page, is also worse. The first lines normally decide, so that
+    a routine backup decodes neither document.
     """
     if not existing.is_file():
         return
     new.seek(0)
     try:
         with existing.open("rb") as old:
-            reason = _why_worse(old, new)
+            reason = _why_worse(read_backup_header(old), new)
             if reason is not None:
                 read_backup_state(old)
                 raise WorseBackup(reason)
     except (SnapshotDamaged, PermissionError):
-        return  # there are no two readable backups to compare
+        return  # the existing file is not a readable backup
 
 
-def _why_worse(old: BinaryIO, new: BinaryIO) -> str | None:
-    before = read_backup_header(old)
-    after = read_backup_header(new)
-    if after.cluster == before.cluster:
-        is_older = after.index < before.index
-        return f"older (up to revision {after.index:,} instead of {before.index:,})" if is_older else None
-    document = read_backup_state(new).document
+def _why_worse(before: BackupHeader, new: BinaryIO) -> str | None:
+    try:
+        after = read_backup_header(new)
+        if after.cluster == before.cluster:
+            is_older = after.index < before.index
+            return f"older (up to revision {after.index:,} instead of {before.index:,})" if is_older else None
+        document = read_backup_state(new).document
+    except SnapshotDamaged as error:
+        return f"invalid ({error})"
     is_empty = document.key_count == 0 and document.whole()[0] == b"{}"
     return f"an empty document of another cluster ({after.cluster} instead of {before.cluster})" if is_empty else None

@@ -1,6 +1,7 @@
 """Neither `raftq snapshot save` nor the CronJob destroys a better backup, and a damaged backup is never restored."""
 
 import asyncio
+import io
 import json
 import os
 import subprocess
@@ -11,6 +12,7 @@ import pytest
 import yaml
 
 from raftq_k8s import NoLeader, Raftq
+from raftq_k8s.cli.backups import WorseBackup, check_replacement
 from raftq_k8s.client import Client
 from raftq_k8s.node.offline_recovery import BackupHeader, read_backup
 from raftq_k8s.state.commands import ReplaceDocument, encode
@@ -75,6 +77,13 @@ def test_any_other_file_is_replaced(raftq, clusters, tmp_path, cluster, index, l
     raftq("data", "replace", current)
     assert raftq("snapshot", "save", str(file), "--force")[0] == 0
     assert document(file) == current
+
+
+@pytest.mark.parametrize("response", [b"", b"<html>Sign in</html>"])
+def test_response_that_is_no_backup_replaces_none(tmp_path, response):
+    (tmp_path / "backup").write_bytes(backup())
+    with pytest.raises(WorseBackup):
+        check_replacement(tmp_path / "backup", io.BytesIO(response))
 
 
 def test_unconfirmed_backup_replaces_an_older_one(raftq, clusters, lose_leader, tmp_path):
