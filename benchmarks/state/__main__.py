@@ -56,8 +56,8 @@ def _size_column(size: MeasuredSize) -> dict[str, str]:
     phases = size.phases
     return {
         "Memory at rest, MiB": f"{phases['fill'].rest_mib:.0f}",
-        "Memory after a restore, MiB": f"{phases['snapshot'].rest_mib:.0f}",
         "Peak memory, MiB": f"{max(phase.peak_mib for phase in phases.values()):.0f}",
+        "Memory after that peak, MiB": f"{phases['snapshot'].rest_mib:.0f}",
         "etcd's memory at rest, MiB": "-" if size.etcd_mib is None else f"{size.etcd_mib:.0f}",
         "Restart, s": f"{phases['restart'].seconds}",
         "Longest stall, ms": f"{max(phase.stall_ms for phase in phases.values())}",
