@@ -151,10 +151,7 @@ _PROBLEM: Json = {
             "deprecated": True,
         },
         "limit": {"type": "string", "description": "name of the setting whose limit the request exceeds"},
-        "outcome": {
-            "const": "unknown",
-            "description": "the request may have taken effect, or may do so later",
-        },
+        "outcome": {"const": "unknown", "description": "the request may have taken effect, or may do so later"},
         "token_kind": {"const": "pod", "description": "the request's service account token is missing or was rejected"},
     },
     "required": ["type", "title", "status", "detail"],
