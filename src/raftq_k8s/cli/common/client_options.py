@@ -362,9 +362,7 @@ def _fail_with(error: ClientError, remote: "RemoteCluster | None") -> int:
         case errors.Unavailable():
             return fail(f"{message}; try again", Exit.UNAVAILABLE)
         case errors.RequestOutcomeUnknown():
-            return fail(
-                f"{message}; the request may have been applied, so check before you retry", Exit.OUTCOME_UNKNOWN
-            )
+            return fail(f"{message}; the request may have been applied, or may be applied later", Exit.OUTCOME_UNKNOWN)
         case errors.TokenUnreadable():
             return fail(message, Exit.USAGE)
         case ServiceAccountRefused():
