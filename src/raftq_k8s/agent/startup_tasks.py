@@ -32,6 +32,7 @@ from raftq_k8s.api.member_client import (
     Credentials,
     MemberClient,
     MemberTls,
+    ReachedPeers,
     UnexpectedStatus,
     describe_failure,
 )
@@ -201,14 +202,19 @@ class _Status(msgspec.Struct):
 
 
 async def has_leader(
-    cluster: ClusterId, members: tuple[str, ...], *, tls: MemberTls | None = None, token_file: Path | None = None
+    cluster: ClusterId,
+    members: tuple[str, ...],
+    *,
+    tls: MemberTls | None = None,
+    peers: ReachedPeers | None = None,
+    token_file: Path | None = None,
 ) -> bool:
     """Query the members over HTTP, and return whether `cluster` has a leader with a quorum.
 
     `members` are `host:port` addresses. The list may be incomplete, so any leader that they report is queried too. The
     API tokens in `token_file` are sent only to a member that asks for a token.
     """
-    async with MemberClient(tls) as client:
+    async with MemberClient(tls, peers) as client:
 
         async def ask(addresses: Iterable[str]) -> list[_Status]:
             found = await asyncio.gather(*(_status(client, address, token_file) for address in addresses))

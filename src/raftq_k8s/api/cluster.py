@@ -28,7 +28,7 @@ from raftq_k8s.api.http import (
     route,
     stream_response,
 )
-from raftq_k8s.api.member_client import Credentials, MemberTls
+from raftq_k8s.api.member_client import Credentials, MemberClient
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
 from raftq_k8s.controllers.routing.hold import LabelHold
@@ -147,7 +147,7 @@ class ClusterApi:
         needs_token: bool,
         handover: HandoverController | None = None,
         hold: LabelHold | None = None,
-        tls: MemberTls | None = None,
+        member_client: Callable[[], MemberClient],
         pod_ip: Callable[[MemberId], str | None],
         pod_ports: Callable[[MemberId], dict[str, int]],
     ) -> None:
@@ -163,7 +163,7 @@ class ClusterApi:
         self._needs_token = needs_token
         self._handover = handover
         self._hold = hold
-        self._tls = tls
+        self._member_client = member_client
         self._pod_ip = pod_ip
         self._pod_ports = pod_ports
         self._view: asyncio.Task[ClusterView] | None = None
@@ -196,7 +196,7 @@ class ClusterApi:
         return json_response(await asyncio.shield(self._view))
 
     async def _ask_members(self, credentials: Credentials | None) -> ClusterView:
-        async with Collector(self._own_answer, self._confirm_label, self._tls) as collector:
+        async with Collector(self._own_answer, self._confirm_label, self._member_client()) as collector:
             return await collector.collect(ROUND_S, credentials)
 
     # --------------------------------------------------------------------------------------------------------- members

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
+from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, describe_failure
 from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.outage import Outage
@@ -248,12 +248,12 @@ class Collector:
     """
 
     def __init__(
-        self, own_answer: Callable[[], Answer], confirm_label: Callable[[], Awaitable[bool]], tls: MemberTls | None
+        self, own_answer: Callable[[], Answer], confirm_label: Callable[[], Awaitable[bool]], members: MemberClient
     ) -> None:
         """Create a collector. `own_answer` returns this agent's own status. See `AgentParts.confirm_label`."""
         self._own_answer = own_answer
         self._confirm_label = confirm_label
-        self._members = MemberClient(tls)
+        self._members = members
         self._answers: dict[MemberId, Answer] = {}
         self._problems: dict[MemberId, str] = {}
         self._requests: dict[MemberId, asyncio.Task[None]] = {}

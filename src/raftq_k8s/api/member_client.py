@@ -1,5 +1,10 @@
 """Sends this agent's requests to the HTTP API of the other members. All such requests go through `MemberClient`.
 
+A replaced pod keeps its name and gets a new IP address, which DNS caches may hide for 30 seconds. A request therefore
+goes to the IP address at which the transport has reached the member. If there is none, or no connection can be opened
+there, the name is looked up without a cache. In both cases, the `Host` header and the verified certificate have the
+member's name.
+
 An agent that has a certificate for its HTTP API connects with TLS, and verifies the member's certificate. While TLS is
 being turned on or off, some members have no certificate. The request is then repeated with plain HTTP, but only if all
 of the following are true:
@@ -12,15 +17,17 @@ of the following are true:
 import asyncio
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 import aiohttp
 import msgspec
 from aiohttp import hdrs, web
+from yarl import URL
 
 from raftq_k8s.handover.peer_health import CHECK_API_PARAMETER, PeerHealth
+from raftq_k8s.transport.dialer import UncachedResolver
 from raftq_k8s.util.tls_files import describe_tls_error
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
@@ -43,6 +50,12 @@ class MemberTls(Protocol):
     only: bool
 
     def client_context(self) -> ssl.SSLContext: ...
+
+
+class ReachedPeers(Protocol):
+    """Where this agent has reached other members. `WebsocketTransport` implements this protocol."""
+
+    def reached_at(self, host: str) -> str | None: ...
 
 
 class Credentials(NamedTuple):
@@ -71,12 +84,15 @@ class UnexpectedStatus(ValueError):
 class MemberClient:
     """An HTTP client for requests to other members. Use it as an async context manager."""
 
-    def __init__(self, tls: MemberTls | None) -> None:
+    def __init__(self, tls: MemberTls | None, peers: ReachedPeers | None = None) -> None:
         self._tls = tls
+        self._peers = peers
 
     async def __aenter__(self) -> Self:
         self._http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(socket_factory=create_client_socket),
+            connector=aiohttp.TCPConnector(
+                resolver=UncachedResolver(), use_dns_cache=False, socket_factory=create_client_socket
+            ),
             timeout=aiohttp.ClientTimeout(ANSWER_TIMEOUT_S),
         )
         return self
@@ -89,7 +105,7 @@ class MemberClient:
         self, address: str, path: str, credentials: Credentials | None = None
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Request `path` from the member at `address` (`host:port`). Raise one of `REQUEST_ERRORS` on failure."""
-        async with await self._send(f"{address}{path}", credentials) as response:
+        async with await self._send(URL(f"http://{address}{path}"), credentials) as response:
             yield response
 
     async def get_json(self, address: str, path: str, shape: type[_T], credentials: Credentials | None = None) -> _T:
@@ -101,16 +117,28 @@ class MemberClient:
                 raise ValueError("the member's response is too large or has no Content-Length")
             return msgspec.json.decode(await response.read(), type=shape)
 
-    async def _send(self, target: str, credentials: Credentials | None) -> aiohttp.ClientResponse:
-        headers = {} if credentials is None else {"Authorization": credentials.authorization}
+    async def _send(self, url: URL, credentials: Credentials | None) -> aiohttp.ClientResponse:
+        name = url.raw_host or ""
+        reached = None if self._peers is None else self._peers.reached_at(name)
+        if reached is not None and reached != name:
+            with suppress(aiohttp.ClientConnectorError):  # the HTTP API may listen on another address of that name
+                return await self._send_to(reached, url, credentials)
+        return await self._send_to(name, url, credentials)
+
+    async def _send_to(self, host: str, url: URL, credentials: Credentials | None) -> aiohttp.ClientResponse:
+        """Send the request for `url` over a connection to `host`."""
+        target = url.with_host(host)
+        headers = {"Host": url.raw_authority}  # a service mesh recognizes the destination by this header
+        if credentials is not None:
+            headers["Authorization"] = credentials.authorization
         if self._tls is not None:
             try:
                 return await self._http.get(
-                    f"https://{target}",
+                    target.with_scheme("https"),
                     headers=headers,
                     allow_redirects=False,
                     ssl=self._tls.client_context(),
-                    server_hostname=self._tls.server_name,
+                    server_hostname=self._tls.server_name or url.raw_host,
                 )
             except aiohttp.ClientConnectorSSLError as error:
                 if getattr(error.os_error, "reason", None) not in _NOT_TLS:
@@ -119,7 +147,7 @@ class MemberClient:
                 raise MemberWithoutTls("the member does not accept TLS, which this agent requires (http_tls_only)")
             if credentials is not None and credentials.needs_tls:
                 raise MemberWithoutTls("the member does not accept TLS, so this agent did not send it the token")
-        return await self._http.get(f"http://{target}", headers=headers, allow_redirects=False)
+        return await self._http.get(target, headers=headers, allow_redirects=False)
 
 
 def describe_failure(error: Exception) -> str:
@@ -141,7 +169,12 @@ def describe_failure(error: Exception) -> str:
 
 
 async def ask_peer(
-    address: str, timeout_s: float, tls: MemberTls | None = None, *, check_api: bool = False
+    address: str,
+    timeout_s: float,
+    tls: MemberTls | None = None,
+    peers: ReachedPeers | None = None,
+    *,
+    check_api: bool = False,
 ) -> PeerHealth | None:
     """Query `/is-application-healthy` of the agent at `address` (`host:port`).
 
@@ -151,7 +184,7 @@ async def ask_peer(
     try:
         async with (
             asyncio.timeout(timeout_s),
-            MemberClient(tls) as members,
+            MemberClient(tls, peers) as members,
             members.get(address, f"/is-application-healthy{query}") as response,
         ):
             if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):

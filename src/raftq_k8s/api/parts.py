@@ -4,6 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from raftq_k8s.api.member_client import MemberClient
 from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.discovery.poller import DiscoveryPoller
@@ -53,6 +54,10 @@ class AgentParts(NamedTuple):
     """A function that returns this member's failover history. The history includes failovers from before the agent last
     restarted.
     """
+
+    def member_client(self) -> MemberClient:
+        """Create a client for requests to the other members."""
+        return MemberClient(self.http_tls, self.transport)
 
     async def confirm_label(self) -> bool:
         """Return whether this member holds the leader label without a leader, and the Kubernetes API confirms that.

@@ -146,15 +146,13 @@ class HttpApi:
             needs_token=reads_need_token,
             handover=parts.handover,
             hold=parts.operator.hold if parts.operator else None,
-            tls=tls,
+            member_client=parts.member_client,
             pod_ip=pod_ip,
             pod_ports=pod_ports,
         )
         self.metrics = Metrics(raftq, status.answer, self.requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
-        self._page = PageApi(
-            raftq, status.answer, parts, limits.connections // 8, needs_token=reads_need_token, tls=tls
-        )
+        self._page = PageApi(raftq, status.answer, parts, limits.connections // 8, needs_token=reads_need_token)
         self.on_close: list[Callable[[], None]] = [self._events.close, self._page.close]
         """Functions that end long-running requests when the server closes."""
         self.on_response: list[Callable[[web.BaseRequest, web.StreamResponse], None]] = []

@@ -22,7 +22,7 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster_view import Answer, Collector
 from raftq_k8s.api.events import Broadcast, EventStream
 from raftq_k8s.api.http import Redirect, encode_json, path_parameter, route
-from raftq_k8s.api.member_client import Credentials, MemberTls
+from raftq_k8s.api.member_client import Credentials
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
 from raftq_k8s.controllers.pods.outages import OutageHistory
@@ -64,14 +64,7 @@ _PAGE_RESPONSE = spec.response(spec.TEXT, content_type="text/html")
 
 class PageApi:
     def __init__(
-        self,
-        raftq: Raftq,
-        own_answer: Callable[[], Answer],
-        parts: AgentParts,
-        max_pages: int,
-        *,
-        needs_token: bool,
-        tls: MemberTls | None = None,
+        self, raftq: Raftq, own_answer: Callable[[], Answer], parts: AgentParts, max_pages: int, *, needs_token: bool
     ) -> None:
         """Create the handlers.
 
@@ -82,7 +75,6 @@ class PageApi:
         self._parts = parts
         self._max_pages = max_pages
         self._needs_token = needs_token
-        self._tls = tls
         self._files = {file.name: file for folder in (_FILES, _FILES / "vendor") for file in folder.iterdir()}
         self._pages = Broadcast(lambda: self._feed, lambda _: b":\n\n")
         self._polls: set[EventStream] = set()
@@ -169,7 +161,7 @@ class PageApi:
 
     async def _feed(self) -> None:
         leadership = self._raftq.leadership()
-        async with Collector(self._own_answer, self._parts.confirm_label, self._tls) as collector:
+        async with Collector(self._own_answer, self._parts.confirm_label, self._parts.member_client()) as collector:
             wait_s = cluster.ROUND_S  # the first verdict has no earlier report of the leader to fall back on
             while True:
                 view = await collector.collect(wait_s, self._credentials)

@@ -62,6 +62,9 @@ class PeerSource(Protocol):
     async def discover(self) -> Sequence[DiscoveredPeer]:
         """Return all peers that this source finds. Raises `DiscoveryFailed` if the lookup fails or times out."""
 
+    def peer_in_pod(self, member: MemberId) -> DiscoveredPeer | None:
+        """Return what `discover` will find for the pod `member`, or `None` if this source does not look for pods."""
+
 
 class StaticSource:
     """A discovery source that always returns the same peers, such as those in the setting `peers`."""
@@ -73,6 +76,9 @@ class StaticSource:
 
     async def discover(self) -> tuple[DiscoveredPeer, ...]:
         return self._peers
+
+    def peer_in_pod(self, member: MemberId) -> None:
+        return None
 
 
 class QueryFailure(msgspec.Struct, frozen=True):
@@ -119,6 +125,9 @@ class DnsSource:
         finally:
             await resolver.close()
 
+    def peer_in_pod(self, member: MemberId) -> DiscoveredPeer:
+        return DiscoveredPeer(member, self._name(member), self._port)
+
     async def _discover(self, resolver: aiodns.DNSResolver) -> tuple[DiscoveredPeer, ...]:
         service = await _query(resolver, self._srv_name, "SRV")
         found = {} if isinstance(service, QueryFailure) else self._peers_in(service)
@@ -126,11 +135,10 @@ class DnsSource:
         by_name = await asyncio.gather(*(_has_address(resolver, self._name(member)) for member in missing))
         for member, answer in zip(missing, by_name, strict=True):
             if answer is True:
-                found[member] = DiscoveredPeer(member, self._name(member), self._port)
+                found[member] = self.peer_in_pod(member)
         failures = [answer.reason for answer in (service, *by_name) if isinstance(answer, QueryFailure)]
         if failures and not found:
-            configured = [DiscoveredPeer(member, self._name(member), self._port) for member in self._expected]
-            raise DiscoveryFailed(failures[0], configured)
+            raise DiscoveryFailed(failures[0], [self.peer_in_pod(member) for member in self._expected])
         if service and not found:
             raise DiscoveryFailed(
                 f"the DNS records of the Service {self._zone} contain no member names; check that this Service is the "

@@ -41,7 +41,7 @@ Answers: TypeAlias = Mapping[MemberId, PeerHealth]
 
 
 class AskPeer(Protocol):
-    """The signature of `ask_peer`, without its TLS settings."""
+    """The signature of `ask_peer`, without the arguments `tls` and `peers`."""
 
     def __call__(self, address: str, timeout_s: float, *, check_api: bool) -> Awaitable[PeerHealth | None]: ...
 

@@ -3,9 +3,9 @@
 Discovery provides a host, usually a DNS name that outlives the pod's IP address. The name is resolved for each attempt
 and never cached, because all pods may restart with new addresses at the same time.
 
-Two known addresses are tried as well. One is the address at which the peer last answered, which helps while DNS is
-down. The other is the source address of the peer's current connection, which helps while DNS still returns the previous
-address of a restarted pod.
+Known addresses are tried as well. The address at which the peer last answered helps while DNS is down. The address of
+the peer's pod and the source address of its current connection help while a DNS cache still has the previous address of
+a replaced pod.
 
 The first address at which the peer answers wins, as in Happy Eyeballs (RFC 8305). The caller decides what counts as an
 answer. The transport requires a websocket and a hello message with the expected member name.
@@ -107,7 +107,7 @@ class AddressRace(Generic[T]):
 
     Known addresses are tried immediately, and the addresses from `resolve` are added when it returns. While `resolve`
     is pending, the known addresses are retried, because a restarted peer may soon listen there again. If discovery
-    reports the peer again during the attempt, `resolve` is called again, in case the address has changed.
+    reports the peer again during the attempt, all addresses are obtained again, in case one has changed.
 
     `connect` must clean up when it is cancelled. If more than one connection succeeds, the extra results are passed to
     `discard`.
@@ -151,6 +151,7 @@ class AddressRace(Generic[T]):
                 if changed.done():
                     address_changed.clear()
                     changed = self._spawn(address_changed.wait())
+                    self._start_attempts(known())
                     resolving = resolving or self._spawn(self._resolve())
             return None
         finally:

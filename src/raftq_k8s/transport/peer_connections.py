@@ -44,6 +44,8 @@ class PeerState:
     def __init__(self) -> None:
         self.address: HostPort | None = None
         """The address that discovery reported for the peer. `None` if there is none yet or the peer's pod is gone."""
+        self.pod_ip: str | None = None
+        """The IP address of the peer's pod, if discovery reported one with `address`."""
         self.answered: AnsweredDial | None = None
         """The address at which this node last connected to the peer, and the peer process that answered there.
 
@@ -85,6 +87,14 @@ class PeerState:
         else:
             self.dial_needed.clear()
 
+    def has_name(self, host: str) -> bool:
+        """Return whether discovery reported the peer as `host`. A pod's name may lack the cluster's DNS domain."""
+        if self.address is None:
+            return False
+        name = host.lower().rstrip(".")
+        discovered = self.address.host.lower().rstrip(".")
+        return discovered == name or (name.endswith(".svc") and discovered.startswith(f"{name}."))
+
     def address_of(self, process: Identity) -> HostPort | None:
         """Return the address at which this node last connected to the peer, if `process` answered that connection.
 
@@ -114,11 +124,13 @@ class PeerState:
     def known_addresses(self) -> list[HostPort]:
         """Return the peer's addresses that are known without a DNS lookup.
 
-        These are the address at which this node last reached the peer, and the remote host of the current connection.
+        These are the address at which this node last reached the peer, the address of its pod, and the remote host of
+        the current connection.
         """
         known = [self.answered.address] if self.answered else []
-        if self.address is not None and self.preferred is not None and (host := self.preferred.websocket.remote_host):
-            known.append(HostPort(host, self.address.port))
+        if self.address is not None:
+            source = self.preferred.websocket.remote_host if self.preferred else None
+            known += [HostPort(host, self.address.port) for host in (self.pod_ip, source) if host]
         return known
 
     def choose_connection(self, this_side: MemberId) -> list[PeerConnection]:

@@ -160,12 +160,16 @@ class WebsocketTransport:
             if peer.address is not None:
                 self._dial(member)
 
-    def peer_discovered(self, member: MemberId, host: str, port: int) -> None:
-        """Store the address that discovery reported for `member`. If a connection is needed, connect immediately."""
+    def peer_discovered(self, member: MemberId, host: str, port: int, ip: str | None = None) -> None:
+        """Store the address that discovery reported for `member`. If a connection is needed, connect immediately.
+
+        `ip` is tried beside the addresses of `host`.
+        """
         if member == self._member:
             return
         peer = self._peers[member]
         peer.address = HostPort(host, port)
+        peer.pod_ip = ip
         peer.dials = 0
         peer.address_changed.set()
         peer.update_dial_needed()
@@ -212,6 +216,16 @@ class WebsocketTransport:
         this pod's own proxy.
         """
         return self._peers[peer].answered_host if peer in self._peers else None
+
+    def reached_at(self, host: str) -> str | None:
+        """Return the IP address at which this member has reached the connected peer that discovery calls `host`.
+
+        Return `None` for a disconnected peer, whose address may belong to another pod by now.
+        """
+        for peer in self._peers.values():
+            if peer.preferred and peer.has_name(host) and (address := peer.address_of(peer.preferred.identity)):
+                return address.host
+        return None
 
     def disconnect(self, process: Identity, rejection: Rejection) -> None:
         """Close all connections to the peer process `process`, and send `rejection` as the reason."""

@@ -2,9 +2,10 @@
 
 import contextlib
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
-from aiohttp import ClientConnectorCertificateError, ClientSession
+from aiohttp import ClientConnectorCertificateError, ClientConnectorError, ClientSession
 
 from raftq_k8s.agent.startup_tasks import has_leader
 from raftq_k8s.api import cluster, member_client, ui
@@ -18,6 +19,8 @@ from raftq_k8s.node.status import MemberStatus, RaftRole
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
 from tests.support.api.features import api_with_features
+from tests.support.api.scripted_server import ScriptedServer, json_reply
+from tests.support.raft.transport_nodes import ChangingResolver
 
 STEPS = ("off", "enabled", "only")
 ROLLOUT = [*((step, step) for step in STEPS), *pairwise(STEPS), *pairwise(reversed(STEPS))]
@@ -142,3 +145,42 @@ async def test_rolled_back_member_finds_a_leader_whose_reads_need_a_token(certif
         cluster_id, tls = node.status().cluster, tls_at(own, certificate)
         assert not await has_leader(cluster_id, (address,), tls=tls)
         assert await has_leader(cluster_id, (address,), tls=tls, token_file=tmp_path / "own")
+
+
+POD = "raftq-1.raftq-headless.team.svc"
+
+
+def reached(pod=None):
+    """Stand in for a transport that has reached the pod at the address `pod`."""
+    return SimpleNamespace(reached_at={POD: pod}.get)
+
+
+@pytest.fixture
+def dns(monkeypatch):
+    resolver = ChangingResolver()
+    monkeypatch.setattr(member_client, "UncachedResolver", lambda: resolver)
+    return resolver
+
+
+async def test_member_is_asked_where_the_transport_reached_it_under_its_own_name(dns):
+    async with ScriptedServer(json_reply(200, 7)) as member, MemberClient(None, reached(pod="127.0.0.1")) as client:
+        assert await client.get_json(f"{POD}:{member.port}", "/v1/status", int) == 7
+        assert member.received[0].headers["host"] == f"{POD}:{member.port}"
+    assert dns.asked == 0
+
+
+@pytest.mark.parametrize("peers", [None, reached(), reached(pod="127.0.0.2")], ids=["no transport", "new", "refused"])
+async def test_name_is_otherwise_looked_up_for_each_connection(dns, peers):
+    async with ScriptedServer(json_reply(200, 7)) as member, MemberClient(None, peers) as client:
+        dns.addresses = ["127.0.0.3"]
+        with pytest.raises(ClientConnectorError):
+            await client.get_json(f"{POD}:{member.port}", "/v1/status", int)
+        dns.addresses = ["127.0.0.1"]
+        assert await client.get_json(f"{POD}:{member.port}", "/v1/status", int) == 7
+
+
+@pytest.mark.parametrize(("name", "expected"), [(POD, PeerHealth()), ("another.example", None)])
+async def test_certificate_at_a_reached_address_must_have_the_members_name(dns, tmp_path, name, expected):
+    tls = HttpCertificate(tmp_path, [name]).load(own_host=name, server_name=None)
+    async with agent(tls) as (api, _):
+        assert await ask_peer(f"{POD}:{api.port}", 30.0, tls, reached(pod="127.0.0.1")) == expected

@@ -186,6 +186,16 @@ async def test_changed_address_is_resolved_during_dial() -> None:
     assert await dial == ("raftq-1", NEW)
 
 
+async def test_new_known_address_is_dialed_while_the_old_one_hangs() -> None:
+    network = Network([[OLD], [OLD]], {NEW: "raftq-1"})
+    known, address_changed = [OLD], asyncio.Event()
+    dial = asyncio.create_task(network.dial(known, address_changed))
+    await until(lambda: network.attempted)
+    known.append(NEW)
+    address_changed.set()
+    assert await dial == ("raftq-1", NEW)
+
+
 async def test_cancelled_dial_cancels_all_attempts() -> None:
     network = Network([[NEW]], {})
     dial = asyncio.create_task(network.dial([OLD]))

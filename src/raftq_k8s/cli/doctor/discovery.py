@@ -1,8 +1,7 @@
 """Finds the leader label in the selector of the Service through which the agents discover each other.
 
-That Service is the one in the StatefulSet's `serviceName`, and only the pods that it selects have DNS records. Running
-agents keep their connections, so the mistake shows only after all pods have restarted: without a label there are no
-records, without records there is no election, and without an election there is no label.
+That Service is the one in the StatefulSet's `serviceName`, and only the pods that it selects have DNS records. The
+agents also learn each other's addresses from the Kubernetes API, so the mistake may show only when that is unavailable.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -27,8 +26,8 @@ def check_discovery(
         return
     found = (
         f"the Service {name} selects {label_key}={selector[label_key]}, but it is the StatefulSet's serviceName, "
-        "through which the agents find each other. Pods without that label have no DNS record, so no leader can be "
-        "elected after all pods have restarted"
+        "through which the agents find each other. Pods without that label have no DNS record, so a restarted agent "
+        "finds its peers only while it reaches the Kubernetes API"
     )
     advice = (
         "move your clients to a separate Service that selects the label, because this one must select all pods. Remove "

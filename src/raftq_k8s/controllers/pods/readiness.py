@@ -57,6 +57,7 @@ class WatchedPod(NamedTuple):
     containers: int = 1
     """The number of regular and sidecar containers."""
     proxy_arguments: tuple[str, ...] = ()
+    ip: str | None = None
 
     @classmethod
     def of(cls, pod: Pod, pod_set: PodSet) -> "WatchedPod":
@@ -73,6 +74,7 @@ class WatchedPod(NamedTuple):
             has_owner,
             containers=sum(each.name in pod.programs for each in containers),
             proxy_arguments=next((each.args for each in containers if each.name == PROXY_CONTAINER), ()),
+            ip=pod.status.pod_ip,
         )
 
     @property

@@ -5,6 +5,7 @@ From a new pod to a member:
  1. On each running agent, the handler `pod_added` wakes discovery (`discovery/poller.py`).
  2. Discovery looks the pod up in the DNS of the headless Service, and dispatches `ackNode` with its address. The
     transport is subscribed to that event (`agent/agent.py`), and connects. The new agent finds the others likewise.
+    Because DNS may be cached, discovery also passes on the pod's IP address as soon as a watch event has it.
  3. The new agent asks the members to let it join, and they refer it to the leader (`JoinClient` in `raft/joining.py`).
     The leader adds it as a learner (`on_join_request`). Neither DNS nor a pod event adds a member.
  4. When the learner has caught up, the leader promotes it to a voter (`manage_members`), unless the cluster is paused
@@ -123,12 +124,15 @@ class PodController:
         self.pod_changed(pod)
 
     def pod_changed(self, pod: WatchedPod) -> None:
+        if pod.metadata.ours:
+            self._discovery.pod_seen(pod.metadata.name, pod.ip)
         self._readiness.pod_changed(pod, deleted=False)
         self._notify(pod.metadata.name, pod.metadata)
 
     def pod_removed(self, pod: WatchedPod) -> None:
         """Make the leader check whether a scale-down has removed the pod. The event itself removes no member."""
         self._members.enqueue()
+        self._discovery.pod_seen(pod.metadata.name, None)
         self._readiness.pod_changed(pod, deleted=True)
         self._notify(pod.metadata.name, None)
 
@@ -148,7 +152,8 @@ class PodController:
             kind: [{key: each.get(key) for key in fields} for each in spec.get(kind) or ()]
             for kind in ("containers", "initContainers")
         }
-        needed = {"metadata": pod["metadata"], "spec": containers, "status": {"conditions": status.get("conditions")}}
+        state = {key: status.get(key) for key in ("conditions", "podIP")}
+        needed = {"metadata": pod["metadata"], "spec": containers, "status": state}
         return WatchedPod.of(go_json.convert(needed, Pod), self.pod_set)
 
     # --------------------------------------------------------------------------------------------------- fresh requests

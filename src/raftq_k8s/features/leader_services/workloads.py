@@ -13,7 +13,7 @@ from aiohttp import web
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import json_response, route
-from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, describe_failure
+from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, describe_failure
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.context import Feature, FeatureContext
 from raftq_k8s.features.leader_services.registry import LeaderServices
@@ -46,7 +46,7 @@ class WorkloadApi:
         self._elections = elections
         self._services = services
         self._needs_token = http.auth.needs_token(Access.READ)
-        self._tls = http.parts.http_tls
+        self._parts = http.parts
 
     @route("GET /ui/workloads", Access.READ, spec.response(Workloads))
     async def get_workloads(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -64,7 +64,7 @@ class WorkloadApi:
         if not (leader := self._raftq.status().leader_http):
             return (), "there is no Raft leader, or this agent does not know the leader's address"
         try:
-            async with MemberClient(self._tls) as members:
+            async with self._parts.member_client() as members:
                 found = await members.get_json(leader, "/v1/elections", ElectionList, credentials)
         except REQUEST_ERRORS as error:
             return (), f"the request to the Raft leader failed: {describe_failure(error)}"

@@ -49,15 +49,23 @@ async def test_added_pod_wakes_discovery_but_a_changed_pod_does_not(api, context
     api.touch("raftq-1", labels={"role": "follower"})
     api.create("raftq-3")
     await until(lambda: set(events) == {("raftq-1", True), ("raftq-3", True)}, "both events")
-    assert context.discovery.mock_calls == [call.pod_added("raftq-3")]
+    assert context.discovery.pod_added.mock_calls == [call("raftq-3")]
 
 
-async def test_removed_pod_only_wakes_the_other_controllers(api, context, members, events):
+async def test_discovery_learns_the_address_of_a_pod(api, context, events):
+    context.discovery.reset_mock()
+    api.pods["raftq-1"]["status"] = {"podIP": "10.0.0.7"}
+    api.touch("raftq-1")
+    await until(lambda: events, "the event")
+    assert context.discovery.mock_calls == [call.pod_seen("raftq-1", "10.0.0.7")]
+
+
+async def test_removed_pod_only_loses_its_address_and_wakes_the_member_controller(api, context, members, events):
     context.discovery.reset_mock()
     api.delete("raftq-1")
     await until(lambda: events == [("raftq-1", False)], "the event")
     assert members.mock_calls == [call.enqueue()]
-    assert context.discovery.mock_calls == []
+    assert context.discovery.mock_calls == [call.pod_seen("raftq-1", None)]
 
 
 async def test_list_is_never_answered_from_a_cache(api, context, controller):
