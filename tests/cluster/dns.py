@@ -1,4 +1,7 @@
-"""CoreDNS, which runs on this machine behind the Service `kube-dns`. It knows only the cluster's own names."""
+"""CoreDNS, which runs on this machine behind the Service `kube-dns`. It knows only the cluster's own names.
+
+Like the DNS of many real clusters, it caches answers for 30 seconds, including the answer that a name does not exist.
+"""
 
 import socket
 
@@ -16,6 +19,7 @@ _COREFILE = f""".:53 {{
         pods insecure
         ttl 30
     }}
+    cache 30
 }}
 """
 
