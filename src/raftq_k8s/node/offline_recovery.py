@@ -174,7 +174,8 @@ def _apply_log(volume: Volume, restored: Restored, state: StateMachine) -> None:
 
 def _start_cluster(volume: Volume, new: bootstrap.NewClusterVolume, state: StateMachine) -> RecoveredCluster:
     state.begin_new_cluster()
-    state.document.applied_index = new.index
+    # The document gets a new revision, because the old cluster's watches may have seen changes that this state lacks.
+    state.document.restore(new.index, new.index, None)
     size, checksum = 0, 0
     for data in state.freeze().chunks(_CHUNK_BYTES):
         volume.write(Write(received_chunk=ReceivedChunk(new.index, size, data))).result()

@@ -13,6 +13,7 @@ from raftq_k8s.raft.bootstrap import INDEX_MARGIN, TERM_MARGIN, VolumeNotRecover
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
 from raftq_k8s.release import release
 from raftq_k8s.state.commands import ApplicationStarting, Applied, PauseCluster, PutKey, ReplaceDocument, encode
+from raftq_k8s.state.document import HistoryCompacted
 from raftq_k8s.state.machine import UNKNOWN_HOLDER, ApplicationHolder, SnapshotDamaged, StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume
@@ -70,6 +71,16 @@ async def test_survivor_continues_above_every_term_and_revision(reopened: Callab
     result = await raft.submit(PutKey("k0", b"0"), 5)
     assert isinstance(result, Applied)
     assert result.revision > revision + INDEX_MARGIN
+    await raft.destroy()
+
+
+async def test_watch_of_the_old_cluster_cannot_resume_after_a_recovery(reopened: Callable[[], Volume]) -> None:
+    old, revision, _ = await written(reopened(), 3)
+    await recovered(reopened(), old, NEW)
+    raft = await started(reopened())
+    with pytest.raises(HistoryCompacted):
+        raft.state.changes.since(Index(revision + 1))  # a write that only the lost members had
+    assert raft.state.changes.since(raft.state.document.revision) == ()
     await raft.destroy()
 
 
