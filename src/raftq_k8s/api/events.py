@@ -12,6 +12,9 @@ gets 410 and must read the document first. With `prefix`, a client receives only
 Keep-alive messages carry the current revision as their ID, so that such a client can resume even if its keys seldom
 change.
 
+An agent that is cut off from the other members learns of no changes. With `require_leader=1`, it therefore ends a
+stream after `MAX_LEADERLESS_S` without a leader, and refuses to resume one, so that the client tries another agent.
+
 Slow clients delay neither each other nor the event loop. Events are encoded once and written to 8 clients at a time.
 After writing to all clients, the sender sleeps for as long as it worked, so it uses at most half of the event loop's
 time. A client with too much unread data is disconnected, and resumes from the last event that it received. When a Raft
@@ -36,8 +39,8 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import encode_leader
 from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import RESPONSE_GRACE_S, SERVER, encode_json, route
-from raftq_k8s.api.problems import RETRY_AFTER, Problem, not_caught_up
-from raftq_k8s.node.errors import NotStarted
+from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up
+from raftq_k8s.node.errors import NoLeader, NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NO_INDEX, Index
@@ -45,6 +48,12 @@ from raftq_k8s.state.document import HistoryCompacted, KeyChange
 
 KEEP_ALIVE_S = 15.0
 """Seconds between keep-alive messages on an event stream."""
+MAX_LEADERLESS_S = 5.0
+"""Seconds without a leader after which the agent ends the streams that require one. An election takes less time."""
+LEADER_CHECK_S = 1.0
+"""Seconds between two checks of `MAX_LEADERLESS_S`."""
+READ_TIMEOUT_S = 2.0
+"""Seconds to wait for the leader's latest revision, if a client asks for a revision that this agent has not reached."""
 CLIENTS_PER_TURN = 8
 """Number of clients to write to before yielding to the event loop."""
 CATCH_UP_EVENTS = 64
@@ -62,6 +71,12 @@ _HEADERS = {
     hdrs.CACHE_CONTROL: "no-store",
     "X-Accel-Buffering": "no",  # otherwise nginx would buffer the events
 }
+_REQUIRE_LEADER = spec.parameter(
+    "query",
+    "require_leader",
+    {"enum": ["0", "1"], "default": "0"},
+    f"if 1, the agent ends the stream when it has had no leader for {MAX_LEADERLESS_S:g} seconds",
+)
 _NUMBER = re.compile(r"[0-9]{1,19}")
 _NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")
 """Translation table that puts JSON on one line. This is safe, because a JSON string never contains a raw line break."""
@@ -76,10 +91,13 @@ log = logging.getLogger(__name__)
 class EventStream:
     """A stream of server-sent events to one client."""
 
-    def __init__(self, request: web.BaseRequest, *, position: int = 0, prefix: str = "") -> None:
+    def __init__(
+        self, request: web.BaseRequest, *, position: int = 0, prefix: str = "", requires_leader: bool = False
+    ) -> None:
         self.position = position
         """Revision up to which the client has been sent all events."""
         self.prefix = prefix
+        self.requires_leader = requires_leader
         self.is_head = request.method == hdrs.METH_HEAD
         self._request = request
         self._chunked = request.version >= (1, 1)
@@ -138,13 +156,20 @@ Feed: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 class Broadcast:
     """Sends the same events to many clients."""
 
-    def __init__(self, start_feed: Callable[[], Feed], keep_alive: Callable[[EventStream], bytes]) -> None:
+    def __init__(
+        self,
+        start_feed: Callable[[], Feed],
+        keep_alive: Callable[[EventStream], bytes],
+        is_leaderless: Callable[[], bool] = lambda: False,
+    ) -> None:
         """Create a broadcast without clients.
 
         `start_feed` is called when the first client connects, and returns a coroutine function that produces the
         events. That function runs as long as there are clients. It must send every event that occurs after the call of
-        `start_feed`. `keep_alive` returns the keep-alive message for a client.
+        `start_feed`. `keep_alive` returns the keep-alive message for a client. While `is_leaderless` returns true, the
+        streams that require a leader are ended.
         """
+        self._is_leaderless = is_leaderless
         self._start_feed = start_feed
         self._keep_alive = keep_alive
         self._streams: dict[EventStream, None] = {}
@@ -156,7 +181,11 @@ class Broadcast:
     def add(self, stream: EventStream) -> None:
         self._streams[stream] = None
         if not self._tasks:
-            feeds = {"events": self._start_feed(), "event keep-alive": self._send_keep_alive}
+            feeds = {
+                "events": self._start_feed(),
+                "event keep-alive": self._send_keep_alive,
+                "event leader check": self._end_streams_without_leader,
+            }
             self._tasks = tuple(asyncio.create_task(self._run(feed), name=name) for name, feed in feeds.items())
 
     def remove(self, stream: EventStream) -> None:
@@ -189,6 +218,14 @@ class Broadcast:
             await asyncio.sleep(KEEP_ALIVE_S)
             await self.send(self._keep_alive)
 
+    async def _end_streams_without_leader(self) -> None:
+        while True:
+            await asyncio.sleep(LEADER_CHECK_S)
+            if self._is_leaderless():
+                for stream in self._streams:
+                    if stream.requires_leader:
+                        stream.end()
+
     async def _run(self, feed: Feed) -> None:
         """Run the coroutine function `feed`. When `feed` returns or fails, close the streams of all clients."""
         try:
@@ -214,8 +251,11 @@ class EventApi:
         self._changes = Broadcast(
             lambda: partial(self._feed_changes, raftq.state.document.applied_index),
             lambda stream: _position(stream.position),
+            self._is_leaderless,
         )
-        self._leaders = Broadcast(lambda: partial(self._feed_leaders, raftq.leadership()), lambda _: b":\n\n")
+        self._leaders = Broadcast(
+            lambda: partial(self._feed_leaders, raftq.leadership()), lambda _: b":\n\n", self._is_leaderless
+        )
         self._catching_up = asyncio.Lock()
 
     def close(self) -> None:
@@ -243,6 +283,7 @@ class EventApi:
                 "query", "after", spec.NUMBER, "stream the changes after this revision (default: the current revision)"
             ),
             spec.PREFIX,
+            _REQUIRE_LEADER,
             spec.parameter(
                 "header",
                 "Last-Event-ID",
@@ -255,25 +296,29 @@ class EventApi:
         """Stream changes to the document as server-sent events of type `change`, one per revision."""
         if not self._raftq.status().caught_up:
             raise not_caught_up()
+        requires_leader = _requires_leader(request)
+        # A new stream is never refused, because its client needs a revision from which to resume on another agent.
+        if (position := _requested_position(request)) is not None:
+            await self._check_resumable(position, requires_leader=requires_leader)
         applied_index = self._raftq.state.document.applied_index
-        position = _requested_position(request, applied_index)
-        try:
-            self._revisions_after(position)
-        except HistoryCompacted as error:
-            detail = (
-                f"cannot resume from the requested revision, because this agent has only the changes after revision "
-                f"{error.oldest}: read the document again, and then resume from the document's revision"
-            )
-            raise Problem(
-                410, "compacted", "Change history compacted", detail, members={"oldest": error.oldest}
-            ) from None
-        stream = EventStream(request, position=position, prefix=request.query.get("prefix", ""))
+        stream = EventStream(
+            request,
+            position=applied_index if position is None else position,
+            prefix=request.query.get("prefix", ""),
+            requires_leader=requires_leader,
+        )
         return await self._serve(stream, self._changes, self._catch_up, {"X-Raftq-Applied-Index": str(applied_index)})
 
-    @route("GET /v1/leader/events", Access.READ, spec.response(spec.TEXT, content_type=spec.EVENTS))
+    @route(
+        "GET /v1/leader/events", Access.READ, spec.response(spec.TEXT, content_type=spec.EVENTS), {}, (_REQUIRE_LEADER,)
+    )
     async def stream_leaders(self, request: web.BaseRequest) -> web.StreamResponse:
         """Stream the current leader and each leader change as server-sent events of type `leader`."""
-        return await self._serve(EventStream(request), self._leaders, self._send_leader, {})
+        stream = EventStream(request, requires_leader=_requires_leader(request))
+        return await self._serve(stream, self._leaders, self._send_leader, {})
+
+    def _is_leaderless(self) -> bool:
+        return self._raftq.status().leaderless_ms >= MAX_LEADERLESS_S * 1000
 
     async def _serve(
         self,
@@ -303,6 +348,30 @@ class EventApi:
         return response
 
     # --------------------------------------------------------------------------------------------------------- changes
+
+    async def _check_resumable(self, position: int, *, requires_leader: bool) -> None:
+        """Raise `Problem` or `NoLeader` unless this agent can stream the changes after the revision `position`."""
+        if requires_leader and self._is_leaderless():
+            raise no_leader("this member has no leader, so it learns of no changes: use another agent, or retry later")
+        if position > self._raftq.status().applied_index:  # this member lags, or the revision is of another cluster
+            try:
+                await self._raftq.read(READ_TIMEOUT_S)
+            except NoLeader:
+                if requires_leader:
+                    raise
+                return
+            if position > self._raftq.status().applied_index:
+                raise self._compacted("the cluster has not reached that revision, and may have been reinstalled")
+        if position < (oldest := self._raftq.state.changes.oldest):
+            raise self._compacted(f"this agent has only the changes after revision {oldest}")
+
+    def _compacted(self, cause: str) -> Problem:
+        detail = (
+            f"cannot resume from the requested revision, because {cause}: read the document again, and then resume "
+            "from the document's revision"
+        )
+        members = {"oldest": self._raftq.state.changes.oldest}
+        return Problem(410, "compacted", "Change history compacted", detail, members=members)
 
     def _revisions_after(self, position: int) -> list["Revision"]:
         """Return the document's changes after revision `position`, grouped by revision.
@@ -362,14 +431,22 @@ def _same_for_all(event: bytes, _: EventStream) -> bytes:
     return event
 
 
-def _requested_position(request: web.BaseRequest, applied_index: int) -> int:
-    """Return the revision after which the client wants events. Raise `Problem` if it is not a number.
+def _requires_leader(request: web.BaseRequest) -> bool:
+    value = request.query.get("require_leader", "0")
+    if value not in ("0", "1"):
+        detail = "the query parameter require_leader must be 0 or 1"
+        raise Problem(400, "bad-require-leader", "Invalid require_leader parameter", detail)
+    return value == "1"
+
+
+def _requested_position(request: web.BaseRequest) -> int | None:
+    """Return the revision after which the client wants events, if it names one. Raise `Problem` if it is not a number.
 
     `Last-Event-ID` overrides `after`, because a browser that reconnects sends the header with the original URL.
     """
     position = request.headers.get("Last-Event-ID") or request.query.get("after")
     if position is None:
-        return applied_index
+        return None
     if not _NUMBER.fullmatch(position):
         raise Problem(
             400,

@@ -98,7 +98,8 @@ def internal_error() -> Problem:
 
 
 def no_leader(detail: str) -> Problem:
-    return Problem(503, "no-leader", "No leader", detail, headers=RETRY_AFTER)
+    """Return the 503 error `no-leader`. It closes the connection, so that a Service can route a retry elsewhere."""
+    return Problem(503, "no-leader", "No leader", detail, headers=RETRY_AFTER, close=True)
 
 
 def not_caught_up() -> Problem:

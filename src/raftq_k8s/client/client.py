@@ -11,10 +11,11 @@ from aiohttp.abc import AbstractResolver
 
 from raftq_k8s.client import http, leading, models, retries
 from raftq_k8s.client.errors import ProblemDetails, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
+from raftq_k8s.client.event_streams import resuming_events
 from raftq_k8s.client.fencing_token import FencingToken
 from raftq_k8s.client.http import HttpRequest, HttpResponse, key_path
 from raftq_k8s.client.models import Change, Value, decode, decode_field
-from raftq_k8s.client.retries import RetryingTransport, RetrySafety, resuming_events
+from raftq_k8s.client.retries import RetryingTransport, RetrySafety
 from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
 from raftq_k8s.client.shared_transport import SharedTransport, current_loop
 from raftq_k8s.client.tls import ServerTrust
@@ -42,6 +43,7 @@ _MAX_REQUEST_BYTES = 2 << 20
 
 RECONNECT_TIMEOUT_S = 60.0
 _STALE_LEADER_DELAY_S = 0.05
+_REQUIRE_LEADER = {"require_leader": "1"}
 
 _T = TypeVar("_T")
 
@@ -199,12 +201,14 @@ class Client(WriteMethods):
         If `after` is `None`, only future changes are yielded. If `prefix` is set, only keys with that prefix are
         watched.
 
-        If the connection breaks, the watch resumes on the next address in `servers`. Raises `Compacted` if the
-        requested changes are no longer kept. If no server is available for `reconnect_timeout_s` seconds, the last
+        If the connection breaks or the agent has no leader for 5 seconds, the watch resumes on the next address in
+        `servers`. While the cluster has no leader, the watch waits. Raises `Compacted` if the requested changes are no
+        longer kept, as after a restore. If no server is available for `reconnect_timeout_s` seconds, the last
         `ClientError` is raised. For the first connection, `timeout_s` applies instead if it is shorter.
         """
         query = ({} if after is None else {"after": str(after)}) | ({"prefix": prefix} if prefix else {})
-        events = resuming_events(self._transport, HttpRequest("GET", "/v1/events", query), reconnect_timeout_s)
+        request = HttpRequest("GET", "/v1/events", query | _REQUIRE_LEADER)
+        events = resuming_events(self._transport, request, reconnect_timeout_s)
         async with aclosing(events):
             async for event in events:
                 if event.name == "change":
@@ -237,12 +241,14 @@ class Client(WriteMethods):
     ) -> AsyncGenerator[models.LeaderInfo | None, None]:
         """Yield the current leader, and then each new leader. Yield `None` when no leader is known.
 
-        If the connection breaks, the watch resumes on the next address in `servers`. Raises `ClientError` if the
-        request is rejected, or if no server is available for `reconnect_timeout_s` seconds. For the first connection,
-        `timeout_s` applies instead if it is shorter.
+        If the connection breaks, the watch resumes on the next address in `servers`. With several addresses, it also
+        leaves an agent that has no leader for 5 seconds. Raises `ClientError` if the request is rejected, or if no
+        server is available for `reconnect_timeout_s` seconds. For the first connection, `timeout_s` applies instead if
+        it is shorter.
         """
         previous: tuple[object, ...] = ()
-        events = resuming_events(self._transport, HttpRequest("GET", "/v1/leader/events"), reconnect_timeout_s)
+        request = HttpRequest("GET", "/v1/leader/events", _REQUIRE_LEADER if len(self._endpoints) > 1 else {})
+        events = resuming_events(self._transport, request, reconnect_timeout_s)
         async with aclosing(events):
             async for event in events:
                 if event.name != "leader":

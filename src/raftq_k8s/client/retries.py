@@ -9,15 +9,18 @@ One timeout covers all attempts of a call. If a request is safe to retry, each a
 that one frozen server cannot use it all. After trying every server, the client backs off exponentially. The delays have
 jitter, so that the clients of a failed leader do not all retry at the same moment.
 
+A Service routes only new connections. After a timeout or the response `no-leader`, the client therefore gives up its
+open connections, which may all lead to the same frozen or isolated agent.
+
 If the certificate of every server fails verification, a call fails at once, because that is a mistake in the
 configuration. The exceptions are a write that may already have taken effect, and an event stream that is being resumed.
 """
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Mapping
-from contextlib import aclosing
+from collections.abc import Mapping
 from enum import Enum, auto
+from http import HTTPStatus
 from typing import TypeAlias
 
 import msgspec
@@ -31,12 +34,6 @@ from raftq_k8s.util.control_loop import backoff
 
 STREAM_IDLE_TIMEOUT_S = 45.0
 """Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""
-
-_RECONNECT_DELAY_S = 0.05
-"""Seconds to wait before reconnecting when an established event stream breaks.
-
-The delay prevents a busy loop if the servers close every stream.
-"""
 
 _MIN_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 1.0
@@ -176,11 +173,22 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
     return Redirected(f"{scheme}://{host}", slash + path)
 
 
-def _fail_if_none_is_trusted(endpoints: http.Endpoints, failed: Mapping[str, AttemptOutcome]) -> None:
+def fail_if_none_is_trusted(endpoints: http.Endpoints, failed: Mapping[str, AttemptOutcome]) -> None:
     """Raise a certificate error if every server's last attempt in `failed` ended with one."""
     found = [each.error for each in map(failed.get, endpoints) if isinstance(each, NotExecuted) and each.is_untrusted]
     if len(found) == len(endpoints):
         raise found[0]
+
+
+def is_no_leader(outcome: AttemptOutcome) -> bool:
+    """Return whether the server is an agent that works, but has no leader."""
+    error = outcome.error if isinstance(outcome, NotExecuted) else None
+    return isinstance(error, Unavailable) and error.problem.kind == "no-leader"
+
+
+def attempt_share_s(timeout_s: float, servers: int) -> float:
+    """Return how many seconds of a call's timeout one attempt may use, if the request is safe to retry."""
+    return max(_MIN_ATTEMPT_S, timeout_s * min(1 / servers, _MAX_ATTEMPT_SHARE))
 
 
 class RetryBudget:
@@ -188,7 +196,7 @@ class RetryBudget:
 
     def __init__(self, safety: RetrySafety, timeout_s: float, servers: int, now: float) -> None:
         self._safety = safety
-        self._attempt_s = max(_MIN_ATTEMPT_S, timeout_s * min(1 / servers, _MAX_ATTEMPT_SHARE))
+        self._attempt_s = attempt_share_s(timeout_s, servers)
         self._deadline = now + timeout_s
         self._min_remaining_s = timeout_s * _MIN_REMAINING_SHARE if safety is RetrySafety.NOT_IDEMPOTENT else 0.0
         self._rounds = 0
@@ -295,7 +303,7 @@ class RetryingTransport:
                     self.endpoints.report_failure(server)
                     failed[server] = outcome
                     if not budget.possibly_executed:
-                        _fail_if_none_is_trusted(self.endpoints, failed)
+                        fail_if_none_is_trusted(self.endpoints, failed)
                     round_over = failures % len(self.endpoints) == 0
                     ended = now()
                     delay_s = budget.backoff_s(outcome, round_over=round_over, took_s=ended - began, now=ended)
@@ -303,7 +311,7 @@ class RetryingTransport:
 
     async def _attempt(self, server: str, request: HttpRequest, timeout_s: float) -> AttemptOutcome:
         try:
-            return classify(await self.http.send(server, request, timeout_s))
+            response = await self.http.send(server, request, timeout_s)
         except RequestNotSent as error:
             self.endpoints.report_unreachable(server, asyncio.get_running_loop().time())
             unreachable = error.as_unreachable()
@@ -315,84 +323,10 @@ class RetryingTransport:
             return NotExecuted(unreachable, is_untrusted=error.is_untrusted)
         except NoResponse as error:
             self.endpoints.report_unreachable(server, asyncio.get_running_loop().time())
+            if error.timed_out:
+                await self.http.renew_connections()
             return PossiblyExecuted(str(error), error.timed_out)
-
-
-async def resuming_events(
-    transport: RetryingTransport, request: HttpRequest, reconnect_timeout_s: float
-) -> AsyncGenerator[http.ServerSentEvent, None]:
-    """Yield the events of a server-sent event stream. If a server fails, resume the stream on the next server.
-
-    Raises `ClientError` if the request is rejected, or if no server sends any data for `reconnect_timeout_s` seconds.
-    For the first connection, the transport's timeout applies instead if it is shorter.
-    """
-    now = asyncio.get_running_loop().time
-    endpoints = transport.endpoints
-    last_id = ""
-    timeout_s = min(transport.timeout_s, reconnect_timeout_s)
-    failed: dict[str, AttemptOutcome] = {}
-    has_begun = False
-    while True:
-        budget = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now())
-        failures = 0
-        connected = False
-        timeout_s = reconnect_timeout_s
-        while not connected:
-            server = endpoints.next(only_leader=False)
-            resumed = request._replace(headers={**request.headers, "Last-Event-ID": last_id}) if last_id else request
-            outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} closed the event stream")
-            try:
-                async with aclosing(_read_events(transport.http, server, resumed)) as batches:
-                    async for events, batch_id in batches:
-                        connected = has_begun = True
-                        for event in events:
-                            yield event
-                        last_id = batch_id or last_id
-            except RequestNotSent as error:
-                outcome = NotExecuted(error.as_unreachable(), is_untrusted=error.is_untrusted)
-            except NoResponse as error:
-                outcome = PossiblyExecuted(str(error), error.timed_out)
-            except _StreamUnavailable as error:
-                outcome = error.outcome
-            failures += 1
-            budget.record_failure(outcome)
-            endpoints.report_failure(server)
-            failed[server] = outcome
-            if not has_begun:
-                _fail_if_none_is_trusted(endpoints, failed)
-            delay_s = _RECONNECT_DELAY_S
-            if not connected:
-                delay_s = budget.backoff_s(outcome, round_over=failures % len(endpoints) == 0, took_s=0.0, now=now())
-            await asyncio.sleep(delay_s)
-
-
-class _StreamUnavailable(Exception):
-    def __init__(self, outcome: NotExecuted | PossiblyExecuted) -> None:
-        super().__init__()
-        self.outcome = outcome
-
-
-async def _read_events(
-    transport: SharedTransport, server: str, request: HttpRequest
-) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
-    """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
-
-    `events` is empty if the chunk completes no event, as for a keep-alive.
-    """
-    decoder = http.EventStreamDecoder()
-    async with aclosing(transport.stream(server, request, STREAM_IDLE_TIMEOUT_S)) as stream:
-        async for part in stream:
-            if isinstance(part, bytes):
-                yield decoder.feed(part), decoder.last_event_id
-            elif part.status != 200:
-                match classify(part):
-                    case Rejected(error):
-                        raise error
-                    case NotExecuted() | PossiblyExecuted() as outcome:
-                        raise _StreamUnavailable(outcome)
-                    case _:
-                        raise _StreamUnavailable(
-                            PossiblyExecuted(
-                                f"cannot open the event stream: {server} responded with status {part.status}"
-                            )
-                        )
+        outcome = classify(response)
+        if is_no_leader(outcome) or response.status == HTTPStatus.GATEWAY_TIMEOUT:
+            await self.http.renew_connections()
+        return outcome

@@ -7,9 +7,10 @@ that a fork could copy while it is held. A forked process neither uses nor close
 
 import asyncio
 import os
+from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from aiohttp import ThreadedResolver
@@ -32,6 +33,13 @@ def current_loop() -> LoopIdentity:
 class _Pool:
     transport: HttpTransport
     users: int = 0
+    requests: Counter[HttpTransport] = field(default_factory=Counter)
+    """The number of running requests of `transport`, and of each earlier transport that is still open."""
+
+    async def close_if_unused(self, transport: HttpTransport) -> None:
+        if transport is not self.transport and not self.requests[transport]:
+            del self.requests[transport]
+            await transport.close()
 
 
 class SharedTransport:
@@ -43,12 +51,11 @@ class SharedTransport:
         self._trust = trust
         self._pools: dict[LoopIdentity, _Pool] = {}
 
-    def acquire(self, loop: LoopIdentity) -> HttpTransport:
-        """Return the connections of the running event loop, and keep them open until the matching `release`."""
+    def acquire(self, loop: LoopIdentity) -> None:
+        """Keep the connections of the running event loop open until the matching `release`."""
         if (pool := self._pools.get(loop)) is None:
             pool = self._pools[loop] = _Pool(self._create_transport())
         pool.users += 1
-        return pool.transport
 
     async def release(self, loop: LoopIdentity) -> None:
         if (pool := self._pools.get(loop)) is not None:
@@ -59,11 +66,25 @@ class SharedTransport:
 
     async def send(self, server: str, request: HttpRequest, timeout_s: float) -> HttpResponse:
         loop = current_loop()
-        transport = self.acquire(loop)
+        self.acquire(loop)
+        pool = self._pools[loop]
+        transport = pool.transport
+        pool.requests[transport] += 1
         try:
             return await transport.send(server, request, timeout_s)
         finally:
-            await self.release(loop)
+            pool.requests[transport] -= 1
+            try:
+                await pool.close_if_unused(transport)
+            finally:
+                await self.release(loop)
+
+    async def renew_connections(self) -> None:
+        """Make later requests of the running event loop open new connections. Running requests are not disturbed."""
+        if (pool := self._pools.get(current_loop())) is not None:
+            old = pool.transport
+            pool.transport = self._create_transport()
+            await pool.close_if_unused(old)
 
     async def stream(
         self, server: str, request: HttpRequest, idle_timeout_s: float

@@ -15,6 +15,8 @@ class ReceivedRequest(NamedTuple):
     target: str
     headers: dict[str, str]
     body: bytes
+    client_port: int = 0
+    """Tells the client's connections apart."""
 
 
 class Reply(NamedTuple):
@@ -104,9 +106,8 @@ class ScriptedServer:
         line, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().rstrip().split("\r\n")
         headers = {name.lower(): text.strip() for name, _, text in (each.partition(":") for each in lines)}
         method, target, _ = line.split(" ")
-        request = ReceivedRequest(
-            method, target, headers, await reader.readexactly(int(headers.get("content-length", "0")))
-        )
+        body = await reader.readexactly(int(headers.get("content-length", "0")))
+        request = ReceivedRequest(method, target, headers, body, writer.get_extra_info("peername")[1])
         self.received.append(request)
         self.request_received.set()
         step = self.script.pop(0) if len(self.script) > 1 else self.script[0]

@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from raftq_k8s.api import events
 from raftq_k8s.api.server import HttpApi, HttpLimits
-from raftq_k8s.node.errors import NotStarted
+from raftq_k8s.node.errors import NoLeader, NotStarted
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument, Transaction
@@ -152,6 +152,61 @@ async def test_node_behind_the_client_sends_only_newer_events(api: HttpApi, raft
         assert (await client.event())["id"] == "3"
 
 
+async def test_revision_that_the_cluster_has_not_reached_is_410(http: ClientSession) -> None:
+    response = await http.get("/v1/events?after=500")
+    assert (response.status, (await response.json())["type"]) == (410, "urn:raftq:problem:compacted")
+
+
+async def test_lagging_member_accepts_a_revision_that_the_leader_has(http: ClientSession, raftq: FakeRaftq) -> None:
+    async def catch_up(timeout_s):
+        raftq.set_status(applied_index=500)
+
+    raftq.read = catch_up
+    assert (await http.head("/v1/events?after=500")).status == 200
+
+
+@pytest.mark.parametrize(("query", "status"), [("", 200), ("&require_leader=1", 503)])
+async def test_revision_that_cannot_be_checked_is_not_called_compacted(
+    http: ClientSession, raftq: FakeRaftq, query: str, status: int
+) -> None:
+    raftq.error = NoLeader()
+    assert (await http.head(f"/v1/events?after=500{query}")).status == status
+
+
+@pytest.mark.parametrize("path", ["/v1/events", "/v1/leader/events"])
+async def test_member_without_a_leader_ends_only_the_streams_that_require_one(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.setattr(events, "LEADER_CHECK_S", 0.001)
+    async with open_stream(api, f"{path}?require_leader=1") as asking, open_stream(api, path):
+        raftq.set_status(leader=None, leaderless_ms=4000.0)  # an election
+        await asyncio.sleep(0.1)
+        assert len(api._events) == 2
+        raftq.set_status(leaderless_ms=5000.0)
+        await asking.read_to_end()
+        await asyncio.sleep(0.1)
+        assert len(api._events) == 1
+
+
+@pytest.mark.parametrize(
+    ("query", "status"), [("after=0&require_leader=1", 503), ("after=0", 200), ("require_leader=1", 200)]
+)
+async def test_member_without_a_leader_refuses_only_to_resume_a_stream_that_requires_one(
+    http: ClientSession, raftq: FakeRaftq, query: str, status: int
+) -> None:
+    raftq.set_status(leader=None, leaderless_ms=5000.0)
+    async with http.get(f"/v1/events?{query}") as response:
+        assert response.status == status
+        if status == 503:
+            assert (await response.json())["type"] == "urn:raftq:problem:no-leader"
+            assert response.headers["Connection"] == "close"
+
+
+@pytest.mark.parametrize("path", ["/v1/events", "/v1/leader/events"])
+async def test_invalid_value_of_require_leader_is_refused(http: ClientSession, path: str) -> None:
+    assert (await http.get(f"{path}?require_leader=yes")).status == 400
+
+
 async def test_prefix_filters_events(api: HttpApi, raftq: FakeRaftq) -> None:
     async with open_stream(api, "/v1/events?prefix=a%2F") as client:
         for key in "b", "a", "", "a/b":
@@ -179,7 +234,7 @@ async def test_streams_end_when_a_snapshot_replaces_the_document(api: HttpApi, r
         await client.block()
         raftq.state.document.changes = ChangeHistory(Index(50))
         raftq.state.document.applied_index = Index(50)
-        raftq.wake()
+        raftq.set_status(applied_index=50)
         await client.read_to_end()
         async with open_stream(api, "/v1/events?after=50") as other:  # who comes afterwards is event as ever
             raftq.apply(PutKey("a", b"1"))

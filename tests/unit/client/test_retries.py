@@ -31,6 +31,7 @@ from tests.support.api.scripted_server import (
     Silence,
     change_event,
     json_reply,
+    leader_event,
     problem,
     take,
     unused_address,
@@ -108,6 +109,9 @@ class FakeServers:
         if seconds >= timeout_s:
             raise NoResponse(server) from TimeoutError()
         return HttpResponse(server, reply.status, {}, reply.body)
+
+    async def renew_connections(self):
+        """Do nothing, because these servers have no connections."""
 
     async def call(self, method, safety, timeout_s):
         transport = RetryingTransport(self, Endpoints([*self.answers]), timeout_s)
@@ -316,7 +320,7 @@ async def test_watch_resumes_at_next_server_after_last_event():
         ChangeSet(4, (Change("a", None),)),
         ChangeSet(6, (Change("b", b"null"),)),
     ]
-    assert first.received[0].target == "/v1/events?after=2&prefix=x/"
+    assert first.received[0].target == "/v1/events?after=2&prefix=x/&require_leader=1"
     assert second.received[0].headers["last-event-id"] == "4"
 
 
@@ -324,6 +328,35 @@ async def test_watch_survives_unavailable_servers():
     script = CloseConnection(), problem(503, "no-leader"), Reply(502, b""), Events(change_event(3, "a", 1))
     async with ScriptedServer(*script) as server, Client([await unused_address(), server.url]) as client:
         assert len(await take(client.watch(2), 1)) == 1
+
+
+async def test_watch_outlasts_its_timeouts_while_the_agent_has_no_leader(monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.event_streams._NO_LEADER_DELAY_S", 0.1)
+    script = [problem(503, "no-leader")] * 10
+    async with ScriptedServer(*script, Events(change_event(3, "a", 1))) as server:
+        assert len(await take(Client(server.url).watch(2, reconnect_timeout_s=0.2), 1)) == 1
+
+
+async def test_watch_gives_up_on_an_agent_that_is_unavailable_for_another_reason():
+    async with ScriptedServer(problem(503, "too-many-streams")) as server:
+        with pytest.raises(Unavailable):
+            await take(Client(server.url).watch(2, reconnect_timeout_s=0.2), 1)
+
+
+async def test_watches_pass_over_a_frozen_first_address(monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.retries.STREAM_IDLE_TIMEOUT_S", 3600)
+    events = Events(change_event(3, "a", 1) + leader_event("raftq-1", 4))
+    async with asyncio.timeout(60), ScriptedServer(Silence()) as frozen, ScriptedServer(events) as healthy:
+        changes, leaders = (Client([frozen.url, healthy.url], timeout_s=3) for _ in range(2))
+        (change,), (leader,) = await asyncio.gather(take(changes.watch(2), 1), take(leaders.watch_leader(), 1))
+    assert (change.revision, leader.id) == (3, "raftq-1")
+
+
+@pytest.mark.parametrize(("others", "query"), [(0, ""), (1, "?require_leader=1")])
+async def test_watch_leader_requires_a_leader_only_if_it_has_another_address(others, query):
+    async with ScriptedServer(Events(leader_event("raftq-1", 4))) as server:
+        await take(Client([server.url, *[await unused_address()] * others]).watch_leader(), 1)
+    assert server.requests == [f"GET /v1/leader/events{query}"]
 
 
 async def test_watch_waits_before_reconnecting():

@@ -3,13 +3,22 @@
 import asyncio
 import sys
 import threading
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 
 import pytest
 
-from raftq_k8s.client import Client, Unreachable, shared_transport
+from raftq_k8s.client import Client, ClientError, Unreachable, shared_transport
 from tests.support import processes
-from tests.support.api.scripted_server import CloseConnection, Events, ScriptedServer, change_event, json_reply, take
+from tests.support.api.scripted_server import (
+    CloseConnection,
+    Events,
+    ScriptedServer,
+    Silence,
+    change_event,
+    json_reply,
+    problem,
+    take,
+)
 from tests.support.programs.fake_agent import FakeAgent
 
 WRITTEN = json_reply(200, {"revision": 7, "session": 1})
@@ -40,6 +49,43 @@ async def test_overlapping_blocks_share_one_pool_until_the_last_ends(pools):
         await client.put("b", 1)
         assert list(pools) == [True]
     assert list(pools) == [False]
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_renewed"),
+    [
+        (Silence(), True),
+        (problem(503, "no-leader"), True),
+        (problem(504, "outcome-unknown", outcome="unknown"), True),
+        (problem(429, "overloaded"), False),
+    ],
+    ids=["timeout", "no-leader", "outcome-unknown", "overloaded"],
+)
+async def test_no_open_connection_is_reused_after_a_timeout_or_no_leader(pools, failure, is_renewed):
+    async with ScriptedServer(*[WRITTEN] * 4, failure, WRITTEN) as server, Client(server.url, timeout_s=2) as client:
+        await asyncio.gather(*(client.put("a", number) for number in range(4)))
+        with suppress(ClientError):
+            await client.put("a", "fails")
+        await client.put("a", "next")
+        ports = [request.client_port for request in server.received]
+        assert set(ports[:4]).isdisjoint(ports[5:]) is is_renewed
+        assert sum(pools) == 1
+        has_unknown_outcome = isinstance(failure, Silence) or failure.status == 504
+        assert [request.body for request in server.received].count(b'"fails"') == (1 if has_unknown_outcome else 2)
+    assert not any(pools)
+
+
+async def test_running_request_survives_the_renewal_of_the_connections(pools):
+    script = Silence(), problem(503, "no-leader"), WRITTEN
+    async with ScriptedServer(*script) as server, Client(server.url, timeout_s=60) as client:
+        running = asyncio.create_task(client.put("a", 1))
+        await server.request_received.wait()
+        await client.put("b", 2)
+        assert (running.done(), list(pools)) == (False, [True, True])
+        running.cancel()
+        await asyncio.wait([running])
+        assert list(pools) == [False, True]
+    assert not any(pools)
 
 
 async def test_write_survives_the_end_of_another_tasks_block(pools):

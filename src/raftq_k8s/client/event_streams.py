@@ -1,0 +1,122 @@
+"""Reads a stream of server-sent events, and resumes it on the next server when a server fails or ends it.
+
+Each attempt has a connection of its own, so that a Service can route it to another pod. An agent that responds with
+`no-leader` works, and only waits for its cluster. The stream then waits too, without a time limit.
+"""
+
+import asyncio
+import random
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from raftq_k8s.client import http, retries
+from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent
+from raftq_k8s.client.retries import (
+    AttemptOutcome,
+    NotExecuted,
+    PossiblyExecuted,
+    Rejected,
+    RetryBudget,
+    RetryingTransport,
+    RetrySafety,
+)
+from raftq_k8s.client.shared_transport import SharedTransport
+from raftq_k8s.util.connection_errors import describe_error
+
+_RECONNECT_DELAY_S = 0.05
+"""Seconds to wait before reconnecting when an established event stream breaks.
+
+The delay prevents a busy loop if the servers close every stream.
+"""
+_NO_LEADER_DELAY_S = 1.0
+"""Longest wait in seconds after the response `no-leader`."""
+
+
+async def resuming_events(
+    transport: RetryingTransport, request: HttpRequest, reconnect_timeout_s: float
+) -> AsyncGenerator[http.ServerSentEvent, None]:
+    """Yield the events of a server-sent event stream. If a server fails, resume the stream on the next server.
+
+    Raises `ClientError` if the request is rejected, or if no server sends data or `no-leader` for `reconnect_timeout_s`
+    seconds. For the first connection, the transport's timeout applies instead if it is shorter.
+    """
+    now = asyncio.get_running_loop().time
+    endpoints = transport.endpoints
+    timeout_s = min(transport.timeout_s, reconnect_timeout_s)
+    budget = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now())
+    open_timeout_s = retries.attempt_share_s(timeout_s, len(endpoints))
+    last_id = ""
+    failures = 0
+    failed: dict[str, AttemptOutcome] = {}
+    has_begun = False
+    while True:
+        server = endpoints.next(only_leader=False)
+        resumed = request._replace(headers={**request.headers, "Last-Event-ID": last_id}) if last_id else request
+        outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} closed the event stream")
+        connected = False
+        try:
+            async with aclosing(_read_events(transport.http, server, resumed, open_timeout_s)) as batches:
+                async for events, batch_id in batches:
+                    connected = has_begun = True
+                    for event in events:
+                        yield event
+                    last_id = batch_id or last_id
+        except RequestNotSent as error:
+            outcome = NotExecuted(error.as_unreachable(), is_untrusted=error.is_untrusted)
+        except NoResponse as error:
+            outcome = PossiblyExecuted(str(error), error.timed_out)
+        except _StreamUnavailable as error:
+            outcome = error.outcome
+        endpoints.report_failure(server)
+        failed[server] = outcome
+        if not has_begun:
+            retries.fail_if_none_is_trusted(endpoints, failed)
+        if connected or retries.is_no_leader(outcome):
+            await asyncio.sleep(_RECONNECT_DELAY_S if connected else _NO_LEADER_DELAY_S * random.uniform(0.5, 1.0))
+            budget = RetryBudget(RetrySafety.READ_ONLY, reconnect_timeout_s, len(endpoints), now())
+            failures = 0
+        else:
+            failures += 1
+            budget.record_failure(outcome)
+            round_over = failures % len(endpoints) == 0
+            await asyncio.sleep(budget.backoff_s(outcome, round_over=round_over, took_s=0.0, now=now()))
+
+
+class _StreamUnavailable(Exception):
+    def __init__(self, outcome: NotExecuted | PossiblyExecuted) -> None:
+        super().__init__()
+        self.outcome = outcome
+
+
+async def _read_events(
+    transport: SharedTransport, server: str, request: HttpRequest, open_timeout_s: float
+) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
+    """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
+
+    `events` is empty if the chunk completes no event, as for a keep-alive. The response's headers must arrive within
+    `open_timeout_s`.
+    """
+    decoder = http.EventStreamDecoder()
+    async with aclosing(transport.stream(server, request, retries.STREAM_IDLE_TIMEOUT_S)) as stream:
+        try:
+            async with asyncio.timeout(open_timeout_s):
+                head = await anext(stream)
+        except TimeoutError as error:
+            raise NoResponse(describe_error(server, error)) from error
+        assert isinstance(head, HttpResponse)
+        if head.status != 200:
+            raise _refusal(head)
+        async for chunk in stream:
+            assert isinstance(chunk, bytes)
+            yield decoder.feed(chunk), decoder.last_event_id
+
+
+def _refusal(response: HttpResponse) -> Exception:
+    match retries.classify(response):
+        case Rejected(error):
+            return error
+        case NotExecuted() | PossiblyExecuted() as outcome:
+            return _StreamUnavailable(outcome)
+        case _:
+            reason = f"cannot open the event stream: {response.server} responded with status {response.status}"
+            return _StreamUnavailable(PossiblyExecuted(reason))
