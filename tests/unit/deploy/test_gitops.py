@@ -22,6 +22,7 @@ SKIPPED_CHECKS = {
     "raftq.validatePeersSecret": ["`peers.secretName`"],
     "raftq.validateProtocols": ["Helm 3"],
     "raftq.validateProxyUpgrade": ["removes a proxy port"],
+    "raftq.validateRemainingQuorum": ["break the quorum"],
     "raftq.validateRoleLabel": ["`roleLabel`"],
     "raftq.validateTlsUpgrade": ["`tls.only`"],
     "raftq.validateUnavailableFirst": ["break the quorum"],

@@ -194,6 +194,57 @@ def test_upgrade_in_which_1_37_makes_nothing_worse_passes(
     assert refusal(deployment, installed(deployment, ready=ready), "1.37.3", replicaCount=len(ready), **values) == ""
 
 
+@pytest.mark.parametrize(
+    ("ready", "values", "version", "named"),
+    [
+        pytest.param("nyyyy", {"replicaCount": 3}, "1.34.0", "02", id="scale-down"),
+        pytest.param("nyyyy", {"replicaCount": None}, "1.34.0", "02", id="default-size"),
+        pytest.param("nyypp", {"replicaCount": 3}, "1.34.0", "02", id="undone-scale-up"),
+        pytest.param("nyy", {"replicaCount": 5}, "1.34.0", "02", id="scale-up"),
+        pytest.param("ynyy", {"replicaCount": 4, "ordinalsStart": 1}, "1.34.0", "13", id="next-ordinal"),
+        pytest.param("yaayy", {"replicaCount": 3}, "1.37.3", "12", id="scale-down-in-1.37"),
+        pytest.param("aaayy", {"replicaCount": 3}, "1.37.3", "012", id="only-removed-pods-are-ready"),
+    ],
+)
+def test_rollout_is_judged_by_the_pods_that_stay(
+    deployment: Deployment, ready: str, values: dict[str, Any], version: str, named: str
+) -> None:
+    said = refusal(deployment, installed(deployment, ready=ready), version, **values)
+    assert set(re.findall(r"raftq-(\d)", said)) == set(named)
+
+
+@pytest.mark.parametrize(
+    ("ready", "values", "version"),
+    [
+        ("nnyyy", {"replicaCount": 3}, "1.34.0"),
+        ("nnyyy", {"replicaCount": 3}, "1.37.3"),
+        ("nyy", {"replicaCount": 1, "updateStrategy": {"type": "OnDelete"}}, "1.34.0"),
+    ],
+    ids=["1.34", "1.37", "on-delete"],
+)
+def test_scale_down_that_leaves_no_quorum_is_refused(
+    deployment: Deployment, ready: str, values: dict[str, Any], version: str, snapshot: Callable[..., None]
+) -> None:
+    said = refusal(deployment, installed(deployment, ready=ready), version, **values)
+    assert f"`replicaCount: {len(ready)}`" in said
+    snapshot(said)
+
+
+@pytest.mark.parametrize(
+    ("ready", "values"),
+    [
+        pytest.param("yyyny", {"replicaCount": 3}, id="unready-pod-is-removed"),
+        pytest.param("nyy", {"ordinalsStart": 1}, id="unready-pod-is-replaced"),
+        pytest.param("nyy", {"replicaCount": 0}, id="stopping"),
+        pytest.param("nnnyy", {"replicaCount": 3}, id="no-quorum"),
+        pytest.param("nyyyy", {"replicaCount": 3, "externalScaling": True}, id="external-scaling"),
+        pytest.param("yyn", {"replicaCount": 5}, id="scale-up"),
+    ],
+)
+def test_resizing_that_breaks_no_quorum_passes(deployment: Deployment, ready: str, values: dict[str, Any]) -> None:
+    assert refusal(deployment, installed(deployment, ready=ready), **values) == ""
+
+
 def test_pods_that_have_just_become_ready_are_unavailable_to_1_37(
     deployment: Deployment, snapshot: Callable[..., None]
 ) -> None:
