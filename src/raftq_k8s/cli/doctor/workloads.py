@@ -5,12 +5,13 @@ services` or `raftq leases` exit with code 1.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
+from http import HTTPStatus
 from typing import TypeVar
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import kubectl_in, selected
 from raftq_k8s.cli.services import describe_problem
-from raftq_k8s.client import ClientError, InvalidResponse, Unauthorized
+from raftq_k8s.client import ClientError, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.models.leases import LeaseList
 from raftq_k8s.models.services import ServiceList
 
@@ -28,15 +29,25 @@ async def check_feature(
 
     `fetch` reads the feature's state from an agent, and `check` evaluates that state.
 
-    Returns no findings if that feature is disabled or the agents are unavailable, which other checks report. If the
-    token is rejected or the response is invalid, the check `name` is reported as skipped.
+    Returns no findings if that feature is disabled, or if the agents are slow or have no leader, which other checks
+    report. After any other error, such as status 500 or 429, the check `name` is reported as skipped, with the cause.
     """
     try:
         return list(check(await fetch()))
-    except (Unauthorized, InvalidResponse) as error:
-        return [Finding.skipped(name, f"not checked: {error}")]
-    except ClientError:
-        return []
+    except ClientError as error:
+        return [Finding.skipped(name, f"not checked: {error}")] if _is_worth_reporting(error) else []
+
+
+def _is_worth_reporting(error: ClientError) -> bool:
+    match error:
+        case RequestRejected():
+            return error.problem.status != HTTPStatus.NOT_FOUND  # a disabled feature has no routes
+        case Unavailable():
+            return error.problem.status != HTTPStatus.SERVICE_UNAVAILABLE
+        case Unreachable():  # the client also raises this for a read that keeps getting status 500
+            return not error.response_timed_out
+        case _:
+            return True
 
 
 def check_services(found: ServiceList) -> Iterator[Finding]:

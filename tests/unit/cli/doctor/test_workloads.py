@@ -3,11 +3,16 @@
 import json
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
+from raftq_k8s.api import problems
+from raftq_k8s.api.client_connections import too_many_client_connections
 from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S
 from raftq_k8s.cli.doctor.workloads import check_feature, check_leases, check_services
-from raftq_k8s.client import InvalidResponse, Unreachable
+from raftq_k8s.client import Client, InvalidResponse, Unreachable
 from raftq_k8s.models.leases import LeaseList, LeaseStatus
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 
@@ -57,9 +62,24 @@ async def test_feature_that_cannot_be_read_is_skipped():
 
 async def test_feature_is_not_mentioned_because_the_agents_are_slow():
     async def fetch():
-        raise Unreachable("timed out")
+        raise Unreachable("timed out", response_timed_out=True)
 
     assert await check_feature("leases", fetch, check_leases) == []
+
+
+@pytest.mark.parametrize(
+    ("problem", "is_reported"),
+    [(problems.internal_error(), True), (too_many_client_connections(), True), (problems.no_leader("none"), False)],
+    ids=["500", "429", "no-leader"],
+)
+async def test_error_response_is_reported_unless_other_checks_explain_it(problem, is_reported):
+    async def respond(request: web.BaseRequest) -> web.StreamResponse:
+        return problem.response()
+
+    async with RawTestServer(respond) as agent, Client(str(agent.make_url("")), timeout_s=HTTP_TIMEOUT_S) as client:
+        findings = await check_feature("singletons", client.elections, lambda found: iter(()))
+    reported = [(each.state, str(problem) in each.found) for each in findings]
+    assert reported == ([(Severity.SKIPPED, True)] if is_reported else [])
 
 
 def test_doctor_mentions_only_the_enabled_features(raftq, node):
