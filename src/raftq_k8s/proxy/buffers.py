@@ -29,6 +29,7 @@ if sys.platform == "linux":
     _SIOCOUTQNSD = 0x894B
     _SO_MEMINFO = 55
     _SO_BUF_LOCK = 72
+    _TCP_NOTSENT_LOWAT = 25  # a Python that was built with old kernel headers, such as conda-forge's, lacks it
     _RECEIVE_LOCK = 2
     _MEMINFO = struct.Struct("6I")
     _MIN_RTT = struct.Struct("148xI")
@@ -44,7 +45,7 @@ if sys.platform == "linux":
         return False
 
     ARE_RESIZABLE = _can_resize()
-    HANDSHAKE_OPTIONS = [(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 1)]  # writable only when all has been sent
+    HANDSHAKE_OPTIONS = [(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 1)]  # writable only when all has been sent
     if ARE_RESIZABLE:
         HANDSHAKE_OPTIONS += [
             (socket.SOL_SOCKET, socket.SO_RCVBUF, BASE_BYTES // 2),  # Linux doubles the value
