@@ -8,7 +8,7 @@
  5. *A leader that is terminating or out of reach delays the next one.*
     `test_terminating_leader_does_not_delay_the_next_label`, `test_lost_node_does_not_delay_the_next_label`
  6. *Services route to pods that are not ready, or members do not find each other before they are.*
-    `unit/deploy/test_chart.py`
+    `unit/deploy/test_chart_services.py`
  7. *Readiness depends on a leader, and blocks the rollout that would bring one.*
     `test_pods_stay_ready_without_a_leader`, `test_rolling_restart_fails_no_request_and_keeps_all_data`
  8. *Open connections stay with the old leader.* `test_stopping_leader_closes_open_connections_and_fails_no_request`

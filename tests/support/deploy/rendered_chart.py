@@ -90,6 +90,10 @@ def template_code(template: Path) -> str:
     return re.sub(r"/\*.*?\*/", "", template.read_text(), flags=re.DOTALL)
 
 
+def environment(container: Object) -> dict[str, Any]:
+    return {each["name"]: each.get("value", each.get("valueFrom")) for each in container["env"]}
+
+
 def selected(selector: dict[str, str], labels: dict[str, str]) -> bool:
     return selector.items() <= labels.items()
 

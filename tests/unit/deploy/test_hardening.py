@@ -18,7 +18,15 @@ from raftq_k8s.config.loader import all_settings
 from tests.support.certificate_shapes import ACCEPTED, SHAPES, serving, write_secret
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.promtool import promtool
-from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
+from tests.support.deploy.rendered_chart import (
+    CHART,
+    Deployment,
+    Object,
+    Objects,
+    Refused,
+    copy_with_notes,
+    environment,
+)
 from tests.support.prerequisites import PROMETHEUS
 from tests.support.releases.stored_data import CHART_VALUES
 
@@ -36,10 +44,6 @@ def hardened(deployment: Deployment, **values: Any) -> Objects:
 
 def public(deployment: Deployment) -> Objects:
     return hardened(deployment, tls={"issuerRef": {"name": "acme"}, "publicName": PUBLIC_NAME})
-
-
-def environment(container: Object) -> dict[str, Any]:
-    return {each["name"]: each.get("value", each.get("valueFrom")) for each in container["env"]}
 
 
 def source_of(chart: Objects, path: str) -> tuple[str, str]:

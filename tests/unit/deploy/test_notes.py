@@ -1,11 +1,13 @@
 """The chart's notes begin with the user's traffic, and fit a terminal."""
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 import yaml
 
-from tests.support.deploy.rendered_chart import Deployment, Object
+from tests.support.deploy.rendered_chart import Deployment, Object, copy_with_notes
 
 LEADER = {"app.kubernetes.io/name": "raftq", "role": "leader"}
 
@@ -60,3 +62,27 @@ def test_notes_with_many_warnings_have_80_columns(deployment: Deployment, chart_
 def test_web_ui_is_forwarded_to_an_unprivileged_port(deployment: Deployment, chart_with_notes: Path) -> None:
     notes = deployment.template(chart=chart_with_notes, service={"port": 80}).notes()
     assert all(text in notes for text in ("localhost:7480/ui", "service/raftq-followers 7480:80"))
+
+
+@pytest.mark.parametrize(("members", "service"), [(1, "raftq"), (3, "raftq-followers")])
+def test_notes_forward_a_port_that_outlives_the_leader(
+    deployment: Deployment, tmp_path: Path, members: int, service: str
+) -> None:
+    """Another command of the notes deletes the leader."""
+    notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), replicaCount=members).notes()
+    assert f"port-forward service/{service} 7480\n" in notes
+
+
+def test_notes_of_a_default_installation(deployment: Deployment, tmp_path: Path, snapshot: Callable[..., None]) -> None:
+    snapshot(deployment.template(chart=copy_with_notes(tmp_path / "chart")).notes())
+
+
+@pytest.mark.parametrize("unlabelled", [[], ["prometheusRule"], ["podMonitor", "prometheusRule"]], ids=str)
+def test_notes_name_the_missing_monitoring_labels(
+    deployment: Deployment, tmp_path: Path, unlabelled: list[str]
+) -> None:
+    kinds = ("podMonitor", "prometheusRule")
+    values = {each: {"enabled": True, "labels": {} if each in unlabelled else {"release": "a"}} for each in kinds}
+    notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), monitoring=values).notes()
+    assert [each for each in kinds if each.lower() in notes.lower()] == unlabelled
+    assert ("  monitoring:\n    labels:\n      release: " in notes) == bool(unlabelled)
