@@ -1,8 +1,10 @@
 """Snapshots of the state, and damaged ones."""
 
 import random
+import tracemalloc
 from collections.abc import Callable
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -205,10 +207,26 @@ def test_unknown_format_is_reported(monkeypatch: pytest.MonkeyPatch, snapshot: C
     snapshot(str(raised.value))
 
 
-def test_false_length_allocates_no_memory() -> None:
-    for kind in (b"\xa7members", b"\xa8sessions"):
-        promised = b"\x92" + kind + b"\xdd\xff\xff\xff\xff"
-        refused(framed(written(small()))[0] + len(promised).to_bytes(4, "big") + promised)
+def peak_bytes(action: Callable[[], object]) -> int:
+    """Return the most memory that Python's allocators held for `action` at any moment."""
+    tracemalloc.start()
+    try:
+        action()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("length", [1 << 22, (1 << 32) - 1], ids=["allocatable", "largest"])
+@pytest.mark.parametrize("part", ["frame", "members", "sessions"])
+def test_false_length_allocates_no_memory(part: str, length: int) -> None:
+    """The snapshot ends right after the length of a frame, or of the MessagePack array in a frame."""
+    promise = length.to_bytes(4, "big")
+    if part != "frame":
+        frame = b"\x92" + msgspec.msgpack.encode(part) + b"\xdd" + promise
+        promise = len(frame).to_bytes(4, "big") + frame
+    snapshot = framed(written(small()))[0] + promise
+    assert peak_bytes(lambda: refused(snapshot)) < 1 << 20
 
 
 def framed(snapshot: bytes) -> list[bytes]:
