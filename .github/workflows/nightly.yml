@@ -54,6 +54,7 @@ jobs:
           eval "$(python3 -m tests.cluster env)"
           RAFTQ_E2E_IMAGE=$(python3 -m tests.cluster build . --tag raftq:nightly --quiet)
           export RAFTQ_E2E_IMAGE
-          make --keep-going tools e2e-full soak-cluster soak-programs soak-lead soak-services soak-leases MINUTES=30
+          make --keep-going tools e2e-full soak-cluster soak-tickets soak-redis \
+            soak-programs soak-lead soak-services soak-leases MINUTES=30
       - if: always()
         run: make cluster-down
