@@ -46,7 +46,7 @@ COPY --from=launcher /launcher/ /raftq/
 
 FROM ${PYTHON_IMAGE}
 LABEL org.opencontainers.image.title="raftq" \
-      org.opencontainers.image.description="Leader election and leader routing on Kubernetes: the agent of raftq_k8s" \
+      org.opencontainers.image.description="Leader election, leader routing and replicated state on Kubernetes" \
       org.opencontainers.image.licenses="MIT"
 # The official Python images have no bytecode for the standard library, so every start would compile it again. Test
 # suites are left out, because they contain deliberate syntax errors. In a base image whose user may not write there,

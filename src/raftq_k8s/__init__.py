@@ -1,11 +1,12 @@
-"""Leader election and leader routing on Kubernetes, with Raft running in the pods.
+"""Leader election, leader routing and replicated state on Kubernetes, with Raft running in the pods.
 
-The main use, in the order in which it happens:
+The main uses, in the order in which they happen:
 
 - `discovery/poller.py` finds the StatefulSet's pods in the DNS records of its headless Service.
 - `controllers/pods/watch.py` has the kopf handlers, which feed `ackNode` when pods are added or removed.
 - `raft/` elects the leader, and `node/` runs it. `storage/sqlite.py` stores the term, vote and log on the volume.
 - `controllers/routing/label.py` labels the leader's pod `role=leader`, and `proxy/` forwards its connections.
+- `state/` applies the log to the replicated document, which `api/data.py` serves and `client/` reads and writes.
 - `handover/` moves the leadership away from a pod that shuts down or cannot serve.
 - `api/metrics.py` exports the term, the role and other metrics. `verdict/` judges whether traffic reaches the leader.
 - `agent/agent.py` assembles all of this, and `cli/` is the command line.

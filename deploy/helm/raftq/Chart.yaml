@@ -1,6 +1,6 @@
 apiVersion: v2
 name: raftq
-description: "Leader election and leader routing: the pods elect a leader with Raft, and Services route to its pod."
+description: "The pods elect a leader with Raft and replicate its state, and Services route to the leader's pod."
 type: application
 version: 0.9.0
 appVersion: 0.9.0

@@ -128,7 +128,7 @@ def load_application(command: str = "") -> typer.Typer:
     """
     application = typer.Typer(
         name="raftq",
-        help="Leader election and leader routing on Kubernetes with Raft.\n\n"
+        help="Leader election, leader routing and replicated state on Kubernetes with Raft.\n\n"
         "An agent runs in each of your pods. The agents elect a leader and give its pod the label role=leader, so that "
         "a Service that selects this label sends its traffic to the leader.",
         add_completion=True,
