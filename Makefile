@@ -121,7 +121,7 @@ bench: .venv/dev.stamp ## measure throughput (compared with etcd), failover, han
 	.venv/bin/python -m benchmarks $(ARGS)
 
 bench-failover: .venv/dev.stamp ## compare failover with one replica and a Lease, on the cluster of KUBECONFIG (25 minutes)
-	@PATH="$$PATH:$(CURDIR)/.venv/bin" .venv/bin/python -m benchmarks.cluster_failover $(ARGS)
+	@PATH="$$PATH:$(CURDIR)/.venv/bin" .venv/bin/python -m benchmarks.failover.comparison $(ARGS)
 
 image: ## build the container image IMAGE with docker, podman or buildah, whichever works here
 	@commit=$$(git rev-parse HEAD 2>/dev/null); \

@@ -15,15 +15,15 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks import cluster
-from benchmarks.availability import measure_failover, measure_false_evidence, measure_streams, measure_transfer
-from benchmarks.comparison import COMPARED, ComparisonFailed, compare
-from benchmarks.cpu import measure_core, measure_log, measure_simulator
-from benchmarks.peers import INSTALL, installed_peers
-from benchmarks.programs import measure_programs
-from benchmarks.resources import measure_idle, measure_memory, measure_restart, measure_scrape
-from benchmarks.throughput import measure
-from benchmarks.transactions import measure_transactions
+from benchmarks.commands import cluster
+from benchmarks.commands.checkouts import COMPARED, ComparisonFailed, compare
+from benchmarks.failover.availability import measure_failover, measure_false_evidence, measure_streams, measure_transfer
+from benchmarks.optional.singletons.programs import measure_programs
+from benchmarks.resources.cpu import measure_core, measure_log, measure_simulator
+from benchmarks.resources.local_agents import measure_idle, measure_memory, measure_restart, measure_scrape
+from benchmarks.shared.peers import INSTALL, installed_peers
+from benchmarks.state.throughput import measure
+from benchmarks.state.transactions import measure_transactions
 from raftq_k8s.cli.bench import LoadFailed
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed
 

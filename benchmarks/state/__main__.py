@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from benchmarks.peers import INSTALL, installed_peers
-from benchmarks.progress import say
+from benchmarks.shared.peers import INSTALL, installed_peers
+from benchmarks.shared.progress import say
 from benchmarks.state.etcd import etcd_mib
 from benchmarks.state.sizes import MeasuredSize, measure_size
 from benchmarks.state.workload import fitting, ticket_keys

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import aiohttp
 
-from benchmarks.peers import etcd_bytes, etcd_leader, start_etcd
+from benchmarks.shared.peers import etcd_bytes, etcd_leader, start_etcd
 from benchmarks.state.workload import PATIENCE_S, ticket_pieces
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 

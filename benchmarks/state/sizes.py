@@ -9,8 +9,8 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.agents import peak_rss_mib, rss_mib
-from benchmarks.progress import say
+from benchmarks.shared.agents import peak_rss_mib, rss_mib
+from benchmarks.shared.progress import say
 from benchmarks.state.workload import NARROW_PREFIX, PATIENCE_S, agents_of, take_longest_stall_ms, ticket_pieces
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent, LocalCluster
 from raftq_k8s.client import Client

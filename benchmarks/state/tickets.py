@@ -19,7 +19,7 @@ from typing import Any
 
 import aiohttp
 
-from benchmarks.progress import say
+from benchmarks.shared.progress import say
 from raftq_k8s.cli import bench
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent, LocalCluster, free_ports
 from raftq_k8s.client import Client

@@ -12,8 +12,8 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.load import load
-from benchmarks.progress import say
+from benchmarks.shared.load import load
+from benchmarks.shared.progress import say
 from benchmarks.state.workload import PATIENCE_S, agents_of, fitting, take_longest_stall_ms, ticket_keys, ticket_pieces
 from raftq_k8s.cli import bench
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster

@@ -1,0 +1,1 @@
+"""Compares `examples/redis_replicas` with Sentinel and with a single Redis. `__main__` describes the benchmark."""

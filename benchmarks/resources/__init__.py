@@ -1,0 +1,1 @@
+"""Benchmarks of the CPU time and memory that the agents and the consensus core need."""

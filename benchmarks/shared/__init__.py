@@ -1,0 +1,1 @@
+"""Code that the benchmarks of several subjects use. It contains no benchmark."""
