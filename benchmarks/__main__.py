@@ -17,11 +17,14 @@ from rich.table import Table
 
 from benchmarks.commands import cluster
 from benchmarks.commands.checkouts import COMPARED, ComparisonFailed, compare
-from benchmarks.failover.availability import measure_failover, measure_false_evidence, measure_streams, measure_transfer
+from benchmarks.failover.false_evidence import measure_false_evidence
+from benchmarks.failover.killed_leader import measure_failover
+from benchmarks.failover.transfer import measure_transfer
 from benchmarks.optional.singletons.programs import measure_programs
 from benchmarks.resources.cpu import measure_core, measure_log, measure_simulator
 from benchmarks.resources.local_agents import measure_idle, measure_memory, measure_restart, measure_scrape
 from benchmarks.shared.peers import INSTALL, installed_peers
+from benchmarks.state.streams import measure_streams
 from benchmarks.state.throughput import measure
 from benchmarks.state.transactions import measure_transactions
 from raftq_k8s.cli.bench import LoadFailed

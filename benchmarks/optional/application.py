@@ -11,11 +11,13 @@ from typing import NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from benchmarks.shared.figures import Figure, figure
+from benchmarks.shared.stage import Stage
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image, Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.program_reports import PROGRAM, Reports, overlaps
-from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.cluster.raftq_release import NAME, Release, namespace
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import eventually
 
@@ -110,3 +112,17 @@ def installed(release: Release, image: Image, faults: Faults, pod_address: str) 
         values = f"extraContainers[0].image={worker},{environment}"
         release.install(image, "--values", str(_EXAMPLE / "values.yaml"), "--set-string", values)
         yield Application(release, faults, reports)
+
+
+def measure_application(crash: Crash, stage: Stage) -> Iterator[Figure]:
+    """Measure a crash of the application in a new Helm release. Fail afterwards if two instances ran together."""
+    pod_address = next(iter(stage.release.pods.values())).address or ""
+    with (
+        namespace("application") as name,
+        Release(stage.access, name) as release,
+        installed(release, stage.image, stage.faults, pod_address) as beside,
+    ):
+        seconds = [beside.cause(crash) for _ in range(stage.rounds)]
+    yield figure(f"{crash.what} killed → application runs again", "s", f"median {crash.goal}", seconds)
+    yield figure("two instances ran at the same time", "times", "0", [len(beside.overlaps)])
+    assert not beside.overlaps, "\n".join(beside.overlaps)

@@ -8,13 +8,15 @@ holders one after the other. No pod therefore starts while a failover is being m
 import json
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.optional.in_process_candidates.reporting import STARTED
+from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
@@ -136,3 +138,11 @@ def _pod(election: str, number: int, image: Image, program: Sequence[str], liste
         "volumes": [{"name": "raftq", "projected": {"sources": [token]}}],
     }
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"{election}-{number}"}, "spec": spec}
+
+
+def measure_in_process_elections(stage: Stage) -> Iterator[Figure]:
+    found = measure(stage.access, stage.faults, stage.release, stage.rounds)
+    for case, seconds in sorted(found.seconds.items()):
+        event = "holder killed" if case.crashes else "work ended in the holder's deleted pod"
+        yield figure(f"{case.library}: {event} → work starts in the standby", "s", case.goal, seconds)
+    yield figure("two runs of the work overlapped", "times", "0", [len(found.overlaps)])

@@ -15,7 +15,9 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import NamedTuple
 
+from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage
 from tests.support.cluster import images, kopf_example
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
@@ -174,3 +176,16 @@ def _wait_peers(access: Access, operator: KopfOperator) -> None:
         return len(identities) == len(pods) == 2 and all(any(pod in each for each in identities) for pod in pods)
 
     eventually(are_listed, f"two peers in {operator.namespace}", 90, every_s=0.2)
+
+
+def measure_kopf_operators(stage: Stage) -> Iterator[Figure]:
+    found = measure(stage.access, stage.faults, stage.release, stage.rounds)
+    for how, goal, recoveries in (
+        ("under raftq run", "3", found.raftq),
+        ("with peering and random priorities", "", found.random_priority),
+        ("with peering and a fixed identity and priority for each pod", "", found.fixed_priority),
+    ):
+        what = f"kopf operator {how}"
+        yield figure(f"{what}: container killed → timer runs again", "s", goal, [each.seconds for each in recoveries])
+        by_standby = sum(each.by_standby for each in recoveries)
+        yield figure(f"{what}: rounds in which the other pod took over", f"of {len(recoveries)}", "", [by_standby])

@@ -1,14 +1,19 @@
-"""Helpers that inject faults and measure failover times for the leader Services of an unmodified Deployment."""
+"""Measures the failover times and the resource usage of the leader Services of an unmodified Deployment."""
 
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
+from prometheus_client.samples import Sample
+
+from benchmarks.shared.agent_metrics import scrape, total
+from benchmarks.shared.figures import Figure, figure
+from benchmarks.shared.stage import Stage
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.led_workload import ConnectionLoad, LedWorkload
-from tests.support.cluster.raftq_release import Release, namespace, serving
+from tests.support.cluster.raftq_release import STEADY, Release, namespace, serving
 from tests.support.waiting import eventually
 
 _CALM_S = 2.0
@@ -115,3 +120,93 @@ def cut_off_nodes(release: Release, workload: LedWorkload, faults: Faults, round
         with faults.isolated_node(node):
             seconds.append(workload.time_failover(place, leader))
     return seconds
+
+
+def measure_service_kills(stage: Stage) -> Iterator[Figure]:
+    with led(stage.access, stage.image) as (_, workload):
+        seconds = kill_leaders(workload, stage.faults, stage.rounds)
+    yield figure(
+        "active pod killed → another pod responds through the leader Service", "s", "median 0.35, slowest 1.5", seconds
+    )
+
+
+def measure_service_nodes(stage: Stage) -> Iterator[Figure]:
+    with led(stage.access, stage.image) as (release, workload):
+        seconds = cut_off_nodes(release, workload, stage.faults, stage.few_rounds)
+    yield figure("active pod's node isolated → another pod responds through the leader Service", "s", "3", seconds)
+
+
+def measure_service_rollout(stage: Stage) -> Iterator[Figure]:
+    with led(stage.access, stage.image) as (_, workload):
+        for what, load in replace_pods(stage.access, workload):
+            of = f"(of {load.answers.total():,}) through a leader Service during {what}"
+            yield figure(f"failed connections {of}", "connections", "0", [len(load.failures)])
+            yield figure(f"changes of the active pod during {what}", "changes", "1", [len(load.changes) - 1])
+
+
+def measure_many_services(stage: Stage) -> Iterator[Figure]:
+    """Two hundred leader Services, half of them for each of two Deployments."""
+    count = 200
+    with led(stage.access, stage.image) as (release, first):
+        second = LedWorkload(stage.access, first.namespace, "invoices")
+        second.create(stage.image)
+        second.wait_ready()
+        before = scrape(release, release.wait_settled().name)
+        for half in (first, second):
+            half.create_leader_services(count // 2 - 1)
+        created = time.monotonic()
+        eventually(
+            lambda: routed_pods(stage.access, first.namespace).total() == count,
+            "all leader Services to have an active pod",
+            300,
+        )
+        yield figure(f"{count} leader Services created → all have an active pod", "s", "", [time.monotonic() - created])
+        cpu, after = _watch_idle(release, stage)
+        yield figure(f"CPU usage of the leader with {count} idle leader Services", "% of a core", "20", [cpu])
+        memory = total(after, "process_resident_memory_bytes") - total(before, "process_resident_memory_bytes")
+        yield figure(
+            f"additional memory usage of the leader with {count} leader Services", "MiB", "30", [memory / 2**20]
+        )
+        seconds = cut_off_half(stage.access, (first, second), stage.faults)
+        yield figure(
+            f"node with the active pod of half of {count} leader Services isolated → none routes to that pod",
+            "s",
+            "5",
+            [seconds],
+        )
+
+
+def measure_many_namespaces(stage: Stage) -> Iterator[Figure]:
+    """A thousand leader Services in twenty namespaces, each with a Deployment."""
+    count = 20
+    with ExitStack() as stack:
+        own, *shops = [stack.enter_context(namespace(name)) for name in ("agents", *["shop"] * count)]
+        release = stack.enter_context(Release(stage.access, own))
+        release.install(stage.image, *STEADY, *serving(*shops))
+        for shop in shops:
+            workload = LedWorkload(stage.access, shop)
+            workload.create(stage.image, 1)
+            workload.wait_ready()
+            workload.create_leader_services(49)
+
+        def routed() -> int:
+            return sum(routed_pods(stage.access, shop).total() for shop in shops)
+
+        eventually(lambda: routed() == 50 * count, "all leader Services to have an active pod", 600, every_s=5)
+        what = f"{50 * count} leader Services in {count} namespaces"
+        term = release.wait_settled().term
+        cpu, _ = _watch_idle(release, stage)
+        yield figure(f"CPU usage of the leader with {what}", "% of a core", "50", [cpu])
+        elections = release.wait_settled().term - term
+        yield figure(f"Raft elections with {what}", "elections", "0", [elections])
+
+
+def _watch_idle(release: Release, stage: Stage) -> tuple[float, list[Sample]]:
+    """Return the leader's CPU usage as a percentage of one core, and the leader's metrics."""
+    time.sleep(20)  # until what was created has settled
+    leader, start = release.wait_settled().name, time.monotonic()
+    before = scrape(release, leader)
+    time.sleep(min(60.0, stage.idle_seconds))
+    after, passed_s = scrape(release, leader), time.monotonic() - start
+    cpu = total(after, "process_cpu_seconds_total") - total(before, "process_cpu_seconds_total")
+    return 100 * cpu / passed_s, after

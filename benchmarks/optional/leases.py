@@ -15,16 +15,22 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
+from statistics import median
 
 from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.optional.unscheduled_pods import unscheduled_pod_spec
+from benchmarks.shared.agent_metrics import scrape, total
+from benchmarks.shared.figures import Figure, figure
+from benchmarks.shared.stage import Stage, side_by_side
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.leasing_workload import CONTAINER, Held, LeasingWorkload
+from tests.support.cluster.leasing_workload import CONTAINER, Held, LeasingWorkload, releasing
+from tests.support.cluster.raftq_release import STEADY
 
 _RETRY_S = 2.0
 """Interval at which a candidate polls its Lease."""
@@ -159,3 +165,95 @@ def count_pod_requests(access: Access) -> float:
     return sum(
         each.value for family in families for each in family.samples if each.labels["flow_schema"] == "service-accounts"
     )
+
+
+def measure_released_leases(stage: Stage) -> Iterator[Figure]:
+    """Measure the failover of client-go's Leases, both when the agents release them and when they do not."""
+    clients = build_clients(stage.faults)
+    listed, unlisted = [f"listed{number}" for number in range(10)], ["unlisted0", "unlisted1"]
+    with releasing(stage.access, stage.image, listed) as (_, shop), ThreadPoolExecutor(1) as beside:
+        released, plain = ([LeasingWorkload(stage.access, shop, name) for name in each] for each in (listed, unlisted))
+        for each in (*released, *plain):
+            each.create(candidate(clients, "client-go", shop))
+        crash = partial(time_takeover, first_crash, stage.faults)
+        waited = beside.submit(side_by_side, crash, plain, stage.few_rounds)
+        few = released[:4]  # each of their rounds replaces a pod: ten at once overload two cores
+        for what, ending, workloads, goal in (
+            ("killed", first_crash, released, "median 1.7"),
+            ("killed, with its restart delayed by back-off", later_crash, released, "median 2.5"),
+            ("killed for exceeding its memory limit", oom_kill, few, "4"),
+            ("evicted", eviction, few, "4"),
+        ):
+            seconds = side_by_side(partial(time_takeover, ending, stage.faults), workloads, stage.rounds)
+            yield figure(f"Lease holder {what} → next holder acquires the Lease", "s", goal, seconds)
+        yield figure(
+            "Lease holder killed, Lease not released by the agents → next holder acquires the Lease",
+            "s",
+            "",
+            waited.result(),
+        )
+
+
+def measure_lease_clients(stage: Stage) -> Iterator[Figure]:
+    """Measure the Lease failover of each client library.
+
+    Fail afterwards if the agents released a Lease of the official Java client, or do not report why they did not.
+    """
+    clients = build_clients(stage.faults)
+    with releasing(stage.access, stage.image, list(CLIENTS), *STEADY) as (release, shop):
+        workloads = {name: LeasingWorkload(stage.access, shop, name) for name in CLIENTS}
+        for name, workload in workloads.items():
+            workload.create(candidate(clients, name, shop))
+            workload.wait_settled()
+
+        def measure(workload: LeasingWorkload) -> Figure:
+            seconds = [
+                time_takeover(eviction if number % 2 else first_crash, stage.faults, workload)
+                for number in range(stage.few_rounds)
+            ]
+            return figure(
+                f"Lease holder ({workload.name}) killed or evicted → next holder acquires the Lease", "s", "", seconds
+            )
+
+        with ThreadPoolExecutor(len(workloads)) as threads:
+            yield from threads.map(measure, workloads.values())
+        refused = release.listed("leases")["java"]
+    assert refused["released"] == 0, refused
+    assert "kubernetes-client/java" in refused["problem"], refused
+
+
+def measure_many_leases(stage: Stage) -> Iterator[Figure]:
+    """Measure what an agent needs without Leases, and with 50 held Leases. Each has a new Helm release.
+
+    The requests are counted at the API server, because an agent's metrics omit kopf's requests. No other pods may
+    therefore use the Kubernetes API, except those of the idle Helm release that all benchmarks share.
+    The pods get the profile `steady`, because earlier releases overload the machine with 50 Leases.
+    """
+    memory: list[float] = []
+    idle_requests = 0.0
+    for count in (0, 50):
+        names, what = [f"lease{number}" for number in range(count)], f"an agent with {count or 'no'} Leases"
+        with ExitStack() as stack:
+            release, shop = stack.enter_context(releasing(stage.access, stage.image, names, *STEADY))
+            if names:
+                stack.enter_context(holding(stage.access, stage.image, shop, names))
+            release.wait_settled()
+            time.sleep(20)  # until the agents have read each holder's pod for the second time
+            before, start = count_pod_requests(stage.access), time.monotonic()
+            time.sleep(min(120.0, stage.idle_seconds))
+            hourly = 3600 * (count_pod_requests(stage.access) - before) / (time.monotonic() - start)
+            if names:
+                assert all(each["holder"] and not each["problem"] for each in release.listed("leases").values())
+            samples = [scrape(release, name) for name in release.members]
+            processes = [stage.faults.processes(release.namespace, name) for name in release.members]
+            threads = [sum(len([*each.glob("task/*")]) for each in pod) for pod in processes]
+        # Both Helm releases have the same number of agents, and without Leases they send the same requests.
+        idle_requests = idle_requests if names else hourly / 2
+        resident = [total(each, "process_resident_memory_bytes") / 2**20 for each in samples]
+        memory.append(median(resident))
+        yield figure(f"threads of {what}", "threads", "14", threads)
+        yield figure(f"file descriptors of {what}", "files", "", [total(each, "process_open_fds") for each in samples])
+        yield figure(f"memory usage of {what}", "MiB", "", resident)
+        requests = (hourly - idle_requests) / len(samples)
+        yield figure(f"Kubernetes API requests per hour by {what}", "requests", "", [requests])
+    yield figure(f"additional memory usage of {what}", "MiB", "10", [each - memory[0] for each in resident])

@@ -8,7 +8,7 @@ the test cluster's nodes share this machine's clock.
 import json
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from typing import NamedTuple
@@ -17,7 +17,9 @@ from benchmarks.shared import disruptions
 from benchmarks.shared.connection_clients import ServiceClients
 from benchmarks.shared.connection_outcomes import Death, LeaderChange, Outcome, evaluate
 from benchmarks.shared.disruptions import Disruption, Fault
+from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage
 from raftq_k8s.handover.peer_health import HANDOVERS_HEADER
 from tests.support import timeouts
 from tests.support.cluster import images
@@ -168,3 +170,35 @@ def _remembers_handover(agent: Place) -> bool:
     with closing(HTTPConnection(agent.address, agent.port, timeout=timeouts.CONDITION_S)) as connection:
         connection.request("GET", "/is-application-healthy")
         return bool(connection.getresponse().getheader(HANDOVERS_HEADER))
+
+
+def measure_proxy(event: Disruption, stage: Stage) -> Iterator[Figure]:
+    with installed(stage.access, stage.image, stage.faults) as site:
+        rounds = [site.measure(event) for _ in range(stage.rounds)]
+    elected = [each.elected_s for each in rounds if each.elected_s is not None]
+    yield figure(f"{event.what}: rounds with a change of leader", f"of {len(rounds)}", "", [len(elected)])
+    if elected:
+        yield figure(f"{event.what} → new leader elected", "s", "", elected)
+    yield from _connection_figures(f"{event.what}, with the proxy", [each.proxied for each in rounds])
+    yield from _connection_figures(f"{event.what}, direct route and proxy", [each.direct for each in rounds])
+    yield from _connection_figures(f"{event.what}, label only", [each.plain for each in rounds])
+
+
+def _connection_figures(what: str, outcomes: Sequence[Outcome]) -> Iterator[Figure]:
+    rounds, opened = len(outcomes), sum(each.opened for each in outcomes)
+    for name, total, count in (
+        ("rounds with a failed new connection", rounds, sum(each.failed > 0 for each in outcomes)),
+        ("failed new connections", opened, sum(each.failed for each in outcomes)),
+        ("failed new connections that no pod accepted", opened, sum(each.unconnected for each in outcomes)),
+        ("connections that the dying application had accepted", opened, sum(each.accepted for each in outcomes)),
+        ("rounds in which an open connection stayed on a former leader", rounds, sum(each.stayed for each in outcomes)),
+    ):
+        yield figure(f"{what}: {name}", f"of {total}", "", [count])
+    for name, values in (
+        ("longest wait of a new connection", [each.longest_wait_s for each in outcomes]),
+        ("election → last new connection answered by a former leader", [each.stale_s for each in outcomes]),
+        ("election → open connections answered by the new leader", [each.moved_s for each in outcomes]),
+    ):
+        if seconds := [value for value in values if value is not None]:
+            yield figure(f"{what}: {name}", "s", "", seconds)
+    yield figure(f"{what}: reconnections of the open connection", "times", "", [each.reconnects for each in outcomes])

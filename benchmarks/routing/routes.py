@@ -8,7 +8,7 @@ import json
 import random
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from enum import StrEnum
@@ -21,7 +21,9 @@ from benchmarks.shared import disruptions
 from benchmarks.shared.connection_clients import ServiceClients
 from benchmarks.shared.connection_outcomes import Departure, RouteOutcome, evaluate_route
 from benchmarks.shared.disruptions import Disruption
+from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage
 from tests.support import timeouts
 from tests.support.cluster import traefik
 from tests.support.cluster.cluster_access import Access, Image, Object, Place
@@ -218,3 +220,26 @@ def _busy_cluster(release: Release) -> Iterator[None]:
         finally:
             ended.set()
         changing.result()  # without the changes, the rounds would have measured a quiet cluster
+
+
+def measure_routes(stage: Stage) -> Iterator[Figure]:
+    with installed(stage.access, stage.image, stage.faults, stage.chart) as example:
+        for event in stage.events:
+            scenario = SCENARIOS[event]
+            rounds = example.measure(scenario, max(1, stage.rounds // scenario.divisor))
+            for route in RouteName:
+                outcomes = [each[route] for each in rounds]
+                yield from route_figures(f"{scenario.what}, {route}", scenario.goals.get(route, ""), outcomes)
+
+
+def route_figures(what: str, goal: str, outcomes: Sequence[RouteOutcome]) -> Iterator[Figure]:
+    """Summarize the rounds of one route. A time covers only the rounds in which requests failed or moved."""
+    failing = [each.failing_s for each in outcomes if each.failed]
+    yield figure(f"{what}: rounds with a failed request", f"of {len(outcomes)}", goal, [len(failing)])
+    for name, values in (
+        ("time for which requests failed in those rounds", failing),
+        ("event → first answer of the successor", [each.successor_s for each in outcomes]),
+        ("event → last answer of the former leader", [each.former_s for each in outcomes]),
+    ):
+        if seconds := [value for value in values if value is not None]:
+            yield figure(f"{what}: {name}", "s", "", seconds)

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from raftq_k8s.cli.demo.local_cluster import LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent, LocalCluster
 
 
 @asynccontextmanager
@@ -18,6 +18,14 @@ async def running_agents(profile: str = "fast", members: int = 3) -> AsyncIterat
             await cluster.leader()
             await cluster.all_ready()
             yield cluster
+
+
+async def current_term(agent: LocalAgent) -> int:
+    """Return the agent's Raft term. Raise `ClusterFailed` if the agent does not respond."""
+    status = await agent.status()
+    if status is None:
+        raise ClusterFailed(f"{agent.name} does not respond\n{agent.log_tail()}")
+    return status.term
 
 
 def cpu_s(agent: LocalAgent) -> float:

@@ -5,17 +5,25 @@ The module also checks that two instances of a singleton never run at the same t
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 
 import aiohttp
 
+from benchmarks.optional.singletons.footprint import measure_footprint
+from benchmarks.shared.agent_metrics import scrape, total
+from benchmarks.shared.figures import Figure, figure
+from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage, side_by_side
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.deployed_pods import Pod
-from tests.support.cluster.elected_workload import ElectedWorkload
+from tests.support.cluster.elected_workload import ElectedWorkload, elected
+from tests.support.cluster.hardened_singletons import hardened
 from tests.support.cluster.program_reports import Reports, Run, overlaps
+from tests.support.cluster.raftq_release import namespace
 from tests.support.waiting import eventually
 
 CANDIDATES_PER_ELECTION = 3
@@ -118,3 +126,94 @@ def load_agents(place: Place, token: str, elections: int, seconds: float, measur
             return (after - before) / passed
 
     return asyncio.run(load())
+
+
+def measure_program_crashes(stage: Stage) -> Iterator[Figure]:
+    def killed(run: Run) -> Callable[[], None]:
+        return stage.faults.killer(workload.namespace, [run.pod], process=run.process)
+
+    with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
+        yield from _measure_container_kills(stage, workload, tls=False)
+        seconds = time_starts(workload, stage.few_rounds, killed)
+        yield figure("singleton's program killed → singleton starts again", "s", "0.2", seconds)
+
+        def moved(run: Run) -> Callable[[], object]:
+            leader = release.place(release.pods[release.wait_settled().name])
+            path = "/v1/elections/jobs/move"
+            return lambda: release.access.ask(leader, "POST", path, {}, 30.0, release.token)
+
+        seconds = time_starts(workload, stage.few_rounds, moved, replaces_pod=False)
+        yield figure(
+            "singleton move requested → singleton runs in another pod",
+            "s",
+            "0.2 plus the program's time to stop and start",
+            seconds,
+        )
+        yield figure("two instances ran at the same time", "times", "0", [len(check_runs(reports, [workload]))])
+
+
+def measure_tls_crashes(stage: Stage) -> Iterator[Figure]:
+    with hardened(stage.access, stage.image) as installed, namespace("jobs") as shop:
+        workload = installed.create_singleton(shop, "jobs")
+        yield from _measure_container_kills(stage, workload, tls=True)
+        overlaps = check_runs(installed.reports, [workload])
+        yield figure("two instances ran at the same time", "times", "0", [len(overlaps)])
+
+
+def _measure_container_kills(stage: Stage, workload: ElectedWorkload, *, tls: bool) -> Iterator[Figure]:
+    """Measure the failover after the holder's container is killed, and the size of each holder's wrapper."""
+    faults, sizes, how = stage.faults, [], "with TLS" if tls else "without TLS"
+
+    def killed(run: Run) -> Callable[[], None]:
+        sizes.append(measure_footprint(faults.processes(workload.namespace, run.pod)))
+        say(f"killing a singleton's container {how}: round {len(sizes)} of {stage.rounds}")
+        return stage.faults.killer(workload.namespace, [run.pod])
+
+    seconds = time_starts(workload, stage.rounds, killed)
+    yield figure(f"singleton's container killed → singleton starts again, {how}", "s", "median 0.9", seconds)
+    pss, anonymous, folder = zip(*sizes, strict=True)
+    yield figure(f"memory usage of a holder's wrapper {how} (PSS)", "MB", "40" if tls else "32", pss)
+    yield figure(f"anonymous memory of a holder's wrapper {how}", "MB", "", anonymous)
+    yield figure("size of the wrapper's folder", "MB", "25", folder[:1])
+
+
+def measure_second_crashes(stage: Stage) -> Iterator[Figure]:
+    with elected(stage.access, stage.image, *(f"jobs{number}" for number in range(4))) as (_, reports, workloads):
+        seconds = side_by_side(partial(time_second_crash, stage.faults), workloads, stage.rounds)
+        yield figure(
+            "singleton's container killed after earlier crashes in all pods → singleton starts again", "s", "2", seconds
+        )
+        yield figure("two instances ran at the same time", "times", "0", [len(check_runs(reports, workloads))])
+
+
+def measure_program_outages(stage: Stage) -> Iterator[Figure]:
+    """Count a singleton's restarts while the API server and DNS are stopped, and then while leaders are killed."""
+    with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
+        before = workload.wait_running()
+        with stage.faults.control_plane("apiserver", "stop"), stage.faults.control_plane("dns", "stop"):
+            time.sleep(min(300.0, stage.idle_seconds))
+        for _ in range(stage.few_rounds):
+            leader = release.wait_settled()
+            stage.faults.kill(release.namespace, [leader.name])
+            release.wait_elected(leader, timeouts.RECOVERY_S)
+        release.wait_settled()
+        runs = [run for run in reports.of("jobs") if run.started >= before.started]
+        yield figure(
+            "singleton restarts during outages of the API server, DNS and the leader", "times", "0", [len(runs) - 1]
+        )
+
+
+def measure_many_elections(stage: Stage) -> Iterator[Figure]:
+    """Measure the leader's CPU usage with simulated candidates, which send a wrapper's requests but run no program."""
+    count, release = 200, stage.release
+    leader = release.wait_settled().name
+
+    def cpu_seconds() -> float:
+        return total(scrape(release, leader), "process_cpu_seconds_total")
+
+    place = release.place(release.pods[leader])
+    share = load_agents(place, release.token, count, min(60.0, stage.idle_seconds), cpu_seconds)
+    wrappers = count * CANDIDATES_PER_ELECTION
+    yield figure(
+        f"CPU usage of the leader with {wrappers} candidates in {count} elections", "% of a core", "30", [100 * share]
+    )

@@ -10,7 +10,10 @@ from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple
 
+from benchmarks.optional.singletons import elections
+from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image
 from tests.support.cluster.cluster_faults import Faults
@@ -147,3 +150,33 @@ def spread_singletons(
             }
             workload.create(image, count, *options, topologySpreadConstraints=[spread])
         yield SpreadSingletons(release, faults, reports, workloads)
+
+
+def measure_short_lease_nodes(stage: Stage) -> Iterator[Figure]:
+    return _lose_nodes(stage, 5, (True, stage.rounds, "median 6.5"))
+
+
+def measure_default_lease_nodes(stage: Stage) -> Iterator[Figure]:
+    return _lose_nodes(stage, 10, (True, stage.few_rounds, ""), (False, stage.few_rounds, ""))
+
+
+def _lose_nodes(stage: Stage, lease_s: int, *cases: tuple[bool, int, str]) -> Iterator[Figure]:
+    """Each case gives whether Raft's leader is on the lost node, the number of rounds, and the goal."""
+    options = ("--lease", str(lease_s))
+    with spread_singletons(stage.access, stage.image, stage.release, stage.faults, *options) as spread:
+        for of_leader, rounds, goal in cases:
+            losses = [spread.lose_node(of_leader=of_leader) for _ in range(rounds)]
+            what = (
+                f"node with a Raft {'leader' if of_leader else 'follower'} isolated {rounds} times, lease {lease_s} s"
+            )
+            seconds = [each for loss in losses for each in loss.seconds]
+            yield figure(f"{what} → its singletons run on another node", "s", goal, seconds)
+            healthy, attached = sum(loss.healthy for loss in losses), sum(loss.attached for loss in losses)
+            yield figure(
+                f"{what}: stopped singletons on other nodes",
+                f"of {healthy}, of which {attached} used the lost agent",
+                "0",
+                [sum(len(loss.stopped) for loss in losses)],
+            )
+        overlaps = elections.check_runs(spread.reports, spread.workloads)
+        yield figure("two instances ran at the same time", "times", "0", [len(overlaps)])

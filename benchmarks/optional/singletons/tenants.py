@@ -10,7 +10,7 @@ import os
 import ssl
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
@@ -30,7 +30,9 @@ from benchmarks.optional.singletons.simulated_pods import (
     send_flood,
 )
 from benchmarks.optional.unscheduled_pods import unscheduled_pod_spec
+from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
+from benchmarks.shared.stage import Stage
 from tests.support.cluster.agent_metrics import scrape, total
 from tests.support.cluster.cluster_access import CHART, HTTP_PORT, Access, Image, Object
 from tests.support.cluster.cluster_faults import Faults
@@ -222,3 +224,24 @@ def _create_pods(access: Access, image: Image, shop: str, count: int) -> list[Id
     eventually(partial(access.get, f"{path}/serviceaccounts/default"), f"the default ServiceAccount of {shop}")
     with ThreadPoolExecutor(4) as threads:
         return list(threads.map(create, range(count)))
+
+
+def measure_flooded_agents(stage: Stage) -> Iterator[Figure]:
+    seconds = min(60.0, stage.idle_seconds)
+    found = measure_flood(stage.access, stage.image, stage.faults, seconds)
+    what = f"while another namespace sends {FACTOR} times its limits for {seconds:g} s"
+    yield figure(f"stopped singletons {what}", f"of {SINGLETONS}", "0", [found.stopped])
+    yield figure("failed requests of the simulated singletons", "requests", "", [found.failed_requests])
+    yield figure("least time that a simulated singleton had left before a stop", "s", "", [found.least_margin_s])
+    yield figure("new Raft terms", "terms", "0", [found.terms])
+    yield figure("another agent leads afterwards", "times", "0", [found.has_other_leader])
+    yield figure("joins of the flood", "per second", f"{found.wanted_per_s:g}", [found.outcomes.total() / seconds])
+    for outcome, count in found.outcomes.most_common():
+        yield figure(f"joins of the flood with the outcome {outcome}", "requests", "", [count])
+    for usage, unit, (leader, *followers) in (
+        ("CPU usage before the flood", "% of a core", found.quiet_cpu),
+        ("CPU usage during the flood", "% of a core", found.cpu),
+        ("memory usage at the end of the flood", "MiB", found.memory_mib),
+    ):
+        yield figure(f"leader's {usage}", unit, "", [leader])
+        yield figure(f"a follower's {usage}", unit, "", followers)

@@ -7,9 +7,12 @@ import pytest
 
 from benchmarks.__main__ import main
 from benchmarks.commands import cluster
-from benchmarks.commands.cluster import figure, route_figures
+from benchmarks.resources import idle_pods
+from benchmarks.routing.routes import route_figures
 from benchmarks.shared.connection_outcomes import RouteOutcome
-from tests.support.cluster.cluster_access import Answer
+from benchmarks.shared.figures import figure
+from benchmarks.shared.stage import Stage
+from tests.support.cluster.cluster_access import CHART, Answer
 from tests.support.cluster.raftq_release import Leader
 
 
@@ -91,8 +94,8 @@ process_resident_memory_bytes {50 << 20}
 
 def test_idle_agents_are_measured_by_their_own_counters(monkeypatch: pytest.MonkeyPatch) -> None:
     release = IdleRelease()
-    monkeypatch.setattr(cluster, "time", release)
-    stage = cluster.Stage(release, None, None, release, 1, 640.0)  # type: ignore[arg-type]
+    monkeypatch.setattr(idle_pods, "time", release)
+    stage = Stage(release, None, None, release, 1, 640.0, (), CHART)  # type: ignore[arg-type]
     assert {found.what: found.values for found in cluster.ROWS["idle"](stage)} == {
         "Kubernetes API writes per hour by an idle agent": [0, 0],
         "Kubernetes API reads per hour by an idle agent": [112.5, 112.5],
