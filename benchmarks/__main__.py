@@ -3,13 +3,15 @@
 import sys
 from collections.abc import Sequence
 
-from benchmarks.commands import cluster, local
+from benchmarks.commands import cluster, listing, local
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit code."""
     arguments = sys.argv[1:] if arguments is None else arguments
     match arguments:
+        case ["list", *rest]:
+            return listing.main(rest)
         case ["cluster", *rest]:
             return cluster.main(rest)
         case _:

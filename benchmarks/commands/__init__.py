@@ -1,1 +1,1 @@
-"""The commands `python -m benchmarks` and `python -m benchmarks cluster`, which run the benchmarks of all subjects."""
+"""The parts of `python -m benchmarks`, which list and run the benchmarks of all subjects."""

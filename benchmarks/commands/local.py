@@ -151,7 +151,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks",
         description="Run the benchmarks of this checkout on this machine. A full run takes about 25 minutes.",
-        epilog="For the benchmarks that run on Kubernetes, see python -m benchmarks cluster --help",
+        epilog="To list all benchmarks, including those that run on Kubernetes, run python -m benchmarks list",
     )
     parser.add_argument(
         "names", nargs="*", metavar="NAME", help=f"benchmarks to run: {', '.join(MEASUREMENTS)} (default: all)"

@@ -1,4 +1,4 @@
-"""Tests that every benchmark command of a release and of the manual starts. No benchmark runs."""
+"""Tests that every benchmark command of a release, of the manual and of the list starts. No benchmark runs."""
 
 import argparse
 import re
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.commands import cluster, local
+from benchmarks.commands import cluster, listing, local
 from tests.support import processes
 from tests.support.paths import REPOSITORY
 
@@ -46,6 +46,9 @@ RELEASED_COMMANDS = (
     "benchmarks.redis_failover",
 )
 """The arguments of `python -m` that the pages, the Makefile or a help text of a release named. Never remove one."""
+_OWN_COMMANDS = [
+    command for each in listing.BENCHMARKS.values() for command in each if command.startswith("benchmarks.")
+]
 
 
 def documented_commands() -> list[str]:
@@ -82,7 +85,7 @@ def start(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], argparse.Namespace
     return run
 
 
-@pytest.mark.parametrize("command", sorted({*RELEASED_COMMANDS, *documented_commands()}))
+@pytest.mark.parametrize("command", sorted({*RELEASED_COMMANDS, *documented_commands(), *_OWN_COMMANDS}))
 def test_command_starts_and_knows_the_benchmarks_that_it_names(
     command: str, start: Callable[[str], argparse.Namespace]
 ) -> None:
