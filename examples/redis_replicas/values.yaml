@@ -6,6 +6,10 @@ labelHoldSeconds: 0
 proxy:
   extraArgs: [--close-after=0]
 
+# A deleted primary must run until its successor has fetched its last writes. Both can stall on the same slow command,
+# one after the other, so this is twice the keeper's timeout.
+drainSeconds: 10
+
 extraContainers:
   - name: redis
     # Name a minor version, because a replica may be unable to read the data of a newer one.

@@ -1,0 +1,19 @@
+"""The pods that the chart renders from the values of examples/redis_replicas."""
+
+from examples.redis_replicas.keeper.rules import PATIENCE_AFTER_TRANSFER_S
+from tests.support.deploy.rendered_chart import Deployment
+from tests.support.paths import REPOSITORY
+
+EXAMPLE = REPOSITORY / "examples" / "redis_replicas"
+
+
+def test_deleted_pod_outlasts_a_stall_of_the_primary_and_one_of_its_successor(deployment: Deployment) -> None:
+    chart = deployment.template(files=(EXAMPLE / "values.yaml",), kubernetes="1.30.0")
+    pod = chart.pod()["spec"]
+    containers = {each["name"]: each for each in pod["containers"]}
+    variables = {each["name"]: each.get("value") for name in ("agent", "keeper") for each in containers[name]["env"]}
+    lifetimes_s = [containers[name]["lifecycle"]["preStop"]["sleep"]["seconds"] for name in ("redis", "keeper")]
+    assert min(lifetimes_s) >= 2 * PATIENCE_AFTER_TRANSFER_S
+    # The successor asks only those keepers whose agents are connected.
+    assert int(variables["RAFTQ_ENDPOINT_SETTLE_MS"]) / 1000 >= 2 * PATIENCE_AFTER_TRANSFER_S
+    assert pod["terminationGracePeriodSeconds"] > max(lifetimes_s)
