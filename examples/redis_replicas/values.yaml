@@ -7,7 +7,7 @@ proxy:
   extraArgs: [--close-after=0]
 
 # A deleted primary must run until its successor has fetched its last writes. Both can stall on the same slow command,
-# one after the other, so this is twice the keeper's timeout.
+# one after the other, so keep this at twice the keeper's REDIS_TIMEOUT_SECONDS.
 drainSeconds: 10
 
 extraContainers:
@@ -57,6 +57,8 @@ extraContainers:
       - {name: AGENT, value: "http://127.0.0.1:7480"}
       - {name: TOKEN_FILE, value: /etc/keeper/token}
       - {name: FOLDER, value: /run/keeper}
+      # A Redis that does not respond for this long has failed. Raise drainSeconds together with this timeout.
+      - {name: REDIS_TIMEOUT_SECONDS, value: "5"}
     # A pod is Ready once it has the primary's data, so a rollout waits for each copy.
     readinessProbe:
       httpGet: {path: /ready, port: 6381}

@@ -5,6 +5,7 @@ To test Valkey or another version of Redis, put its `redis-server` first on the 
 
 import resource
 import tempfile
+import time
 import urllib.error
 from contextlib import closing, contextmanager
 from itertools import pairwise
@@ -13,6 +14,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from examples.redis_replicas.keeper.__main__ import FAILOVER_S
+from examples.redis_replicas.keeper.rules import DEFAULT_TIMEOUT_S
 from tests.support.prerequisites import REDIS
 from tests.support.redis_pods import CONTAINERS, PASSWORD, RedisPods
 from tests.support.redis_writers import Writer, connect
@@ -35,6 +38,21 @@ def cluster(installed):
         for container in CONTAINERS:
             print(f"--- {pod.name} {container}", *pod.log(container).splitlines()[-25:], sep="\n")
             (pod.folder / f"{container}.log").write_text("")
+
+
+@pytest.fixture
+def patient_cluster(cluster):
+    """Return the cluster with a timeout that cannot expire during a test."""
+
+    def restart_keepers(timeout_s):
+        for pod in cluster.pods:
+            pod.redis_timeout_s = timeout_s
+            pod.kill("keeper")
+
+    shipped_s = cluster.pods[0].redis_timeout_s
+    restart_keepers(600)
+    yield cluster
+    restart_keepers(shipped_s)
 
 
 @contextmanager
@@ -117,6 +135,28 @@ def test_frozen_primary_is_replaced_and_returns_as_a_replica(cluster, containers
     with no_write_lost(cluster) as writer, primary.frozen(*containers):
         writer.wait_for_writes()
     assert not is_open(primary)
+
+
+def test_primary_that_stalls_within_a_raised_timeout_stays_ready_and_keeps_its_clients(patient_cluster):
+    primary, *_ = patient_cluster.settle()
+    client = patient_cluster.client()
+    connection = client.client_id()
+    with primary.frozen("redis"):
+        time.sleep(DEFAULT_TIMEOUT_S + FAILOVER_S + 1)
+        assert primary.is_ready()
+    assert patient_cluster.settle()[0] is primary
+    assert client.client_id() == connection
+
+
+def test_successor_waits_for_a_former_primary_that_stalls_within_a_raised_timeout(patient_cluster):
+    primary, first, second = patient_cluster.settle()
+    cut_off(first, second)
+    patient_cluster.client().set("written before the stall", "kept")
+    with primary.frozen("redis"):
+        primary.transfer(first)
+        time.sleep(DEFAULT_TIMEOUT_S + 1)
+    patient_cluster.settle()
+    assert patient_cluster.client().get("written before the stall") == "kept"
 
 
 def test_restart_of_the_keepers_disconnects_no_client(cluster):

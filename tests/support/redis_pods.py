@@ -24,6 +24,7 @@ EXAMPLE = REPOSITORY / "examples" / "redis_replicas"
 VALUES = yaml.safe_load((EXAMPLE / "values.yaml").read_text())
 CONTAINERS = ("agent", "redis", "keeper")
 PASSWORD = 'a "client\'s" pässword'
+_KEEPER_VARIABLES = {each["name"]: each.get("value") for each in VALUES["extraContainers"][1]["env"]}
 _KEEPER_PASSWORD = "the keeper's $ecret"
 _TOKEN = "t" * 40
 _RAFTQ = (sys.executable, "-m", "raftq_k8s.cli.main")
@@ -37,6 +38,8 @@ class Pod:
         self.name = name
         self.host = hosts[name]
         self.folder = folder / name
+        self.redis_timeout_s = float(_KEEPER_VARIABLES["REDIS_TIMEOUT_SECONDS"])
+        """The keeper reads this when it starts."""
         self._hosts = hosts
         self._token_file = folder / "token"
         self._running: dict[str, processes.Popen] = {}
@@ -52,6 +55,7 @@ class Pod:
             "TOKEN_FILE": str(self._token_file),
             "FOLDER": str(self.folder / "run"),
             "LISTEN_HOST": self.host,
+            "REDIS_TIMEOUT_SECONDS": str(self.redis_timeout_s),
         }
         for container in set(containers or CONTAINERS) - self._running.keys():
             with (self.folder / f"{container}.log").open("a") as log:

@@ -5,7 +5,9 @@ import logging
 import math
 import os
 import signal
+import sys
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,20 +19,21 @@ from raftq_k8s.client import ClientError
 
 from .members import KEEPER_PORT, REQUEST_TIMEOUT_S, Agent, Reports
 from .redis import Redis
-from .rules import Change, HandOver, Phase, Report, State, Wait, decide
+from .rules import DEFAULT_TIMEOUT_S, Change, HandOver, Phase, Report, State, Wait, decide
 
-UNREADY_AFTER_S = 10.0
-"""A pod stays Ready for this long without a primary, which covers a failover."""
+FAILOVER_S = 5.0
+"""A pod without a primary stays Ready for the timeout plus this time. An unready leader would cause a failover."""
 
 log = logging.getLogger("keeper")
 
 
 class Keeper:
-    def __init__(self, name: str, folder: Path, redis: Redis, agent: Agent, reports: Reports) -> None:
+    def __init__(self, name: str, folder: Path, redis: Redis, agent: Agent, reports: Reports, timeout_s: float) -> None:
         self._name = name
         self._redis = redis
         self._agent = agent
         self._reports = reports
+        self._timeout_s = timeout_s
         self._choice_file = folder / "choose"
         self._state_file = folder / "state.json"
         self._state = State()
@@ -66,7 +69,7 @@ class Keeper:
         has_role = own.server is not None and own.state.phase in (Phase.PRIMARY, Phase.REPLICA)
         needed = {name: host for name, host in hosts.items() if cluster.leader in (name, self._name)}
         others = await self._reports.collect({} if has_role else needed)
-        decision = decide(own, others, cluster, time.monotonic() - self._commanded_at)
+        decision = decide(own, others, cluster, time.monotonic() - self._commanded_at, self._timeout_s)
         match decision:
             case Change(state, command, source):
                 if command is not None:
@@ -114,16 +117,26 @@ class Keeper:
 
     @property
     def _is_ready(self) -> bool:
-        return self._report.server is not None and time.monotonic() - self._worked_at < UNREADY_AFTER_S
+        return self._report.server is not None and time.monotonic() - self._worked_at < self._timeout_s + FAILOVER_S
+
+
+def read_timeout_s(environment: Mapping[str, str]) -> float:
+    """Return the seconds for which Redis may stall. Exit with an error message if the variable is invalid."""
+    text = environment.get("REDIS_TIMEOUT_SECONDS", str(DEFAULT_TIMEOUT_S))
+    with suppress(ValueError):
+        if 1 <= float(text) < math.inf:
+            return float(text)
+    sys.exit(f'REDIS_TIMEOUT_SECONDS is {text!r}; set it to a number of seconds that is at least 1, such as "5"')
 
 
 async def main() -> None:
     name = os.environ["MEMBER"]
     folder = Path(os.environ["FOLDER"])
-    redis = Redis(folder / "redis.sock", os.environ["KEEPER_PASSWORD"], name)
+    timeout_s = read_timeout_s(os.environ)
+    redis = Redis(folder / "redis.sock", os.environ["KEEPER_PASSWORD"], name, timeout_s)
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_TIMEOUT_S)) as http:
         agent = Agent(os.environ["AGENT"], Path(os.environ["TOKEN_FILE"]), http)
-        keeper = Keeper(name, folder, redis, agent, Reports(http))
+        keeper = Keeper(name, folder, redis, agent, Reports(http), timeout_s)
         app = web.Application()
         app.add_routes([web.get("/report", keeper.get_report), web.get("/ready", keeper.get_ready)])
         runner = web.AppRunner(app, access_log=None)

@@ -5,12 +5,10 @@ import re
 from contextlib import closing, suppress
 from pathlib import Path
 
-from .rules import Command, Server
+from .rules import DEFAULT_TIMEOUT_S, Command, Server
 
 OPEN_PORT = 6379
 CLOSED_PORT = 6380
-TIMEOUT_S = 5.0
-"""A server that does not respond for this long has failed."""
 _LOGIN_TIMEOUT_S = 1.0  # a server that has already failed must not hold up the handover for long
 
 _Words = tuple[str | int, ...]
@@ -36,10 +34,11 @@ class RedisError(OSError):
 class Redis:
     """Only `observe` connects, so a command reaches the process for which it was decided, or fails."""
 
-    def __init__(self, socket: Path, password: str, member: str) -> None:
+    def __init__(self, socket: Path, password: str, member: str, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
         self._socket = socket
         self._password = password
         self._member = member
+        self._timeout_s = timeout_s
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._info: dict[str, str] = {}
 
@@ -105,13 +104,13 @@ class Redis:
             changed.set()
             await asyncio.sleep(0.2)
 
-    async def _send(self, *commands: _Words, timeout_s: float = TIMEOUT_S) -> list[str]:
+    async def _send(self, *commands: _Words, timeout_s: float | None = None) -> list[str]:
         if self._connection is None:
             raise ConnectionError("the connection to Redis is closed")
         reader, writer = self._connection
         try:
             writer.write(b"".join(map(_encode, commands)))
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s or self._timeout_s):
                 return [await _read_reply(reader) for _ in commands]
         except OSError:
             self._connection = None

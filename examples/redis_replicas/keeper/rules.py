@@ -21,7 +21,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum, auto
 
-PATIENCE_AFTER_TRANSFER_S = 5.0
+DEFAULT_TIMEOUT_S = 5.0
+"""A server that does not respond for this long has failed. After a transfer, rule 7 waits equally long."""
 PATIENCE_AFTER_FAILURE_S = 0.2
 
 
@@ -119,7 +120,11 @@ class Wait:
 
 
 def decide(
-    own: Report, others: Mapping[str, Report], cluster: Cluster, detached_for_s: float
+    own: Report,
+    others: Mapping[str, Report],
+    cluster: Cluster,
+    detached_for_s: float,
+    timeout_s: float = DEFAULT_TIMEOUT_S,
 ) -> Change | HandOver | Wait | None:
     """Return the next step, or `None` if the server is a working primary or replica. `others` may be outdated."""
     state, server = own.state, own.server
@@ -149,18 +154,20 @@ def decide(
         return Wait("a later term, or for a person to choose the data if it is from another Raft cluster")
     if state.wanted_run:
         return _fetch_and_promote(state, server, reports, cluster)
-    source = choose_source(reports, cluster, detached_for_s)
+    source = choose_source(reports, cluster, detached_for_s, timeout_s)
     return source if isinstance(source, Wait) else Change(replace(state, wanted_run=reports[source].state.run))
 
 
-def choose_source(reports: Mapping[str, Report], cluster: Cluster, detached_for_s: float) -> str | Wait:
+def choose_source(
+    reports: Mapping[str, Report], cluster: Cluster, detached_for_s: float, timeout_s: float
+) -> str | Wait:
     """Return the member whose data the next primary starts with."""
     servers = _detached_servers(reports, cluster)
     intact = {name: server for name, server in servers.items() if reports[name].state.is_intact and server.mark_term}
     if intact and len(intact) >= len(cluster.members) - 1:
         failed = {name for name, report in reports.items() if report.server is None}
         expected = cluster.connected - servers.keys() - failed
-        patience_s = PATIENCE_AFTER_TRANSFER_S if cluster.was_transferred else PATIENCE_AFTER_FAILURE_S
+        patience_s = timeout_s if cluster.was_transferred else PATIENCE_AFTER_FAILURE_S
         if expected and detached_for_s < patience_s:
             return Wait(f"the report of {', '.join(sorted(expected))}")
         return _newest(intact)

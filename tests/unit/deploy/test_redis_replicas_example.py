@@ -1,6 +1,6 @@
 """The pods that the chart renders from the values of examples/redis_replicas."""
 
-from examples.redis_replicas.keeper.rules import PATIENCE_AFTER_TRANSFER_S
+from examples.redis_replicas.keeper.__main__ import read_timeout_s
 from tests.support.deploy.rendered_chart import Deployment
 from tests.support.paths import REPOSITORY
 
@@ -13,7 +13,8 @@ def test_deleted_pod_outlasts_a_stall_of_the_primary_and_one_of_its_successor(de
     containers = {each["name"]: each for each in pod["containers"]}
     variables = {each["name"]: each.get("value") for name in ("agent", "keeper") for each in containers[name]["env"]}
     lifetimes_s = [containers[name]["lifecycle"]["preStop"]["sleep"]["seconds"] for name in ("redis", "keeper")]
-    assert min(lifetimes_s) >= 2 * PATIENCE_AFTER_TRANSFER_S
+    stalls_s = 2 * read_timeout_s(variables)
+    assert min(lifetimes_s) >= stalls_s
     # The successor asks only those keepers whose agents are connected.
-    assert int(variables["RAFTQ_ENDPOINT_SETTLE_MS"]) / 1000 >= 2 * PATIENCE_AFTER_TRANSFER_S
+    assert int(variables["RAFTQ_ENDPOINT_SETTLE_MS"]) / 1000 >= stalls_s
     assert pod["terminationGracePeriodSeconds"] > max(lifetimes_s)
