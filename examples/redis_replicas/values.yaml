@@ -26,6 +26,8 @@ extraContainers:
       # Clients can neither change the replication nor delete the keeper's mark, which is a function.
       --user, default, "on", ">$(REDISCLI_AUTH)", "~*", "&*", +@all,
       -@admin, -function|flush, -function|delete, -function|restore,
+      # Job queues such as BullMQ find their workers with CLIENT LIST.
+      +client|list,
     ]
     env:
       - name: REDISCLI_AUTH

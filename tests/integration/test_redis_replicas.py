@@ -251,12 +251,26 @@ def test_deleted_keys_stay_deleted_when_a_former_primary_leads_again(cluster):
 
 @pytest.mark.parametrize(
     "command",
-    ["FUNCTION FLUSH", "FUNCTION DELETE raftq", "FUNCTION RESTORE x FLUSH", "REPLICAOF NO ONE", "CONFIG SET port 6379"],
+    [
+        "FUNCTION FLUSH",
+        "FUNCTION DELETE raftq",
+        "FUNCTION RESTORE x FLUSH",
+        "REPLICAOF NO ONE",
+        "CONFIG SET port 6379",
+        "CLIENT KILL TYPE replica",
+    ],
 )
 def test_clients_can_change_neither_the_mark_nor_the_replication(cluster, command):
     cluster.settle()
     with pytest.raises(redis.exceptions.NoPermissionError):
         cluster.client().execute_command(*command.split())
+
+
+def test_clients_can_list_the_connections(cluster):
+    cluster.settle()
+    client = cluster.client()
+    client.client_setname("worker")
+    assert "worker" in [each["name"] for each in client.client_list()]
 
 
 def test_redis_needs_a_password_and_the_keeper_accepts_no_command(cluster):
