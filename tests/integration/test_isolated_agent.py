@@ -13,7 +13,7 @@ from tests.support.agents.patient_cluster import PatientCluster
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_agents")]
 
 
-async def test_watches_leave_an_isolated_agent_unless_they_know_no_other(tmp_path):
+async def test_watches_leave_an_isolated_agent(tmp_path):
     cluster, network = PatientCluster(tmp_path, 3, ("--profile", "steady")), OneWayNetwork()
     network.connect(cluster.agents)
     async with network, cluster, asyncio.timeout(timeouts.RECOVERY_S):

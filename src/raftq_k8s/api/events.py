@@ -361,7 +361,7 @@ class EventApi:
                     raise
                 return
             if position > self._raftq.status().applied_index:
-                raise self._compacted("the cluster has not reached that revision, and may have been reinstalled")
+                raise self._compacted("this cluster has not reached that revision")
         if position < (oldest := self._raftq.state.changes.oldest):
             raise self._compacted(f"this agent has only the changes after revision {oldest}")
 

@@ -104,7 +104,7 @@ def no_leader(detail: str) -> Problem:
 
 def not_caught_up() -> Problem:
     detail = "cannot serve data yet, because this member has not caught up with a leader since it started: retry later"
-    return Problem(503, "not-caught-up", "Not caught up", detail, headers=RETRY_AFTER)
+    return Problem(503, "not-caught-up", "Not caught up", detail, headers=RETRY_AFTER, close=True)
 
 
 def too_many_readers(limit: int) -> Problem:

@@ -198,12 +198,12 @@ class Client(WriteMethods):
     ) -> AsyncGenerator[models.ChangeSet, None]:
         """Yield the changes to the document in order, starting after the revision `after`.
 
-        If `after` is `None`, only future changes are yielded. If `prefix` is set, only keys with that prefix are
-        watched.
+        If `after` is `None`, the watch starts at the agent's current revision. If `prefix` is set, only keys with that
+        prefix are watched.
 
         If the connection breaks or the agent has no leader for 5 seconds, the watch resumes on the next address in
         `servers`. While the cluster has no leader, the watch waits. Raises `Compacted` if the requested changes are no
-        longer kept, as after a restore. If no server is available for `reconnect_timeout_s` seconds, the last
+        longer kept, as after a recovery. If no server is available for `reconnect_timeout_s` seconds, the last
         `ClientError` is raised. For the first connection, `timeout_s` applies instead if it is shorter.
         """
         query = ({} if after is None else {"after": str(after)}) | ({"prefix": prefix} if prefix else {})

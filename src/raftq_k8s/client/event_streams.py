@@ -23,6 +23,8 @@ from raftq_k8s.client.retries import (
 from raftq_k8s.client.shared_transport import SharedTransport
 from raftq_k8s.util.connection_errors import describe_error
 
+_OPEN_TIMEOUT_S = 5.0
+"""Seconds to wait for the headers of a response. An agent may first wait 2 seconds for its leader."""
 _RECONNECT_DELAY_S = 0.05
 """Seconds to wait before reconnecting when an established event stream breaks.
 
@@ -38,13 +40,13 @@ async def resuming_events(
     """Yield the events of a server-sent event stream. If a server fails, resume the stream on the next server.
 
     Raises `ClientError` if the request is rejected, or if no server sends data or `no-leader` for `reconnect_timeout_s`
-    seconds. For the first connection, the transport's timeout applies instead if it is shorter.
+    seconds. For the first connection, the transport's timeout applies instead if it is shorter. Every server is tried
+    before the error is raised.
     """
     now = asyncio.get_running_loop().time
     endpoints = transport.endpoints
     timeout_s = min(transport.timeout_s, reconnect_timeout_s)
     budget = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now())
-    open_timeout_s = retries.attempt_share_s(timeout_s, len(endpoints))
     last_id = ""
     failures = 0
     failed: dict[str, AttemptOutcome] = {}
@@ -55,7 +57,7 @@ async def resuming_events(
         outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} closed the event stream")
         connected = False
         try:
-            async with aclosing(_read_events(transport.http, server, resumed, open_timeout_s)) as batches:
+            async with aclosing(_read_events(transport.http, server, resumed)) as batches:
                 async for events, batch_id in batches:
                     connected = has_begun = True
                     for event in events:
@@ -71,15 +73,15 @@ async def resuming_events(
         failed[server] = outcome
         if not has_begun:
             retries.fail_if_none_is_trusted(endpoints, failed)
-        if connected or retries.is_no_leader(outcome):
+        if connected or retries.unavailable_kind(outcome) == "no-leader":
             await asyncio.sleep(_RECONNECT_DELAY_S if connected else _NO_LEADER_DELAY_S * random.uniform(0.5, 1.0))
             budget = RetryBudget(RetrySafety.READ_ONLY, reconnect_timeout_s, len(endpoints), now())
             failures = 0
         else:
             failures += 1
             budget.record_failure(outcome)
-            round_over = failures % len(endpoints) == 0
-            await asyncio.sleep(budget.backoff_s(outcome, round_over=round_over, took_s=0.0, now=now()))
+            if failures % len(endpoints) == 0:
+                await asyncio.sleep(budget.backoff_s(outcome, round_over=True, took_s=0.0, now=now()))
 
 
 class _StreamUnavailable(Exception):
@@ -89,17 +91,16 @@ class _StreamUnavailable(Exception):
 
 
 async def _read_events(
-    transport: SharedTransport, server: str, request: HttpRequest, open_timeout_s: float
+    transport: SharedTransport, server: str, request: HttpRequest
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
     """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
 
-    `events` is empty if the chunk completes no event, as for a keep-alive. The response's headers must arrive within
-    `open_timeout_s`.
+    `events` is empty if the chunk completes no event, as for a keep-alive.
     """
     decoder = http.EventStreamDecoder()
     async with aclosing(transport.stream(server, request, retries.STREAM_IDLE_TIMEOUT_S)) as stream:
         try:
-            async with asyncio.timeout(open_timeout_s):
+            async with asyncio.timeout(_OPEN_TIMEOUT_S):
                 head = await anext(stream)
         except TimeoutError as error:
             raise NoResponse(describe_error(server, error)) from error

@@ -9,7 +9,7 @@ One timeout covers all attempts of a call. If a request is safe to retry, each a
 that one frozen server cannot use it all. After trying every server, the client backs off exponentially. The delays have
 jitter, so that the clients of a failed leader do not all retry at the same moment.
 
-A Service routes only new connections. After a timeout or the response `no-leader`, the client therefore gives up its
+A Service routes only new connections. After a timeout, or if the agent has no leader, the client therefore gives up its
 open connections, which may all lead to the same frozen or isolated agent.
 
 If the certificate of every server fails verification, a call fails at once, because that is a mistake in the
@@ -180,15 +180,10 @@ def fail_if_none_is_trusted(endpoints: http.Endpoints, failed: Mapping[str, Atte
         raise found[0]
 
 
-def is_no_leader(outcome: AttemptOutcome) -> bool:
-    """Return whether the server is an agent that works, but has no leader."""
+def unavailable_kind(outcome: AttemptOutcome) -> str | None:
+    """Return the problem type, such as `no-leader`, if an agent responded that it cannot serve the request now."""
     error = outcome.error if isinstance(outcome, NotExecuted) else None
-    return isinstance(error, Unavailable) and error.problem.kind == "no-leader"
-
-
-def attempt_share_s(timeout_s: float, servers: int) -> float:
-    """Return how many seconds of a call's timeout one attempt may use, if the request is safe to retry."""
-    return max(_MIN_ATTEMPT_S, timeout_s * min(1 / servers, _MAX_ATTEMPT_SHARE))
+    return error.problem.kind if isinstance(error, Unavailable) else None
 
 
 class RetryBudget:
@@ -196,7 +191,7 @@ class RetryBudget:
 
     def __init__(self, safety: RetrySafety, timeout_s: float, servers: int, now: float) -> None:
         self._safety = safety
-        self._attempt_s = attempt_share_s(timeout_s, servers)
+        self._attempt_s = max(_MIN_ATTEMPT_S, timeout_s * min(1 / servers, _MAX_ATTEMPT_SHARE))
         self._deadline = now + timeout_s
         self._min_remaining_s = timeout_s * _MIN_REMAINING_SHARE if safety is RetrySafety.NOT_IDEMPOTENT else 0.0
         self._rounds = 0
@@ -318,7 +313,8 @@ class RetryingTransport:
             if server == self.endpoints.leader and server not in self.endpoints and not unreachable.tls_failed:
                 unreachable = Unreachable(
                     f"{error}; this is the leader's own address. If this machine cannot reach the agents' own "
-                    "addresses, use an address that routes to the leader, such as the chart's Service NAME-leader"
+                    "addresses, or DNS still has the old address of a replaced pod, use an address that routes to the "
+                    "leader, such as the chart's Service NAME-leader"
                 )
             return NotExecuted(unreachable, is_untrusted=error.is_untrusted)
         except NoResponse as error:
@@ -327,6 +323,6 @@ class RetryingTransport:
                 await self.http.renew_connections()
             return PossiblyExecuted(str(error), error.timed_out)
         outcome = classify(response)
-        if is_no_leader(outcome) or response.status == HTTPStatus.GATEWAY_TIMEOUT:
+        if unavailable_kind(outcome) in ("no-leader", "not-caught-up") or response.status == HTTPStatus.GATEWAY_TIMEOUT:
             await self.http.renew_connections()
         return outcome

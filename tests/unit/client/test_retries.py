@@ -345,9 +345,10 @@ async def test_watch_gives_up_on_an_agent_that_is_unavailable_for_another_reason
 
 async def test_watches_pass_over_a_frozen_first_address(monkeypatch):
     monkeypatch.setattr("raftq_k8s.client.retries.STREAM_IDLE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("raftq_k8s.client.event_streams._OPEN_TIMEOUT_S", 1.0)
     events = Events(change_event(3, "a", 1) + leader_event("raftq-1", 4))
     async with asyncio.timeout(60), ScriptedServer(Silence()) as frozen, ScriptedServer(events) as healthy:
-        changes, leaders = (Client([frozen.url, healthy.url], timeout_s=3) for _ in range(2))
+        changes, leaders = (Client([frozen.url, healthy.url], timeout_s=0.5) for _ in range(2))
         (change,), (leader,) = await asyncio.gather(take(changes.watch(2), 1), take(leaders.watch_leader(), 1))
     assert (change.revision, leader.id) == (3, "raftq-1")
 

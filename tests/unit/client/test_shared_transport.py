@@ -56,10 +56,11 @@ async def test_overlapping_blocks_share_one_pool_until_the_last_ends(pools):
     [
         (Silence(), True),
         (problem(503, "no-leader"), True),
+        (problem(503, "not-caught-up"), True),
         (problem(504, "outcome-unknown", outcome="unknown"), True),
         (problem(429, "overloaded"), False),
     ],
-    ids=["timeout", "no-leader", "outcome-unknown", "overloaded"],
+    ids=["timeout", "no-leader", "not-caught-up", "outcome-unknown", "overloaded"],
 )
 async def test_no_open_connection_is_reused_after_a_timeout_or_no_leader(pools, failure, is_renewed):
     async with ScriptedServer(*[WRITTEN] * 4, failure, WRITTEN) as server, Client(server.url, timeout_s=2) as client:
