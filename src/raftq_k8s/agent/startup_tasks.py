@@ -206,7 +206,7 @@ async def has_leader(
     members: tuple[str, ...],
     *,
     tls: MemberTls | None = None,
-    peers: ReachedPeers | None = None,
+    peers: ReachedPeers | None,
     token_file: Path | None = None,
 ) -> bool:
     """Query the members over HTTP, and return whether `cluster` has a leader with a quorum.

@@ -84,7 +84,7 @@ class UnexpectedStatus(ValueError):
 class MemberClient:
     """An HTTP client for requests to other members. Use it as an async context manager."""
 
-    def __init__(self, tls: MemberTls | None, peers: ReachedPeers | None = None) -> None:
+    def __init__(self, tls: MemberTls | None, peers: ReachedPeers | None) -> None:
         self._tls = tls
         self._peers = peers
 
@@ -169,12 +169,7 @@ def describe_failure(error: Exception) -> str:
 
 
 async def ask_peer(
-    address: str,
-    timeout_s: float,
-    tls: MemberTls | None = None,
-    peers: ReachedPeers | None = None,
-    *,
-    check_api: bool = False,
+    address: str, timeout_s: float, tls: MemberTls | None = None, *, peers: ReachedPeers | None, check_api: bool = False
 ) -> PeerHealth | None:
     """Query `/is-application-healthy` of the agent at `address` (`host:port`).
 

@@ -238,7 +238,7 @@ def status_server(status: dict[str, object]) -> TestServer:
 )
 async def test_has_leader_needs_a_quorum_in_the_same_cluster(status: dict[str, object], expected: bool) -> None:
     async with status_server(status) as server:
-        assert await has_leader(HERE, ("127.0.0.1:1", f"127.0.0.1:{server.port}")) is expected
+        assert await has_leader(HERE, ("127.0.0.1:1", f"127.0.0.1:{server.port}"), peers=None) is expected
 
 
 async def test_has_leader_asks_the_leader_that_a_follower_names() -> None:
@@ -246,9 +246,9 @@ async def test_has_leader_asks_the_leader_that_a_follower_names() -> None:
     async with status_server(leader) as leading:
         follower = {**leader, "established": False, "quorum_left_ms": 0.0, "leader_http": f"127.0.0.1:{leading.port}"}
         async with status_server(follower) as following:
-            assert await has_leader(HERE, (f"127.0.0.1:{following.port}",))
+            assert await has_leader(HERE, (f"127.0.0.1:{following.port}",), peers=None)
 
 
 async def test_has_leader_without_a_response() -> None:
-    assert await has_leader(HERE, ("127.0.0.1:1",)) is False
-    assert await has_leader(HERE, ()) is False
+    assert await has_leader(HERE, ("127.0.0.1:1",), peers=None) is False
+    assert await has_leader(HERE, (), peers=None) is False

@@ -231,7 +231,7 @@ async def test_other_members_can_ask_whether_this_one_could_take_over(raftq: Fak
     api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(handover=SimpleNamespace(peer_health=lambda: health)))
     await api.start()
     try:
-        assert await ask_peer(f"127.0.0.1:{api.port}", 30.0) == health
+        assert await ask_peer(f"127.0.0.1:{api.port}", 30.0, peers=None) == health
     finally:
         await api.close()
 

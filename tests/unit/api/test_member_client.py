@@ -78,7 +78,7 @@ def follower_of(address):
 async def test_request_succeeds_during_a_rollout_and_uses_tls_if_both_agents_have_it(certificate, own, peer):
     async with (
         agent(tls_at(peer, certificate)) as (_, address),
-        MemberClient(tls_at(own, certificate)) as client,
+        MemberClient(tls_at(own, certificate), None) as client,
         client.get(address, "/v1/status") as response,
     ):
         assert (response.status, response.url.scheme) == (200, "http" if "off" in (own, peer) else "https")
@@ -91,16 +91,16 @@ async def test_failed_verification_is_not_followed_by_plain_http(certificate, tm
         if fault == "authority"
         else certificate.load(server_name=None, own_host="localhost")
     )
-    async with agent(certificate.load()) as (api, address), MemberClient(own) as client:
+    async with agent(certificate.load()) as (api, address), MemberClient(own, None) as client:
         with pytest.raises(ClientConnectorCertificateError):
             await client.get_json(address, "/v1/status", dict)
-        assert await ask_peer(address, 30.0, own) is None
+        assert await ask_peer(address, 30.0, own, peers=None) is None
         assert not api.requests.counts
 
 
 @pytest.mark.parametrize(("own", "needs_tls"), [("only", False), ("enabled", True)])
 async def test_plain_http_is_not_used_with_tls_only_or_with_a_token_that_needs_tls(certificate, own, needs_tls):
-    async with agent(None) as (api, address), MemberClient(tls_at(own, certificate)) as client:
+    async with agent(None) as (api, address), MemberClient(tls_at(own, certificate), None) as client:
         with pytest.raises(MemberWithoutTls):
             await client.get_json(address, "/v1/status", dict, Credentials("Bearer secret", needs_tls))
         assert not api.requests.counts
@@ -133,7 +133,7 @@ async def test_token_of_a_client_is_passed_on_unless_it_would_lose_its_encryptio
 async def test_health_of_a_hardened_member_needs_no_token(certificate, hardened):
     tls = certificate.load(only=True)
     async with agent(tls, hardened) as (_, address):
-        assert await ask_peer(address, 30.0, tls) == PeerHealth()
+        assert await ask_peer(address, 30.0, tls, peers=None) == PeerHealth()
 
 
 @pytest.mark.parametrize(("own", "peer"), ROLLOUT)
@@ -143,8 +143,8 @@ async def test_rolled_back_member_finds_a_leader_whose_reads_need_a_token(certif
     (tmp_path / "own").write_bytes(b"\xef\xbb\xbfnext-token\r\n api-token \r\n")
     async with agent(tls_at(peer, certificate), hardened, node) as (_, address):
         cluster_id, tls = node.status().cluster, tls_at(own, certificate)
-        assert not await has_leader(cluster_id, (address,), tls=tls)
-        assert await has_leader(cluster_id, (address,), tls=tls, token_file=tmp_path / "own")
+        assert not await has_leader(cluster_id, (address,), tls=tls, peers=None)
+        assert await has_leader(cluster_id, (address,), tls=tls, token_file=tmp_path / "own", peers=None)
 
 
 POD = "raftq-1.raftq-headless.team.svc"
@@ -183,4 +183,4 @@ async def test_name_is_otherwise_looked_up_for_each_connection(dns, peers):
 async def test_certificate_at_a_reached_address_must_have_the_members_name(dns, tmp_path, name, expected):
     tls = HttpCertificate(tmp_path, [name]).load(own_host=name, server_name=None)
     async with agent(tls) as (api, _):
-        assert await ask_peer(f"{POD}:{api.port}", 30.0, tls, reached(pod="127.0.0.1")) == expected
+        assert await ask_peer(f"{POD}:{api.port}", 30.0, tls, peers=reached(pod="127.0.0.1")) == expected
