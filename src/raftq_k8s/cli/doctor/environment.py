@@ -43,6 +43,7 @@ _MIN_FREE_BYTES = 512 << 20
 _MIN_FREE_SHARE = 0.1
 _MAX_THROTTLED_SHARE = 0.01
 _RENEW_BEFORE_S = 14 * 86_400
+_DNS_CACHE = ". If a pod has just started, try again in 30 seconds, because DNS answers may be cached"
 _IGNORE_REMOVED = "; the current members are unknown, so ignore any member that you have removed"
 _CPU_STATISTICS = Path("/sys/fs/cgroup/cpu.stat")
 
@@ -175,7 +176,8 @@ async def check_dns(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -
             ]
         advice = (
             f"check that these pods exist and have the labels that the Service {settings.service} selects, and that "
-            f"the Service is headless and sets publishNotReadyAddresses{'' if current else _IGNORE_REMOVED}"
+            f"the Service is headless and sets publishNotReadyAddresses"
+            f"{'' if current else _IGNORE_REMOVED}{_DNS_CACHE}"
         )
     if missing:
         return [Finding.error("DNS", f"DNS returned no address for {', '.join(missing)}", advice)]
@@ -212,7 +214,7 @@ async def check_peers(planned: ResolvedConfig, current: Sequence[MemberId] = ())
     if failed:
         advice = (
             "check that these agents are running, and that firewalls and NetworkPolicies allow traffic to the Raft "
-            f"port{'' if current else _IGNORE_REMOVED}"
+            f"port{'' if current else _IGNORE_REMOVED}{_DNS_CACHE}"
         )
         return [Finding.error("peers", "; ".join(failed), advice)]
     return [Finding.ok("peers", f"the Raft ports of {', '.join(others)} accept connections")]
