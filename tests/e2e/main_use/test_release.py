@@ -71,7 +71,7 @@ def in_pod(release: Release, member: str, *words: str) -> str:
 
 
 def test_doctor_finds_no_problem_in_a_healthy_release(release: Release) -> None:
-    """While a pod does not respond, there is a problem."""
+    """While a pod does not respond, there is a problem. DNS lacks the new pods until its cache has expired."""
     checks = ("volume", "DNS", "peers", "kubernetes", "bootstrap", "leader", "label")
 
     def all_ok() -> bool:

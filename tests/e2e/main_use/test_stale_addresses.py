@@ -34,6 +34,8 @@ def test_new_pods_elect_a_leader_and_ask_each_other_without_a_current_dns_answer
         eventually(lambda: before.isdisjoint(pod.uid for pod in release.pods.values()), "new pods")
         release.wait_settled()
         eventually(lambda: not unanswered(release), "all agents to get each other's status")
+        for name in MEMBERS:  # on a follower, the command is redirected to the name of the leader's pod
+            release.kubectl("exec", name, "--", "raftq", "elections")
 
 
 async def client_of(release: Release, member: str, stack: AsyncExitStack) -> Client:

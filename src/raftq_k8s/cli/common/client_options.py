@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import typer
+from aiohttp.abc import AbstractResolver
 
 from raftq_k8s.cli.common.agent_access import AgentAccess, LocalTls, choose_access, find_local_tls
+from raftq_k8s.cli.common.member_resolver import MemberResolver
 from raftq_k8s.cli.common.output import Exit, broken_pipe_exit_code, discard_output, fail, fail_to_print
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.client import Client, ClientError, RequestRejected, errors
@@ -32,6 +34,7 @@ def _parse_path(text: str) -> Path | None:
     return Path(trim(text)) if trim(text) else None
 
 
+_LOOKUP_TIMEOUT_S = 1.0
 CALL_TIMEOUT_S = 9.0
 """Default timeout of a request to the agents, in seconds.
 
@@ -87,15 +90,11 @@ class CommandClient(Client):
     def __init__(
         self, access: AgentAccess, remote: "RemoteCluster | None", token: Path | str | None, timeout_s: float
     ) -> None:
-        super().__init__(
-            access.servers,
-            token=token,
-            timeout_s=timeout_s,
-            resolver=remote,
-            ca_file=access.ca_file,
-            ca_pem=access.ca_pem,
-            server_name=access.server_name,
-        )
+        options: dict[str, Any] = {**access._asdict(), "token": token}
+        resolver: AbstractResolver | None = remote
+        if remote is None and "KUBERNETES_SERVICE_HOST" in os.environ:  # elsewhere, pods' addresses are unreachable
+            resolver = MemberResolver(Client(**options, timeout_s=_LOOKUP_TIMEOUT_S))
+        super().__init__(**options, timeout_s=timeout_s, resolver=resolver)
         self.servers = tuple(self._endpoints)
         self.remote = remote
         """The connection through the kubeconfig, or `None` if the client connects to `--server` directly."""

@@ -6,7 +6,7 @@ the package `doctor.release` first looks in Kubernetes for reasons why pods are 
 """
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NamedTuple, TypeAlias
@@ -26,6 +26,7 @@ from raftq_k8s.cli.common.client_options import (
     make_client,
 )
 from raftq_k8s.cli.common.findings import Finding, Severity, draw
+from raftq_k8s.cli.common.member_resolver import fetch_pod_ips
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
@@ -247,8 +248,12 @@ def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, cl
     members = [each.name for each in view.members] if isinstance(view, ClusterView) and view.cluster else []
     yield "volume", asyncio.to_thread(check_volume, Path(planned.config.data))
     yield "cpu", _check_cpu(planned, view, client)
-    yield "DNS", check_dns(planned, members)
-    yield "peers", check_peers(planned, members)
+
+    async def with_pod_ips(check: Callable[..., Awaitable[list[Finding]]]) -> list[Finding]:
+        return await check(planned, members, await fetch_pod_ips(client) if members else {})
+
+    yield "DNS", with_pod_ips(check_dns)
+    yield "peers", with_pod_ips(check_peers)
     yield "certificates", check_certificates(planned)
     has_bridge = isinstance(view, ClusterView) and view.label is not None and view.label.bridge
     yield "kubernetes", check_kubernetes(planned, members, has_bridge=has_bridge)

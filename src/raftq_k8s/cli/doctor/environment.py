@@ -9,10 +9,11 @@ import shutil
 import socket
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from statistics import median
+from types import MappingProxyType
 from typing import Any, TypeAlias
 
 from raftq_k8s.cli.common.findings import Finding
@@ -45,6 +46,7 @@ _MAX_THROTTLED_SHARE = 0.01
 _RENEW_BEFORE_S = 14 * 86_400
 _DNS_CACHE = ". If a pod has just started, try again in 30 seconds, because DNS answers may be cached"
 _IGNORE_REMOVED = "; the current members are unknown, so ignore any member that you have removed"
+_NO_POD_IPS: Mapping[str, str] = MappingProxyType({})
 _CPU_STATISTICS = Path("/sys/fs/cgroup/cpu.stat")
 
 _Right: TypeAlias = tuple[str, Resource[Any], str]
@@ -153,8 +155,14 @@ def _members(planned: ResolvedConfig, current: Sequence[MemberId]) -> Sequence[M
     return current or [*(planned.peers or planned.bootstrap_rule.expected)]
 
 
-async def check_dns(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -> list[Finding]:
-    """Check that the members' names resolve. `current` lists the members, and is empty if they are unknown."""
+async def check_dns(
+    planned: ResolvedConfig, current: Sequence[MemberId] = (), pod_ips: Mapping[str, str] = _NO_POD_IPS
+) -> list[Finding]:
+    """Check that the members' names resolve.
+
+    `current` lists the members, and is empty if they are unknown. `pod_ips` has the addresses of the members to which
+    the agent is connected. If only their names are missing, the result is a warning.
+    """
     members = _members(planned, current)
     settings = planned.config
     if planned.peers:
@@ -180,7 +188,8 @@ async def check_dns(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -
             f"{'' if current else _IGNORE_REMOVED}{_DNS_CACHE}"
         )
     if missing:
-        return [Finding.error("DNS", f"DNS returned no address for {', '.join(missing)}", advice)]
+        report = Finding.warning if set(missing) <= pod_ips.keys() else Finding.error
+        return [report("DNS", f"DNS returned no address for {', '.join(missing)}", advice)]
     return [Finding.ok("DNS", "the addresses of all members resolve")]
 
 
@@ -197,15 +206,17 @@ async def _unresolved(planned: ResolvedConfig, members: Sequence[MemberId]) -> l
     return missing
 
 
-async def check_peers(planned: ResolvedConfig, current: Sequence[MemberId] = ()) -> list[Finding]:
-    """Check that the Raft ports of the other members accept TCP connections. `current` is as for `check_dns`."""
+async def check_peers(
+    planned: ResolvedConfig, current: Sequence[MemberId] = (), pod_ips: Mapping[str, str] = _NO_POD_IPS
+) -> list[Finding]:
+    """Check that the Raft ports of the other members accept TCP connections. See `check_dns` for the arguments."""
     members = _members(planned, current)
     if planned.peers:
         addresses = {member: (at.host, at.port) for member, at in planned.peers.items() if member in members}
     else:
         settings = planned.config
         zone = f"{settings.service}.{settings.namespace}.svc.{settings.cluster_domain or local_cluster_domain()}"
-        addresses = {member: (f"{member}.{zone}", settings.raft_port) for member in members}
+        addresses = {member: (pod_ips.get(member) or f"{member}.{zone}", settings.raft_port) for member in members}
     others = {member: address for member, address in addresses.items() if member != planned.name}
     if not others:
         return []
@@ -214,7 +225,7 @@ async def check_peers(planned: ResolvedConfig, current: Sequence[MemberId] = ())
     if failed:
         advice = (
             "check that these agents are running, and that firewalls and NetworkPolicies allow traffic to the Raft "
-            f"port{'' if current else _IGNORE_REMOVED}{_DNS_CACHE}"
+            f"port{'' if current else _IGNORE_REMOVED}"
         )
         return [Finding.error("peers", "; ".join(failed), advice)]
     return [Finding.ok("peers", f"the Raft ports of {', '.join(others)} accept connections")]

@@ -203,6 +203,20 @@ async def test_dns_and_peers_are_checked_in_the_configured_cluster_domain(monkey
     assert asked == ["my.own"] * 3
 
 
+async def test_connected_members_that_dns_does_not_know_yet_are_only_a_warning(monkeypatch):
+    source = Mock(discover=AsyncMock(return_value=[]))
+    connect = AsyncMock(return_value=(None, Mock()))
+    monkeypatch.setattr("raftq_k8s.cli.doctor.environment.DnsSource", lambda *_, **__: source)
+    monkeypatch.setattr(asyncio, "open_connection", connect)
+    options = "--name raftq-0 --service raftq-headless --namespace n --initial-cluster-size 2 --cluster-domain my.own"
+    planned, _ = check_settings(options.split())
+    pod_ips = {"raftq-0": "10.0.0.1", "raftq-1": "10.0.0.2"}
+    assert [each.state.value for each in await check_dns(planned, (), pod_ips)] == ["warning"]
+    assert [each.state.value for each in await check_dns(planned, (), {"raftq-0": "10.0.0.1"})] == ["error"]
+    await check_peers(planned, (), pod_ips)
+    connect.assert_awaited_once_with("10.0.0.2", 7400)
+
+
 def test_inconsistent_settings_are_an_error():
     planned, finding = check_settings(["--name", "raftq", "--service", "raftq-headless", "--namespace", "n"])
     assert planned is None
