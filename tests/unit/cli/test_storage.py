@@ -19,7 +19,7 @@ from raftq_k8s.cli import backups
 from raftq_k8s.cli.app import run
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
-from raftq_k8s.raft.bootstrap import TERM_MARGIN, TERM_SPREAD
+from raftq_k8s.raft.bootstrap import INDEX_MARGIN, TERM_MARGIN, TERM_SPREAD
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
 from raftq_k8s.state.commands import ReplaceDocument, encode
 from raftq_k8s.state.machine import StateMachine
@@ -77,7 +77,7 @@ def test_restored_volume_can_be_shown(saved: Path, tmp_path: Path, capsys: pytes
 
     assert run(["snapshot", "show", str(data), "--json"]) == 0
     summary = json.loads(capsys.readouterr().out)
-    assert (summary["cluster"], summary["keys"], summary["revision"]) == (result["cluster"], 2, 70)
+    assert (summary["cluster"], summary["keys"], summary["revision"]) == (result["cluster"], 2, 70 + INDEX_MARGIN)
 
 
 def test_full_temporary_directory_is_not_blamed_on_the_volume(
