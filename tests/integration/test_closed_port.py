@@ -56,7 +56,14 @@ async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_r
         await cluster.make_leader(second := next(pod for pod in PODS if pod != first))
         applications.stop()
         await cluster.wait_blocked(second, "no-successor")
-        problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
+
+        async def current_view():
+            """On a busy machine, a view can lack the leader's report, or the label that has just moved."""
+            view = await cluster.request(first, "/v1/cluster")
+            is_complete = not any(member["problem"] for member in view["members"])
+            return view if is_complete and view["leader_endpoints"] == [second] else None
+
+        problems = (await until(current_view, "a view with all reports", every_s=0.05))["routing_problems"]
         assert [problem["code"] for problem in problems] == ["leader-application-unhealthy"]
         assert str(applications.port) in problems[0]["message"]
         applications.start(first)
