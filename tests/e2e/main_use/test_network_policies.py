@@ -114,6 +114,10 @@ def test_only_the_allowed_client_reaches_the_leader(release: Release, image: Ima
     assert not ports_open_to_stranger(release)
     assert printed(release, CLIENT, OPEN_PORTS, *on_all_members(release, PORT, PROXY_PORT)) == {str(PROXY_PORT)}
 
-    report = json.loads(eventually(lambda: in_agent(release, "doctor", "--json"), "a diagnosis without errors"))
-    states = {each["check"]: each["state"] for each in report["findings"]}
-    assert [states.get(check) for check in ("DNS", "peers", "kubernetes", "http")] == ["ok", "ok", "ok", None]
+    def diagnosis_with_all_names() -> dict[str, str] | None:
+        """The DNS cache lacks the names of new pods for up to 30 seconds."""
+        found = {each["check"]: each["state"] for each in json.loads(in_agent(release, "doctor", "--json"))["findings"]}
+        return found if found.get("DNS") == "ok" else None
+
+    states = eventually(diagnosis_with_all_names, "a diagnosis without errors, in which all names resolve", every_s=1)
+    assert [states.get(check) for check in ("peers", "kubernetes", "http")] == ["ok", "ok", None]
