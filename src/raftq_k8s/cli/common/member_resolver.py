@@ -6,24 +6,19 @@ cluster's DNS may have its previous address or none. The agent knows the current
 
 import socket
 
-import msgspec
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raftq_k8s.client import Client, ClientError
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode_field
+from raftq_k8s.proxy.leader_choice import ListedMember
 from raftq_k8s.transport.dialer import UncachedResolver
 
 
-class _Member(msgspec.Struct):
-    name: str
-    http_address: str | None = None
-    pod_ip: str | None = None
-
-
-async def _fetch_members(client: Client) -> tuple[_Member, ...]:
+async def _fetch_members(client: Client) -> tuple[ListedMember, ...]:
     try:
-        return decode_field((await client.send(HttpRequest("GET", "/v1/members"))).body, "members", tuple[_Member, ...])
+        response = await client.send(HttpRequest("GET", "/v1/members"))
+        return decode_field(response.body, "members", tuple[ListedMember, ...])
     except ClientError:
         return ()
 
