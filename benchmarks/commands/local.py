@@ -4,7 +4,7 @@ import argparse
 import asyncio
 import platform
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -33,7 +33,7 @@ _TEXT_COLUMNS = ("server", "member", "role", "profile", "workload", "load tool",
 class _Measurement(NamedTuple):
     title: str
     columns: tuple[str, ...]
-    measure: Callable[[argparse.Namespace], Awaitable[Any] | Any]
+    measure: Callable[[argparse.Namespace], Coroutine[Any, Any, Any] | Any]
 
 
 _LOAD_COLUMNS = ("server", "clients", "per second", "p50 ms", "p99 ms", "failed", "load tool")
@@ -139,7 +139,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         if options.against is not None:
             return _compare(options)
-        return asyncio.run(_measure(options))
+        return _measure(options)
     except (ClusterFailed, LoadFailed, ComparisonFailed) as failure:
         print(f"benchmarks: {failure}", file=sys.stderr)
         return 1
@@ -247,7 +247,7 @@ def _peers(text: str) -> tuple[str, ...]:
     return names
 
 
-async def _measure(options: argparse.Namespace) -> int:
+def _measure(options: argparse.Namespace) -> int:
     interpreter = f"Python {platform.python_version()}, {platform.python_compiler()}"
     results: dict[str, Any] = {"interpreter": interpreter}
     if not options.json:
@@ -255,7 +255,8 @@ async def _measure(options: argparse.Namespace) -> int:
     for name in options.names or MEASUREMENTS:
         measurement = MEASUREMENTS[name]
         found = measurement.measure(options)
-        results[name] = await found if isinstance(found, Awaitable) else found
+        # Inside the event loop, a measurement that only computes would not stop at Ctrl-C.
+        results[name] = asyncio.run(found) if isinstance(found, Coroutine) else found
         if not options.json:
             _show(measurement.title, measurement.columns, results[name])
     if options.json:

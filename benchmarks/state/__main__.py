@@ -93,6 +93,8 @@ def main(words: Sequence[str] | None = None) -> None:
         figures, table = asyncio.run(_sizes(options)) if options.part == "sizes" else asyncio.run(_writes(options))
     except (ClientError, ClusterFailed, LoadFailed) as error:
         sys.exit(f"the benchmark failed: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)
     print(msgspec.json.encode(figures).decode() if options.json else table)
 
 

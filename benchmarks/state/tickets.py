@@ -154,7 +154,10 @@ def main() -> None:
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    rows = asyncio.run(_measure(options.rounds))
+    try:
+        rows = asyncio.run(_measure(options.rounds))
+    except KeyboardInterrupt:
+        sys.exit(130)
     print(json.dumps(rows, indent=2) if options.json else _table(rows))
 
 

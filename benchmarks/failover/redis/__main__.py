@@ -1,4 +1,4 @@
-"""`python -m benchmarks.failover.redis`: compares examples/redis_replicas with Sentinel and with a single Redis.
+"""Compares examples/redis_replicas with Sentinel and with a single Redis.
 
 The installations run one after the other on the fault-injecting cluster, with the same image and persistence. A
 redis-py client writes every 5 ms, with timeouts of 1 s. Each round applies one fault to the primary's pod, and measures
@@ -126,9 +126,7 @@ def table(result: Mapping[str, Any]) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark, and return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.failover.redis", description=__doc__.partition("\n\n")[2]
-    )
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.failover.redis", description=__doc__)
     parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS, help="[all]")
     parser.add_argument("--rounds", type=int, metavar="N", help="[5 for redis-killed and deletion, 3 for other faults]")
     options = soak_options.parse(parser, arguments, ROUNDS, minutes=40.0)
