@@ -86,9 +86,11 @@ def install_policies() -> None:
 
 
 def _build(program: Path) -> None:
-    say("building the NetworkPolicy controller, which takes 2 to 3 minutes on two cores")
+    say("building the NetworkPolicy controller, which takes about 2 minutes on two cores")
     go = program.with_name("go")
     _create_environment(go, _GO)
     variables = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOROOT": "", "GOCACHE": f"{go}/cache"}
-    options = "-trimpath", "-buildvcs=false", "-modcacherw", "-ldflags=-s -w"
-    sh(go / "bin/go", "build", *options, "-o", program, ".", cwd=SOURCE, env=variables | {"GOMODCACHE": f"{go}/mod"})
+    variables |= {"GOMODCACHE": f"{go}/mod", "GOGC": "400"}
+    # The tests need no fast controller, and optimizing it would make the build slower.
+    options = "-trimpath", "-buildvcs=false", "-modcacherw", "-ldflags=-s -w", "-gcflags=all=-N -l -dwarf=false"
+    sh(go / "bin/go", "build", *options, "-o", program, ".", cwd=SOURCE, env=variables)
