@@ -70,18 +70,6 @@ def in_pod(release: Release, member: str, *words: str) -> str:
     return release.kubectl("exec", member, "--", "raftq", *words)
 
 
-def test_doctor_finds_no_problem_in_a_healthy_release(release: Release) -> None:
-    """While a pod does not respond, there is a problem. DNS lacks the new pods until its cache has expired."""
-    checks = ("volume", "DNS", "peers", "kubernetes", "bootstrap", "leader", "label")
-
-    def all_ok() -> bool:
-        findings = json.loads(in_pod(release, release.wait_settled().name, "doctor", "--json"))["findings"]
-        states = {finding["check"]: finding["state"] for finding in findings}
-        return all(states.get(check) == "ok" for check in checks)
-
-    eventually(all_ok, f"{', '.join(checks)} to be ok")
-
-
 def test_status_in_any_pod_names_the_leader(release: Release) -> None:
     def shown_in(member: str) -> bool:
         leader = release.wait_settled()
@@ -200,6 +188,18 @@ def test_api_accepts_all_fields_of_the_chart(release: Release, values: Path) -> 
     rendered = helm("template", "other", CHART, *options)
     words = ("apply", "--dry-run=server", "--validate=strict", "--filename", "-")
     assert "configured" not in release.kubectl(*words, feed=rendered)
+
+
+def test_doctor_finds_no_problem_in_a_healthy_release(release: Release) -> None:
+    """DNS lacks the new pods until its cache has expired. This test comes late, so that it need not wait for that."""
+    checks = ("volume", "DNS", "peers", "kubernetes", "bootstrap", "leader", "label")
+
+    def all_ok() -> bool:
+        findings = json.loads(in_pod(release, release.wait_settled().name, "doctor", "--json"))["findings"]
+        states = {finding["check"]: finding["state"] for finding in findings}
+        return all(states.get(check) == "ok" for check in checks)
+
+    eventually(all_ok, f"{', '.join(checks)} to be ok")
 
 
 @pytest.mark.long
