@@ -102,7 +102,7 @@ soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault
 soak-tickets: .venv/dev.stamp ## test the ticket example through 50 changes of leader on the fault-injecting cluster (12 minutes)
 	.venv/bin/python -m tests.soak.soak_tickets $(ARGS)
 
-soak-redis: .venv/dev.stamp ## test the replicated Redis example under 100 single failures on the fault-injecting cluster (10 minutes)
+soak-redis: .venv/dev.stamp ## test the replicated Redis example under 100 single failures on the fault-injecting cluster (13 minutes)
 	.venv/bin/python -m tests.soak.soak_redis $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)
