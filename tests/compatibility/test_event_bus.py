@@ -1,7 +1,8 @@
 """Applications that carry the messages of their nodes can be upgraded one process at a time.
 
 The files in `event_bus/` hold messages as the released mains encoded them. Lines are added to them, but never changed
-or removed: nodes of those mains still send such messages, and read nothing else.
+or removed: nodes of those mains still send such messages, and read nothing else. A main without a file encoded them
+as the main before it did.
 """
 
 import json
@@ -17,23 +18,27 @@ from raftq_k8s.node.transport import ForwardResponse, ProposalOutcome
 from raftq_k8s.raft.types import Term
 from tests.support.releases.event_bus_applications import EventBusApplications
 from tests.support.releases.event_bus_messages import MESSAGES, B, sender_of
+from tests.support.releases.records import record_of
 from tests.support.releases.released_main import RELEASED, in_clusters
 from tests.support.waiting import eventually
 
 FIRST_RELEASE = "8fbebe1"
+RECORD = "event_bus/{}.jsonl"
+WITH_OWN_RECORD = [main for main in RELEASED if record_of(main, RECORD).stem == main]
 
 
 def stored_messages(main: str) -> list[dict[str, Any]]:
-    file = Path(__file__).parent / "event_bus" / f"{main}.jsonl"
-    return [json.loads(line) for line in file.read_text().splitlines()]
+    return [json.loads(line) for line in record_of(main, RECORD).read_text().splitlines()]
 
 
 STORED = [
-    pytest.param(main, stored, id=f"{main}: {stored['name']}") for main in RELEASED for stored in stored_messages(main)
+    pytest.param(main, stored, id=f"{main}: {stored['name']}")
+    for main in WITH_OWN_RECORD
+    for stored in stored_messages(main)
 ]
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", WITH_OWN_RECORD)
 def test_every_kind_of_message_and_outcome_is_stored(main: str) -> None:
     messages = [MESSAGES[stored["name"]] for stored in stored_messages(main)]
     assert {type(message) for message in messages} == {*get_args(EventBusMessage)}

@@ -1,22 +1,21 @@
 """Every name of a released main can still be used.
 
-`names/COMMIT.txt` are the names of that main (see `public_names.py`), to which lines are only added.
-`names/not-kept.txt` says why some of them may be missing.
+`names/released.txt` lists each name (see `public_names.py`) after the first release that had it. Lines are only added
+to that file. `names/not-kept.txt` says why some of the names may be missing.
 """
 
 import asyncio
 from functools import cache
 from operator import attrgetter
-from pathlib import Path
 
 import pytest
 
 from raftq_k8s import MemberId, MemoryVolume, Raftq, RaftqOptions
 from tests.support.releases import public_names
+from tests.support.releases.records import NAMES, first_releases
 from tests.support.releases.released_main import RELEASED
 
-NAMES = Path(__file__).parent / "names"
-NOT_KEPT = NAMES / "not-kept.txt"
+NOT_KEPT = NAMES.with_name("not-kept.txt")
 
 pytestmark = [
     pytest.mark.xdist_group("public names"),  # they share one look at an agent
@@ -48,10 +47,14 @@ def not_kept() -> dict[str, str]:
 
 @pytest.mark.parametrize("main", RELEASED)
 def test_names_of_a_released_main_still_exist(main: str) -> None:
-    recorded = (NAMES / f"{main}.txt").read_text().splitlines()
-    assert len(recorded) > 1000
+    recorded = [name for name, release in first_releases().items() if release == main]
     missing = [name for name in recorded if name not in not_kept() and not exists(name)]
     assert missing == [], f"keep these names beside the new ones, or say in {NOT_KEPT.name} why they were never public"
+
+
+def test_each_name_is_recorded_once_and_each_release_has_added_names() -> None:
+    assert len(first_releases()) == len(NAMES.read_text().splitlines()) > 2000
+    assert tuple(dict.fromkeys(first_releases().values())) == RELEASED
 
 
 def test_documented_names_below_the_attributes_of_a_node_still_exist() -> None:
@@ -68,5 +71,4 @@ def test_each_name_that_is_not_kept_has_a_reason_and_is_missing() -> None:
 
 
 def test_each_name_that_is_not_kept_was_recorded() -> None:
-    recorded = {name for main in RELEASED for name in (NAMES / f"{main}.txt").read_text().splitlines()}
-    assert not_kept().keys() - recorded == set()
+    assert not_kept().keys() - first_releases().keys() == set()

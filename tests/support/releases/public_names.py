@@ -7,13 +7,15 @@
     metric NAME
     chart VALUE
 
-`python -m tests.support.releases.public_names > tests/compatibility/names/COMMIT.txt` records them for a release.
+In a checkout of a release, `python -m tests.support.releases.public_names COMMIT` prints the lines to append to
+`tests/compatibility/names/released.txt`.
 """
 
 import asyncio
 import inspect
 import json
 import re
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stdout, suppress
@@ -32,6 +34,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.util.renamed import DeprecatedMember
 from tests.support.paths import REPOSITORY
+from tests.support.releases.records import first_releases
 
 CHART = REPOSITORY / "deploy" / "helm" / "raftq"
 MODULES = ("raftq_k8s", "raftq_k8s.client")
@@ -177,4 +180,5 @@ def _value_names(schema: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print("\n".join(sorted(asyncio.run(names()))))
+    for new_name in sorted(asyncio.run(names()) - first_releases().keys()):
+        print(sys.argv[1], new_name)

@@ -10,8 +10,6 @@ from tests.support.paths import REPOSITORY
 from tools.release.archive import unpack
 
 STORED = REPOSITORY / "tests" / "compatibility" / "stored"
-CHART_VALUES = STORED.with_name("chart_values")
-"""The values files of the released charts, in one folder for each release."""
 MEMBER = "m-0"
 KEYS = {f"k{number} \u00e9\U0001f511": 1.1 for number in range(30)}
 

@@ -11,8 +11,8 @@ import yaml
 
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.rendered_chart import Deployment, Object, Objects, copy_with_notes
+from tests.support.releases.records import chart_values_of
 from tests.support.releases.released_main import RELEASED, source_of
-from tests.support.releases.stored_data import CHART_VALUES
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +51,7 @@ def reusing(tmp_path: Path) -> Callable[..., Path]:
     def chart(main: str | None = None) -> Path:
         copy = copy_with_notes(tmp_path / f"chart-{main}")
         if main is not None:
-            shutil.copy(CHART_VALUES / main / "values.yaml", copy / "values.yaml")
+            shutil.copy(chart_values_of(main), copy / "values.yaml")
         return copy
 
     return chart
@@ -64,7 +64,7 @@ def environment(chart: Objects) -> dict[str, Any]:
 @pytest.mark.parametrize("main", releases())
 @pytest.mark.parametrize("file", ["values", "everything-values", "beside-an-application-values"])
 def test_values_files_of_released_charts_are_accepted(deployment: Deployment, main: str, file: str) -> None:
-    path = CHART_VALUES / main / f"{file}.yaml"
+    path = chart_values_of(main, file)
     given = yaml.safe_load(path.read_text())
     chart = deployment.template(files=(path,))
     assert chart.one("StatefulSet")["spec"]["replicas"] == given.get("replicaCount", 3)
@@ -75,7 +75,7 @@ def test_values_files_of_released_charts_are_accepted(deployment: Deployment, ma
 def test_reused_values_and_the_values_file_render_the_same(
     deployment: Deployment, reusing: Callable[..., Path], main: str
 ) -> None:
-    by_file = deployment.template(files=(CHART_VALUES / main / "values.yaml",), chart=reusing())
+    by_file = deployment.template(files=(chart_values_of(main),), chart=reusing())
     assert deployment.template(chart=reusing(main)) == by_file
 
 
@@ -100,7 +100,7 @@ def test_earlier_defaults_render_as_those_of_today(
 def test_new_values_can_be_added_to_reused_ones(
     deployment: Deployment, reusing: Callable[..., Path], values: dict[str, Any]
 ) -> None:
-    by_file = deployment.template(files=(CHART_VALUES / "8fbebe1" / "values.yaml",), chart=reusing(), **values)
+    by_file = deployment.template(files=(chart_values_of("8fbebe1"),), chart=reusing(), **values)
     assert deployment.template(chart=reusing("8fbebe1"), **values) == by_file
 
 

@@ -28,7 +28,7 @@ from tests.support.deploy.rendered_chart import (
     environment,
 )
 from tests.support.prerequisites import PROMETHEUS
-from tests.support.releases.stored_data import CHART_VALUES
+from tests.support.releases.records import chart_values_of
 
 HARDENED = CHART / "values-hardened.yaml"
 SECRET = {"enabled": True, "secretName": "mine"}
@@ -86,7 +86,7 @@ def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> N
 )
 def test_hardened_values_can_be_added_to_reused_ones(deployment: Deployment, tmp_path: Path, release: str) -> None:
     copy = shutil.copytree(CHART, tmp_path / "chart")
-    shutil.copy(CHART_VALUES / release / "values.yaml", copy / "values.yaml")
+    shutil.copy(chart_values_of(release), copy / "values.yaml")
     reused, new = hardened(deployment, chart=copy), hardened(deployment)
     assert environment(reused.agent()) == environment(new.agent())
     assert reused.names() >= new.names() - {("NetworkPolicy", "raftq")}
