@@ -14,10 +14,10 @@ from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support import processes
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, variables_of
+from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, since, variables_of
 from tests.support.releases.stored_data import KEYS, MEMBER, STORED, unpack_volume
 
-WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f")
+WITH_SESSION = ("8fbebe1", "530d61d", *since("dc6910b"))
 """Mains whose volume holds a session."""
 FORMATS = dict.fromkeys(RELEASED, 2) | {"8fbebe1": 1}
 """Of the volumes."""

@@ -15,6 +15,7 @@ from tests.support.deploy.promtool import RELEASE_LABELS, check_query, check_sit
 from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, RENAMED, of_neighbour, relabelled
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HISTORY, PROMETHEUS
+from tests.support.releases.released_main import since
 
 pytestmark = PROMETHEUS.mark
 
@@ -824,7 +825,7 @@ def test_alert(case: Case, tmp_path: Path) -> None:
 
 
 @HISTORY.mark
-@pytest.mark.parametrize("main", ["97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f"])
+@pytest.mark.parametrize("main", since("97e02f09"))
 def test_each_alert_of_an_earlier_release_still_exists_with_its_labels(main: str) -> None:
     command = ["git", "show", f"{main}:deploy/monitoring/alerts.yaml"]
     released = yaml.safe_load(processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout)

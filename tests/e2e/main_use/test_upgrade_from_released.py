@@ -18,7 +18,7 @@ from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.led_workload import LedWorkload
 from tests.support.cluster.raftq_release import DIRECT, NAME, Release, namespace, serving
 from tests.support.cluster.web_example import Visitors, WebExample
-from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.releases.released_main import RELEASED, since, source_of
 from tests.support.waiting import eventually
 
 
@@ -84,12 +84,7 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
 
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 @pytest.mark.parametrize(
-    ("main", "target"),
-    [
-        released(main, target)
-        for main in ("97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f")
-        for target in ("web", "web-proxy")
-    ],
+    ("main", "target"), [released(main, target) for main in since("97e02f09") for target in ("web", "web-proxy")]
 )
 def test_upgrade_fails_no_request_to_the_application_through_the_direct_route(
     access: Access, extra_image: Image, image: Image, main: str, target: str, figures: list[str]

@@ -29,10 +29,16 @@ RELEASED = (
     "3adc9378",
     "fc18cc4e",
     "a568595f",
+    "78002907",
 )
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
 """The releases that have `raftq run --election` and uploads."""
+
+
+def since(main: str) -> tuple[str, ...]:
+    """Return this release and all later ones."""
+    return RELEASED[RELEASED.index(main) :]
 
 
 def _marks(main: str) -> list[pytest.MarkDecorator]:

@@ -29,6 +29,7 @@ from tests.support.deploy.rendered_chart import (
 )
 from tests.support.prerequisites import PROMETHEUS
 from tests.support.releases.records import chart_values_of
+from tests.support.releases.released_main import since
 
 HARDENED = CHART / "values-hardened.yaml"
 SECRET = {"enabled": True, "secretName": "mine"}
@@ -81,9 +82,7 @@ def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> N
     assert added.keys() <= {setting.variable for setting in all_settings().values()}
 
 
-@pytest.mark.parametrize(
-    "release", ["8fbebe1", "dc6910b", "f6ff6902", "97e02f09", "fac4dfe9", "3adc9378", "fc18cc4e", "a568595f"]
-)
+@pytest.mark.parametrize("release", ["8fbebe1", *since("dc6910b")])
 def test_hardened_values_can_be_added_to_reused_ones(deployment: Deployment, tmp_path: Path, release: str) -> None:
     copy = shutil.copytree(CHART, tmp_path / "chart")
     shutil.copy(chart_values_of(release), copy / "values.yaml")
