@@ -33,7 +33,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: localhost/raftq:0.9.0
+              image: localhost/raftq:0.10.0
               env:
                 # Number of backups to keep.
                 - name: KEEP
