@@ -41,7 +41,7 @@ class OwnerReference(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class ObjectReference(msgspec.Struct, frozen=True, rename="camel"):
-    """The object that a Kubernetes Event is about."""
+    """A reference to an object, such as the one that a Kubernetes Event is about."""
 
     kind: str = ""
     name: str = ""
@@ -350,6 +350,7 @@ class ClaimRetentionPolicy(msgspec.Struct, frozen=True, rename="camel"):
 
 class TemplateMeta(msgspec.Struct, frozen=True):
     name: str = ""
+    labels: dict[str, str] = {}
 
 
 class ClaimTemplate(msgspec.Struct, frozen=True):
@@ -385,6 +386,56 @@ class StatefulSet(msgspec.Struct, frozen=True):
     metadata: ObjectMeta
     spec: StatefulSetSpec
     status: StatefulSetStatus = StatefulSetStatus()
+
+
+class JobCondition(msgspec.Struct, frozen=True):
+    type: str
+    status: str = ""
+    reason: str = ""
+    message: str = ""
+
+
+class JobStatus(msgspec.Struct, frozen=True, rename="camel"):
+    active: int = 0
+    """The number of pending and running pods."""
+    completion_time: datetime | None = None
+    """When the Job succeeded. It is `None` for a Job that has failed."""
+    conditions: tuple[JobCondition, ...] = ()
+
+
+class Job(msgspec.Struct, frozen=True):
+    metadata: ObjectMeta
+    status: JobStatus = JobStatus()
+
+
+class PodTemplate(msgspec.Struct, frozen=True):
+    metadata: TemplateMeta = TemplateMeta()
+
+
+class JobSpec(msgspec.Struct, frozen=True):
+    template: PodTemplate = PodTemplate()
+
+
+class JobTemplate(msgspec.Struct, frozen=True):
+    spec: JobSpec = JobSpec()
+
+
+class CronJobSpec(msgspec.Struct, frozen=True, rename="camel"):
+    suspend: bool = False
+    job_template: JobTemplate = JobTemplate()
+
+
+class CronJobStatus(msgspec.Struct, frozen=True, rename="camel"):
+    active: tuple[ObjectReference, ...] = ()
+    """The scheduled Jobs that have not finished."""
+    last_schedule_time: datetime | None = None
+    last_successful_time: datetime | None = None
+
+
+class CronJob(msgspec.Struct, frozen=True):
+    metadata: ObjectMeta
+    spec: CronJobSpec = CronJobSpec()
+    status: CronJobStatus = CronJobStatus()
 
 
 class PodReference(msgspec.Struct, frozen=True):

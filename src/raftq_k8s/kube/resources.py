@@ -12,8 +12,10 @@ from raftq_k8s.kube.objects import (
     SERVICE_LABEL,
     AccessReview,
     ConfigMap,
+    CronJob,
     EndpointSlice,
     Event,
+    Job,
     Lease,
     ListMeta,
     ObjectList,
@@ -116,6 +118,8 @@ STORAGE_CLASSES: Final = Resource(
 SERVICE_ACCOUNT_TOKENS: Final = Resource("v1", "ServiceAccount", "serviceaccounts", TokenRequest)
 """Use this resource only to `create` the subresource `token`, because its model is that of the response."""
 STATEFUL_SETS: Final = Resource("apps/v1", "StatefulSet", "statefulsets", StatefulSet)
+CRON_JOBS: Final = Resource("batch/v1", "CronJob", "cronjobs", CronJob)
+JOBS: Final = Resource("batch/v1", "Job", "jobs", Job)
 ENDPOINT_SLICES: Final = Resource("discovery.k8s.io/v1", "EndpointSlice", "endpointslices", EndpointSlice)
 LEASES: Final = Resource("coordination.k8s.io/v1", "Lease", "leases", Lease)
 ACCESS_REVIEWS: Final = Resource(
@@ -143,7 +147,6 @@ NETWORK_POLICIES: Final[Resource[dict[str, Any]]] = Resource(
     "networking.k8s.io/v1", "NetworkPolicy", "networkpolicies", dict
 )
 DAEMON_SETS: Final[Resource[dict[str, Any]]] = Resource("apps/v1", "DaemonSet", "daemonsets", dict)
-CRON_JOBS: Final[Resource[dict[str, Any]]] = Resource("batch/v1", "CronJob", "cronjobs", dict)
 
 
 def _path_segment(text: str) -> str:

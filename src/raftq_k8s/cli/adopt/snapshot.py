@@ -45,7 +45,7 @@ _BY_HAND: Final = "add raftq run to its manifest by hand (see docs/optional/sing
 _OTHER_WORKLOADS: Final = (
     (STATEFUL_SETS.raw, f"{_BY_HAND}. Each replica will then have its own volumes from volumeClaimTemplates"),
     (DAEMON_SETS, f"to run its program on only one node at a time, {_BY_HAND}"),
-    (CRON_JOBS, "to keep its Jobs from overlapping, set concurrencyPolicy: Forbid instead"),
+    (CRON_JOBS.raw, "to keep its Jobs from overlapping, set concurrencyPolicy: Forbid instead"),
 )
 """Kinds of workload that cannot be adopted, each with what to do instead."""
 

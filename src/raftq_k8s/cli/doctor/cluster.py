@@ -26,7 +26,7 @@ from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.release import describe_release
+from raftq_k8s.release import describe_release, version_order
 from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 from raftq_k8s.verdict.facts import ClusterView, LabelReport, MemberView
 
@@ -211,7 +211,10 @@ def check_members(
     yield from _check_stalls(reports)
     if cluster.label is not None:
         yield _check_labels(cluster, cluster.label)
-    versions = sorted({describe_release(member.version, member.commit) for member in members if member.version})
+    releases = {
+        (version_order(each.version), describe_release(each.version, each.commit)) for each in members if each.version
+    }
+    versions = [description for _, description in sorted(releases)]
     if len(versions) > 1:
         yield Finding.warning(
             "versions",

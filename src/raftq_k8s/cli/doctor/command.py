@@ -6,6 +6,7 @@ the package `doctor.release` first looks in Kubernetes for reasons why pods are 
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -50,6 +51,7 @@ from raftq_k8s.cli.doctor.environment import (
 )
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
+from raftq_k8s.cli.doctor.release.backups import BACKUP, check_backups
 from raftq_k8s.cli.doctor.release.issue import PodFinding
 from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.release.rollout import excuse_voters
@@ -123,10 +125,10 @@ def doctor(
     loop stalls, the document's size, routing to the leader, singletons, leader
     Services and Kubernetes Leases. In an agent's pod, it also checks the agent's
     settings, volume, DNS, peers, certificates and RBAC permissions. With a
-    kubeconfig, it also explains why pods do not start, and checks your Ingresses
-    and HTTPRoutes, the proxy's CPU and connection limits, and whether a Prometheus
-    selects the PodMonitor and the PrometheusRule. The exit code is 1 if traffic
-    reaches no Ready leader, or any check reports an error.
+    kubeconfig, it also explains why pods do not start, and checks the backup jobs,
+    your Ingresses and HTTPRoutes, the proxy's CPU and connection limits, and
+    whether a Prometheus selects the PodMonitor and the PrometheusRule. The exit
+    code is 1 if traffic reaches no Ready leader, or any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -169,7 +171,8 @@ async def _examine_once(
     remote: "RemoteCluster | None",
 ) -> Examination:
     if release is not None and release.findings and not release.has_agents:
-        return Examination(judge_traffic(None, describe_installation(release, None)), release.findings)
+        backups = (_fill_in(each, selected(), "") for each in await _with_timeout(BACKUP, _check_backups(remote)))
+        return Examination(judge_traffic(None, describe_installation(release, None)), (*release.findings, *backups))
     planned, finding = check_settings(flags)
     checks: list[_Check] = []
     local = None if planned is None else _local_tls(planned)
@@ -190,6 +193,7 @@ async def _examine_once(
             checks += _cluster_checks(view, client, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
+        checks.append((BACKUP, _check_backups(remote)))
         checks.append((MONITORING, _check_monitoring(remote)))
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
     findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
@@ -233,6 +237,15 @@ def _choose_pod(view: ClusterView | Finding, remote: "RemoteCluster | None") -> 
 
 def _fill_in(finding: Finding, place: KubeContext, pod: str) -> Finding:
     return replace(finding, found=place.fill_in(finding.found, pod), advice=place.fill_in(finding.advice, pod))
+
+
+async def _check_backups(remote: "RemoteCluster | None") -> list[Finding]:
+    if remote is None:
+        return []
+    try:
+        return list(check_backups(await remote.read_backups(), time.time()))
+    except KubeError as error:
+        return [Finding.skipped(BACKUP, f"not checked: {error}")]
 
 
 async def _check_monitoring(remote: "RemoteCluster | None") -> list[Finding]:
@@ -331,7 +344,7 @@ async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Seque
         async with asyncio.timeout(_CHECK_TIMEOUT_S):
             return await check
     except TimeoutError:
-        if name in (SINGLETONS, SERVICES, LEASES, MONITORING):  # nothing shows that the feature is in use
+        if name in (SINGLETONS, SERVICES, LEASES, MONITORING, BACKUP):  # nothing shows that the feature is in use
             return [Finding.warning("timeout", "some checks did not finish in time", "run this command again")]
         return [
             Finding.error(

@@ -43,6 +43,7 @@ from raftq_k8s.verdict.problems import find_routing_problems
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
+    from raftq_k8s.cli.doctor.release.backups import Backups
     from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
     from raftq_k8s.cli.doctor.release.monitoring import Monitoring
 
@@ -186,6 +187,12 @@ class RemoteCluster(AbstractResolver):
         from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 
         return await self._wait_for(ReleaseReader(self._api, self._release).read_monitoring())
+
+    async def read_backups(self) -> "Backups":
+        """Read the CronJobs that back up the installation, and their jobs. Raises `KubeError`."""
+        from raftq_k8s.cli.doctor.release.reading import ReleaseReader
+
+        return await self._wait_for(ReleaseReader(self._api, self._release).read_backups(self.pods))
 
     async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
         """Read the Services that select the leader label, or return `None` if there are no pods.

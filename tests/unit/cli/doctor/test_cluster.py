@@ -101,6 +101,12 @@ def test_problem_is_found_with_advice(seen, members_say, check, state):
     assert all(finding.advice for finding in findings if finding.state in (Severity.ERROR, Severity.WARNING))
 
 
+def test_versions_are_listed_oldest_first():
+    seen = cluster(by_member={0: {"version": "0.10.0"}, 1: {"version": "0.9.0"}})
+    [finding] = (each for each in check_members(seen, reports()) if each.check == "versions")
+    assert re.findall(r"\d+\.\d+\.\d+", finding.found) == ["0.1.0", "0.9.0", "0.10.0"]
+
+
 @pytest.mark.parametrize(
     ("by_member", "members_say", "leaderless_s", "recovers"),
     [

@@ -26,7 +26,7 @@ See `agent/main.py`.
 _RECENT_RESTART_S = 300.0
 """Seconds for which a restarted container must run before its last exit is no longer reported."""
 
-_STARTING = {"", "ContainerCreating", "PodInitializing"}
+STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
     "if a Secret, ConfigMap or key is missing, create it, or correct its name in your Helm values. If the "
     "missing object belongs to the chart, upgrade the Helm release or apply your manifests again. For other errors, "
@@ -99,7 +99,7 @@ def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Eve
     """Diagnose a container that has never started."""
     if waiting.reason == "CreateContainerConfigError":
         return Issue("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
-    if waiting.reason not in _STARTING:
+    if waiting.reason not in STARTING:
         found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
         return Issue("container", found, "check the container's image and command, and the node's container runtime")
     return _describe_creation(events, is_new=is_new)
@@ -107,7 +107,7 @@ def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Eve
 
 def _describe_creation(events: Sequence[Event], *, is_new: bool) -> Issue:
     """Diagnose a pod whose containers are being created. The result is the same for all of these containers."""
-    if obstacle := _find_obstacle(events):
+    if obstacle := find_obstacle(events):
         message = _without_names(obstacle.message)
         if is_new and not _NOT_FOUND.search(message):  # the kubelet retries, and usually succeeds
             return Issue(WAITS, f"the pod has not started yet: {message}", WAIT_FOR_POD, severity=Severity.WARNING)
@@ -117,7 +117,7 @@ def _describe_creation(events: Sequence[Event], *, is_new: bool) -> Issue:
     return Issue(WAITS, found, WAIT_FOR_POD, severity=Severity.WARNING)
 
 
-def _find_obstacle(events: Sequence[Event]) -> Event | None:
+def find_obstacle(events: Sequence[Event]) -> Event | None:
     """Return the newest Event that explains why the pod's containers are not created, or `None`."""
     progress_at = max((event.last_seen_at for event in events if event.reason in _PROGRESS), default="")
     current = (event for event in events if not progress_at or event.last_seen_at > progress_at)

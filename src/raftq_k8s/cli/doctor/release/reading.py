@@ -5,12 +5,14 @@ and logs are read only if a pod is missing or not ready.
 """
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL, installation_of, list_installed
+from raftq_k8s.cli.doctor.release.backups import Backups, is_backup
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
 from raftq_k8s.cli.doctor.release.lost_agent import REVISIONS, LostAgent, find_empty_services, find_former_labels
 from raftq_k8s.cli.doctor.release.monitoring import NAMESPACES, POD_MONITOR, PROMETHEUSES, RULE, Monitoring
@@ -20,9 +22,11 @@ from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import ObjectMeta, Pod, Service, StatefulSet, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import (
+    CRON_JOBS,
     DISRUPTION_BUDGETS,
     ENDPOINT_SLICES,
     EVENTS,
+    JOBS,
     NETWORK_POLICIES,
     PODS,
     SECRETS,
@@ -98,6 +102,18 @@ class ReleaseReader:
         except KubeNotFound:
             return Monitoring(objects)
         return Monitoring(objects, servers, (await self._api.get(NAMESPACES, self._api.namespace)).labels)
+
+    async def read_backups(self, agents: Iterable[Pod]) -> Backups:
+        """Read the CronJobs that back up `agents`, and if there are any, their jobs. Raises `KubeError`."""
+        # With a sidecar, the chart's labels would select the backups of the user's own application.
+        releases = {installation_of(each.metadata) for each in agents if SIDECAR_LABEL not in each.metadata.labels}
+        cron_jobs = tuple(each for each in await self._list(CRON_JOBS, everything=True) if is_backup(each, releases))
+        if not cron_jobs:
+            return Backups()
+        jobs, pods, events = await asyncio.gather(
+            self._list(JOBS, everything=True), self._list(PODS, everything=True), self._list(EVENTS, everything=True)
+        )
+        return Backups(cron_jobs, jobs, pods, Events(events))
 
     async def _look_closer(self, releases: list[ReleaseObjects]) -> list[ReleaseObjects]:
         """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""

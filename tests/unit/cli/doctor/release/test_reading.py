@@ -2,21 +2,18 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from raftq_k8s.cli.doctor.release.diagnosis import _find_troubles
 from raftq_k8s.cli.doctor.release.reading import ReleaseReader
-from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
-from raftq_k8s.kube.verbs import KubeApi
 from tests.support.cli.listed_neighbors import policy
+from tests.support.cli.stored_objects import StoredObjects
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
     LABELS,
     claim,
     container,
     event,
-    helm_record,
     metadata,
     pod,
     ready_pod,
@@ -27,37 +24,6 @@ from tests.support.cli.stuck_objects import (
 
 CRASHED = pod(0, container(BACK_OFF, last_state=terminated(2)))
 RECORD = "sh.helm.release.v1.raftq.v1"
-
-
-class StoredObjects(KubeApi):
-    """The part of `RemoteClient` that reads. Kinds that are not in it are forbidden."""
-
-    def __init__(self, **kinds):
-        super().__init__("shop")
-        self._kinds = kinds
-        self.asked = []
-
-    async def call(self, request, decode):
-        self.asked.append(request.path)
-        *_, parent, name = request.path.split("/")
-        if parent == "secrets":
-            found = {"metadata": metadata(name), "data": {"release": helm_record("failed", "no room")}}
-        elif parent == "pods":
-            found = self._kinds.get("unlisted", {}).get(name)
-            if found is None:
-                raise KubeNotFound(name)
-        elif name in self._kinds:
-            found = {"items": self._kinds[name] or None}
-        else:
-            raise KubeForbidden(f"{name} is forbidden")
-        return decode(msgspec.json.encode(found))
-
-    async def read_log(self, pod, container, lines):
-        if "log" not in self._kinds:
-            raise KubeForbidden("pods/log is forbidden")
-        if self._kinds["log"] is None:
-            raise KubeError("the node does not answer")
-        return f"{self._kinds['log']} of {pod}/{container}"
 
 
 def read(api, release=None):
