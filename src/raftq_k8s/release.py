@@ -23,6 +23,11 @@ def describe_release(version: str, commit: str | None) -> str:
     return f"{version} ({commit})" if commit else version
 
 
+def version_order(version: str) -> tuple[int, ...]:
+    """Return a sort key for a version. As text, 0.10.0 would sort before 0.9.0. An empty string sorts first."""
+    return tuple(int(part) for part in version.split(".") if part.isdecimal())
+
+
 @cache
 def commit() -> str | None:
     """Return the short hash of the commit that this package was built from, or `None` if it is unknown.

@@ -8,7 +8,7 @@ from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, ElectionCoord
 from raftq_k8s.features.singletons.trials import Trials, outcome_of, revision_of
 from raftq_k8s.models.elections import FIRST_PROTECTED, SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.raft.types import Milliseconds
-from raftq_k8s.release import VERSION
+from raftq_k8s.release import VERSION, version_order
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import ElectionTable
 from raftq_k8s.util.timestamp import rfc3339
@@ -81,12 +81,8 @@ def _describe_failed_trial(trials: Trials, pods: Sequence[str]) -> str | None:
 
 
 def _legacy_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str], before: str) -> tuple[str, ...]:
-    return tuple(pod for key, pod in pods.items() if key in wrappers and _order(wrappers[key]) < _order(before))
-
-
-def _order(release: str) -> tuple[int, ...]:
-    """Return a sort key for a version string. An empty string, meaning that no version was sent, sorts first."""
-    return tuple(int(part) for part in release.split(".") if part.isdecimal())
+    limit = version_order(before)
+    return tuple(pod for key, pod in pods.items() if key in wrappers and version_order(wrappers[key]) < limit)
 
 
 def _describe_wait(left_ms: Milliseconds) -> str:

@@ -132,7 +132,8 @@ def test_command_of_the_image_is_adopted(open_shop, image, capsys):
 
 
 @pytest.mark.parametrize(
-    ("version", "options", "signals"), [("0.3.0", ["--stop-signal", "USR1"], ["SIGUSR1"]), ("0.2.0", [], [])]
+    ("version", "options", "signals"),
+    [*((version, ["--stop-signal", "USR1"], ["SIGUSR1"]) for version in ("0.3.0", "0.10.0")), ("0.2.0", [], [])],
 )
 def test_stop_signal_of_the_image_is_only_a_default(open_shop, image, capsys, version, options, signals):
     shop = open_shop(deployment(container(command=None)))

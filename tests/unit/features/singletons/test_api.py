@@ -301,7 +301,7 @@ async def test_candidates_that_wait_are_refused_before_programs_that_run(scene):
         assert (await scene.renew(token))["lease_ms"] > 0
 
 
-@pytest.mark.parametrize(("version", "unprotected"), [("0.1.9", ["orders-b"]), ("0.3.0", [])])
+@pytest.mark.parametrize(("version", "unprotected"), [("0.1.9", ["orders-b"]), ("0.3.0", []), ("0.9.0", [])])
 async def test_earlier_wrappers_are_named(scene, version, unprotected):
     scene.session.headers["User-Agent"] = f"raftq/{VERSION}"
     await scene.start()
