@@ -11,7 +11,15 @@ from typing import Annotated, Any, cast
 
 import typer
 
-from raftq_k8s.cli.common.output import Exit, Panel, allow_any_encoding, fail, fail_to_print
+from raftq_k8s.cli.common.output import (
+    Exit,
+    Panel,
+    allow_any_encoding,
+    broken_pipe_exit_code,
+    complete_short_writes,
+    fail,
+    fail_to_print,
+)
 from raftq_k8s.cli.common.suggestions import CONNECTION_OPTIONS, NO_KUBECONFIG, select
 from raftq_k8s.cli.early_parser import (
     CLUSTER_OPTIONS,
@@ -74,8 +82,21 @@ _WITHOUT_PODS = ("doctor", "report")
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run a `raftq` command line and return its exit code. Usage errors are printed on one line."""
+    """Run a `raftq` command line and return its exit code. Usage and output errors are printed on one line."""
+    complete_short_writes()
     allow_any_encoding()
+    try:
+        code = _run_command(arguments)
+        if sys.stdout is not None:  # it is `None` if the caller has closed it
+            sys.stdout.flush()
+    except BrokenPipeError:
+        return broken_pipe_exit_code()
+    except OSError as error:
+        return fail_to_print(error)
+    return code
+
+
+def _run_command(arguments: Sequence[str]) -> int:
     application = typer.main.get_command(load_application(next(iter(without_options(arguments)), "")))
     _replace_help(application)
     arguments = cluster_options_first(application, arguments)
@@ -108,10 +129,7 @@ def _replace_help(command: Any) -> None:
 def _print_help(context: typer.Context, formatter: object) -> None:
     from raftq_k8s.cli.help_page import print_help  # only the help needs it
 
-    try:
-        print_help(context, _effective_options(context.command_path))
-    except OSError as error:
-        raise typer.Exit(fail_to_print(error)) from None
+    print_help(context, _effective_options(context.command_path))
 
 
 def _effective_options(path: str) -> Sequence[str]:

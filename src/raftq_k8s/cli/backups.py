@@ -1,4 +1,4 @@
-"""Downloads a backup from a member that has caught up, and keeps it from replacing a better backup."""
+"""Downloads a backup from a member that has caught up, verifies it, and keeps it from replacing a better backup."""
 
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -6,16 +6,22 @@ from typing import BinaryIO, NamedTuple
 from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client.errors import Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
-from raftq_k8s.node.offline_recovery import BackupHeader, read_backup_header, read_backup_state
+from raftq_k8s.client.models import decode_field
+from raftq_k8s.node.offline_recovery import BackupHeader, BackupVerifier, read_backup_header, read_backup_state
 from raftq_k8s.state.machine import SnapshotDamaged
 
 _APPLIED_INDEX = "x-raftq-applied-index"
 
 
-class Download(NamedTuple):
+class Source(NamedTuple):
     server: str
+    confirmed_revision: int | None
+    """A revision that includes all acknowledged writes, or `None` if no leader has confirmed one."""
+
+
+class Download(NamedTuple):
+    header: BackupHeader
     size_bytes: int
-    applied_index: int
     is_caught_up: bool
     """Whether a leader has confirmed that the backup has every write that was acknowledged before the download."""
 
@@ -24,25 +30,36 @@ class WorseBackup(Exception):
     """A new backup must not replace an existing one. The message says why."""
 
 
-async def download(client: CommandClient, file: BinaryIO) -> Download:
-    """Write a backup to `file`. Raises `ClientError` or `OSError`."""
-    server, latest = await _choose_server(client)
+async def download(client: CommandClient, source: Source, file: BinaryIO) -> Download:
+    """Write a backup to `file`, and verify it meanwhile. Raises `ClientError`, `OSError` or `SnapshotDamaged`.
+
+    A complete HTTP response proves nothing: a proxy that speaks HTTP/1.0 to the agent takes a crash for the body's end.
+    """
+    verifier = BackupVerifier()
     size = 0
-    async with client.snapshot(server) as received:
+    async with client.snapshot(source.server) as received:
         async for chunk in received.chunks:
+            verifier.feed(chunk)
             size += file.write(chunk)
-    index = int(received.headers.get(_APPLIED_INDEX, "0"))
+    header = verifier.finish()
+    latest = source.confirmed_revision
     # Behind a Service, the backup can come from another member than the confirmation.
-    return Download(server, size, index, is_caught_up=latest is not None and index >= latest)
+    return Download(header, size, is_caught_up=latest is not None and header.index >= latest)
 
 
-async def _choose_server(client: CommandClient) -> tuple[str, int | None]:
-    """Return the first server that has caught up and its revision, or else the first that responds and `None`."""
+async def choose_source(client: CommandClient) -> Source:
+    """Return the first server that has caught up, or else the first that responds. Raises `ClientError`."""
     first = (await client.send(HttpRequest("GET", "/v1/status"))).server
     for server in dict.fromkeys((first, *client.servers)):
         if (latest := await _latest_revision(client, server)) is not None:
-            return server, latest
-    return first, None
+            return Source(server, latest)
+    return Source(first, None)
+
+
+async def cluster_of(client: CommandClient, server: str) -> str:
+    """Return the ID of a server's cluster. Raises `ClientError`."""
+    response = await client.send_once(HttpRequest("GET", "/v1/status"), server)
+    return decode_field(response.body, "cluster", str)
 
 
 async def _latest_revision(client: CommandClient, server: str) -> int | None:
@@ -60,8 +77,7 @@ async def _latest_revision(client: CommandClient, server: str) -> int | None:
 def check_replacement(existing: Path, new: BinaryIO) -> None:
     """Raise `WorseBackup` if `existing` is a valid backup, and `new` is older or is another cluster's empty document.
 
-    A response that is no backup at all, such as a proxy's page, is also worse. The first lines normally decide, so that
-    a routine backup decodes neither document.
+    The first lines normally decide, so that a routine backup decodes neither document.
     """
     if not existing.is_file():
         return

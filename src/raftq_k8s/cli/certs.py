@@ -10,6 +10,7 @@ import os
 import re
 import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from shlex import quote
@@ -281,5 +282,6 @@ def _write(path: Path, content: bytes, mode: int) -> None:
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}-")
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
-    Path(temporary).chmod(mode)
+    with suppress(OSError):  # SMB shares often refuse chmod, and mkstemp has already made the file private
+        Path(temporary).chmod(mode)
     Path(temporary).replace(path)

@@ -2,9 +2,11 @@
 
 import errno
 import json as json_module
+import os
 import secrets
 import sys
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, BinaryIO, NamedTuple
 
@@ -15,6 +17,7 @@ from rich.markup import escape
 
 from raftq_k8s.agent.startup_tasks import write_recovery_record
 from raftq_k8s.cli import backups
+from raftq_k8s.cli.backup_folder import BackupFile, BackupFolder
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.client_options import AsJson, CommandClient, client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result
@@ -57,6 +60,10 @@ async def save(
     has caught up with a leader. If none has, the command still saves a snapshot,
     but warns that writes may be missing.
 
+    The download is verified while it arrives. If it is damaged, the command fails
+    and creates no file. On standard output or a pipe, the damaged bytes have
+    already been written, so check the exit code.
+
     Even with --force, a valid snapshot is never replaced by an older one, or by an
     empty document of another cluster. The exit code is then 1.
     """
@@ -65,7 +72,10 @@ async def save(
             raise typer.BadParameter(
                 "cannot write a binary snapshot to a terminal; specify a file or use a pipe", param_hint="'FILE'"
             )
-        await _download(client, sys.stdout.buffer)
+        try:
+            await _download(client, sys.stdout.buffer)
+        except SnapshotDamaged as error:
+            return _fail_as_damaged(error, "discard the output")
         return 0
     if file.exists() and not force:
         raise typer.BadParameter(f"{file} already exists; choose another name or use --force", param_hint="'FILE'")
@@ -73,6 +83,8 @@ async def save(
         with atomic_file(file) as opened:
             saved = await _download(client, opened)
             backups.check_replacement(file, opened)
+    except SnapshotDamaged as error:
+        return _fail_as_damaged(error, f"discard the output in {file}" if file.is_fifo() else "nothing was saved")
     except backups.WorseBackup as reason:
         return fail(
             f"{file} was not replaced, because the new snapshot is {reason}. Check the cluster with "
@@ -84,24 +96,123 @@ async def save(
     result = {
         "file": str(file),
         "bytes": saved.size_bytes,
-        "applied_index": saved.applied_index,
+        "applied_index": saved.header.index,
         "caught_up": saved.is_caught_up,
     }
-    print_result(as_json, result, f"{file}: {saved.size_bytes:,} bytes, up to revision {saved.applied_index:,}")
+    print_result(as_json, result, _describe_saved(file, saved))
     return 0
 
 
 async def _download(client: CommandClient, file: BinaryIO) -> backups.Download:
     """Write a snapshot to `file`, and warn unless it has every write that was acknowledged before this call."""
-    saved = await backups.download(client, file)
+    source = await backups.choose_source(client)
+    saved = await backups.download(client, source, file)
     if not saved.is_caught_up:
         fail(
-            f"warning: {saved.server} could not confirm that it has caught up with a leader, so this snapshot (up "
-            f"to revision {saved.applied_index:,}) may lack writes or be empty. To find a member with newer data, "
+            f"warning: {source.server} could not confirm that it has caught up with a leader, so this snapshot (up "
+            f"to revision {saved.header.index:,}) may lack writes or be empty. To find a member with newer data, "
             f"run {selected().raftq('status')}",
             0,
         )
     return saved
+
+
+def _describe_saved(file: Path, saved: backups.Download) -> str:
+    return f"{file}: {saved.size_bytes:,} bytes, up to revision {saved.header.index:,}"
+
+
+def _fail_as_damaged(error: SnapshotDamaged, outcome: str) -> int:
+    return fail(
+        f"the download failed verification ({error}); {outcome}. Try again, and check the agent and any proxy in "
+        "front of it",
+        Exit.FAILURE,
+    )
+
+
+@snapshot.command(epilog="For example:  [bold]raftq snapshot backup /backups --keep 7[/]")
+@client_command()
+async def backup(
+    client: CommandClient,
+    as_json: bool,
+    path: Annotated[Path, typer.Argument(metavar="FOLDER", help="Existing folder that holds the backups.")],
+    keep: Annotated[int, typer.Option(min=1, metavar="N", help="Number of this cluster's backups to keep.")] = 7,
+) -> int:
+    """Add a backup to a folder, and delete the oldest backups of the same cluster.
+
+    The file's name has the cluster's ID and the time in UTC. The file gets that
+    name only once it is verified, and a leader has confirmed that it has all
+    acknowledged writes. Otherwise the command fails.
+
+    Backups beyond --keep are also deleted before the download, so a lower number
+    frees a full volume. The folder needs room for one backup more than --keep.
+
+    Backups of other clusters are counted, but never deleted. A recovery or a new
+    installation creates another cluster, so delete the former cluster's backups
+    yourself when you no longer need them.
+    """
+    source = await backups.choose_source(client)
+    if source.confirmed_revision is None:
+        return _fail_as_unconfirmed(source)
+    folder = BackupFolder(path, await backups.cluster_of(client, source.server), keep)
+    file = folder.new_path(datetime.now(UTC))
+    try:
+        folder.make_room(source.confirmed_revision)
+        with atomic_file(file) as opened:
+            saved = await backups.download(client, source, opened)
+            if not saved.is_caught_up or saved.header.cluster != folder.cluster:
+                raise typer.Exit(_fail_as_unconfirmed(source))
+    except SnapshotDamaged as error:
+        return _fail_as_damaged(error, "nothing was saved")
+    except OSError as error:
+        return fail(f"cannot save a backup in {path}: {error.strerror}{_advise(error, folder)}", Exit.FAILURE)
+    folder.prune(BackupFile(saved.header.index, file.name, folder.cluster))
+    result = {
+        "file": str(file),
+        "bytes": saved.size_bytes,
+        "applied_index": saved.header.index,
+        "cluster": folder.cluster,
+        "deleted": [str(each) for each in folder.deleted],
+        "other_clusters": folder.other_clusters(),
+    }
+    lines = [_describe_saved(file, saved), *(f"deleted {each}" for each in folder.deleted)]
+    if folder.other_clusters():
+        lines.append(f"{path} also has {_describe_other_clusters(folder)}")
+    print_result(as_json, result, "\n".join(lines))
+    return 0
+
+
+def _fail_as_unconfirmed(source: backups.Source) -> int:
+    return fail(
+        f"no backup was saved, because no leader has confirmed that {source.server} has all writes; check the cluster "
+        f"with {selected().raftq('status')}",
+        Exit.UNAVAILABLE,
+    )
+
+
+def _advise(error: OSError, folder: BackupFolder) -> str:
+    """Return the end of the message about an error in the folder: a remedy, or an empty string if none is known."""
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        others = f". The folder also has {_describe_other_clusters(folder)}" if folder.other_clusters() else ""
+        return f"; enlarge the volume, or keep fewer backups{others}"
+    if isinstance(error, PermissionError) and sys.platform != "win32":
+        return f"; the user {os.geteuid()} must be able to read and write there"
+    return ""
+
+
+def _describe_other_clusters(folder: BackupFolder) -> str:
+    counts = ", ".join(f"{count} of {cluster}" for cluster, count in folder.other_clusters().items())
+    return f"backups of other clusters ({counts}), which raftq never deletes; delete those that you no longer need"
+
+
+def _read_backup(file: Path) -> tuple[BackupHeader, StateMachine]:
+    """Read and verify a backup file, or standard input if its name is `-`. Raises `OSError` or `SnapshotDamaged`."""
+    if str(file) != "-":
+        return offline_recovery.read_backup(file)
+    return offline_recovery.read_backup_header(sys.stdin.buffer), offline_recovery.read_backup_state(sys.stdin.buffer)
+
+
+def _input_name(file: Path) -> str:
+    return "standard input" if str(file) == "-" else str(file)
 
 
 class _Contents(NamedTuple):
@@ -116,7 +227,12 @@ class _Contents(NamedTuple):
     "Summarize a volume:   [bold]raftq snapshot show /data[/]"
 )
 def show(
-    path: Annotated[Path, typer.Argument(metavar="FILE|DIR", help="Snapshot file, or the volume of a stopped agent.")],
+    path: Annotated[
+        Path,
+        typer.Argument(
+            metavar="FILE|DIR", help="Snapshot file, - for standard input, or the volume of a stopped agent."
+        ),
+    ],
     document: Annotated[bool, typer.Option("--document", help="Print only the document, as JSON.")] = False,
     json: AsJson = False,
 ) -> None:
@@ -126,13 +242,13 @@ def show(
     or if the volume is empty or in use by an agent.
     """
     try:
-        contents = _read_volume(path) if path.is_dir() else _Contents(*offline_recovery.read_backup(path))
+        contents = _read_volume(path) if path.is_dir() else _Contents(*_read_backup(path))
     except OSError as error:
         # A volume is read from a temporary copy. If copying fails for lack of space, the destination is at fault.
         culprit = error.filename2 if error.errno == errno.ENOSPC and error.filename2 else path
         raise typer.Exit(fail(f"{culprit}: {error.strerror or error}", Exit.USAGE)) from None
     except _DAMAGED as error:
-        raise typer.Exit(fail(f"{path}: {error}", Exit.FAILURE)) from None
+        raise typer.Exit(fail(f"{_input_name(path)}: {error}", Exit.FAILURE)) from None
     if document:
         sys.stdout.buffer.write(contents.state.document.whole()[0] + b"\n")
     elif json:
@@ -182,7 +298,8 @@ def _print_contents(path: Path, contents: _Contents) -> None:
     }
     if summary["paused"] is not None:
         facts["paused"] = summary["paused"]
-    _print_facts(f"{escape(str(path))} is a [green]valid[/] {'volume' if contents.is_volume else 'snapshot'}", facts)
+    kind = "volume" if contents.is_volume else "snapshot"
+    _print_facts(f"{escape(_input_name(path))} is a [green]valid[/] {kind}", facts)
     if contents.is_volume:
         print(
             "\n This summary may include uncommitted writes, because a volume does not show which writes were "
@@ -199,7 +316,7 @@ def _print_facts(title: str, facts: dict[str, object]) -> None:
 
 @snapshot.command(epilog="For example:  [bold]raftq snapshot restore backup.raftq --data /data --name raftq-0[/]")
 def restore(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Snapshot file written by raftq snapshot save.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="Snapshot file, or - for standard input.")],
     data: Annotated[Path, typer.Option(metavar="DIR", help="Empty directory that becomes the member's volume.")],
     name: Annotated[str, typer.Option(metavar="NAME-0", help="Name of the first member.")],
     first_ordinal: Annotated[
@@ -232,14 +349,14 @@ def restore(
                 "the other members with empty volumes. They get the data from the first member. If the first member "
                 f"does not have the ordinal {first_ordinal}, pass --first-ordinal. Nothing was changed"
             )
-        heading, state = offline_recovery.read_backup(file)
+        heading, state = _read_backup(file)
         data.mkdir(parents=True, exist_ok=True)
         begun = offline_recovery.start_from_backup(SqliteVolume(data, MemberId(name)), heading, state, cluster)
         write_recovery_record(data, RecoveryRecord(begun.cluster, recovered_from=heading.cluster))
     except ConfigError as error:
         raise typer.Exit(fail(str(error), Exit.USAGE)) from None
     except SnapshotDamaged as error:
-        raise typer.Exit(fail(f"{file}: {error}", Exit.FAILURE)) from None
+        raise typer.Exit(fail(f"{_input_name(file)}: {error}", Exit.FAILURE)) from None
     except OSError as error:
         raise typer.Exit(fail(f"{error.filename or data}: {error.strerror or error}", Exit.USAGE)) from None
     except _DAMAGED as error:

@@ -9,6 +9,7 @@ runs the application. Recovery is atomic: the volume keeps its previous contents
 to the new cluster.
 """
 
+import io
 import re
 from contextlib import closing
 from pathlib import Path
@@ -25,11 +26,12 @@ from raftq_k8s.raft.persistence import ReceivedChunk, Restored, Write
 from raftq_k8s.raft.types import NO_INDEX, ClusterId, Index, Term
 from raftq_k8s.release import release
 from raftq_k8s.state.document import UnreadableCommand
-from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
+from raftq_k8s.state.machine import SnapshotDamaged, SnapshotVerifier, StateMachine
 from raftq_k8s.storage.volume import Volume
 
 _FORMAT = 1
 _FIRST_LINE = re.compile(rb"raftq-snapshot (\d{1,9}) (\{.*\})\n")
+_GZIP_MAGIC = b"\x1f\x8b"
 _MAX_HEADER_BYTES = 4096
 _READ_BYTES = 1 << 20
 _CHUNK_BYTES = 1 << 16
@@ -72,7 +74,10 @@ def read_backup_state(file: BinaryIO) -> StateMachine:
 
 def read_backup_header(file: BinaryIO) -> BackupHeader:
     """Read the first line of a backup. Raises `OSError` or `SnapshotDamaged`."""
-    found = _FIRST_LINE.fullmatch(file.readline(_MAX_HEADER_BYTES))
+    line = file.readline(_MAX_HEADER_BYTES)
+    if line.startswith(_GZIP_MAGIC):
+        raise SnapshotDamaged("the file is compressed with gzip; decompress it with gunzip first")
+    found = _FIRST_LINE.fullmatch(line)
     if found is None:
         raise SnapshotDamaged("the file is not a raftq backup, or its first line is damaged; use another backup")
     version = int(found[1])
@@ -87,6 +92,37 @@ def read_backup_header(file: BinaryIO) -> BackupHeader:
         return msgspec.json.decode(fields, type=BackupHeader)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise SnapshotDamaged(f"the first line of the backup is damaged ({error}); use another backup") from error
+
+
+class BackupVerifier:
+    """Verifies a backup while its bytes arrive, without holding the document in memory."""
+
+    def __init__(self) -> None:
+        self._first_line = b""
+        self._snapshot = SnapshotVerifier()
+
+    def feed(self, data: bytes) -> None:
+        if not self._first_line.endswith(b"\n"):
+            text, newline, data = data.partition(b"\n")
+            self._first_line = (self._first_line + text)[:_MAX_HEADER_BYTES] + newline
+        self._snapshot.feed(data)
+
+    def finish(self) -> BackupHeader:
+        """Return the backup's first line. Raises `SnapshotDamaged` unless a whole, intact backup has been fed."""
+        if not _FIRST_LINE.fullmatch(self._first_line):
+            raise SnapshotDamaged("it does not begin like a raftq backup")
+        header = read_backup_header(io.BytesIO(self._first_line))
+        self._snapshot.finish()
+        return header
+
+
+def verify_backup(path: Path) -> None:
+    """Verify a backup file without decoding its document. Raises `OSError` or `SnapshotDamaged`."""
+    verifier = BackupVerifier()
+    with path.open("rb") as file:
+        while chunk := file.read(_READ_BYTES):
+            verifier.feed(chunk)
+    verifier.finish()
 
 
 class RecoveredCluster(msgspec.Struct, frozen=True):

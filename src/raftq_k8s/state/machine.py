@@ -261,6 +261,7 @@ _SESSIONS_PER_FRAME = 8
 MAX_ELECTION_BYTES: Final = 4 << 10
 """Bytes that each running singleton adds to the estimated size of a snapshot."""
 _LENGTH_BYTES = 4
+_MAX_END_FRAME_BYTES = 16
 
 
 class SnapshotDamaged(Exception):
@@ -470,6 +471,42 @@ class SnapshotRestore:
         self._document.restore(Index(header.applied_index), Index(header.changed), header.text)
         self._sessions.log_time = header.log_time
         self._flags.snapshot = header.flags
+
+
+class SnapshotVerifier:
+    """Checks the frames' lengths and the checksum of a snapshot. It decodes nothing, and needs constant memory."""
+
+    def __init__(self) -> None:
+        self._checksum = 0
+        self._checksum_before_frame = 0
+        self._frame_start = b""
+        """First bytes of the current frame. They are enough to recognize the end frame."""
+        self._frame_read_bytes = 0
+
+    def feed(self, data: bytes) -> None:
+        """Check the next bytes of the snapshot. `data` may have any length."""
+        unread = memoryview(data)
+        while unread:
+            if self._missing_bytes() == 0:
+                self._checksum_before_frame = self._checksum
+                self._frame_start = b""
+                self._frame_read_bytes = 0
+            piece = unread[: self._missing_bytes()]
+            unread = unread[len(piece) :]
+            self._checksum = zlib.crc32(piece, self._checksum)
+            self._frame_start += piece[: _MAX_END_FRAME_BYTES - len(self._frame_start)]
+            self._frame_read_bytes += len(piece)
+
+    def finish(self) -> None:
+        """Raise `SnapshotDamaged` unless the last frame is an end frame with the checksum of everything before it."""
+        if self._frame_start != _encode_frame(_EndFrame(self._checksum_before_frame)):
+            raise SnapshotDamaged("the snapshot is truncated, or does not match its checksum")
+
+    def _missing_bytes(self) -> int:
+        """Return how many bytes complete the current frame, or its length field if that is still incomplete."""
+        if self._frame_read_bytes < _LENGTH_BYTES:
+            return _LENGTH_BYTES - self._frame_read_bytes
+        return _LENGTH_BYTES + int.from_bytes(self._frame_start[:_LENGTH_BYTES], "big") - self._frame_read_bytes
 
 
 def _encode_frame(frame: _Frame) -> bytes:

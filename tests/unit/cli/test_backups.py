@@ -20,7 +20,8 @@ from raftq_k8s.state.machine import StateMachine
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.shared_agents import forked_agents  # noqa: F401
-from tests.support.paths import REPOSITORY
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import source_of
 
 FAR_AHEAD = 1 << 40
 
@@ -133,7 +134,10 @@ def test_only_a_valid_backup_is_restored(raftq, tmp_path, content, code, result)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("raftq")
-class TestCronJob:
+@HISTORY.mark
+class TestCronJobOfVersion090:
+    """Copies of that manifest run its shell script with the current image."""
+
     EARLIER = tuple(f"backup-2020-01-0{day}T030000Z.raftq" for day in (1, 2, 3))
 
     @pytest.fixture
@@ -142,14 +146,14 @@ class TestCronJob:
             (tmp_path / name).write_bytes(backup())
         return tmp_path
 
-    def run_job(self, folder: Path, keep: str = "2") -> int:
-        _, cronjob = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
+    def run_job(self, folder: Path) -> int:
+        _, cronjob = yaml.safe_load_all((source_of("78002907") / "deploy/backup/cronjob.yaml").read_text())
         [container] = cronjob["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-        return shell(container["command"][-1], folder, KEEP=keep)
+        return shell(container["command"][-1], folder, KEEP="2")
 
-    def assert_job_fails_and_changes_nothing(self, folder: Path, keep: str = "2") -> None:
+    def assert_job_fails_and_changes_nothing(self, folder: Path) -> None:
         before = files(folder)
-        assert self.run_job(folder, keep) == 1
+        assert self.run_job(folder) == 1
         assert files(folder) == before
 
     def test_first_run_saves_a_backup(self, tmp_path):
@@ -172,8 +176,3 @@ class TestCronJob:
     def test_empty_document_of_another_cluster_fails(self, folder, newest):
         (folder / self.EARLIER[-1]).write_bytes(newest)
         self.assert_job_fails_and_changes_nothing(folder)
-
-    @pytest.mark.parametrize("keep", ["0", "", "seven"])
-    def test_invalid_retention_fails(self, raftq, folder, keep):
-        raftq("data", "put", "a", "1")
-        self.assert_job_fails_and_changes_nothing(folder, keep)

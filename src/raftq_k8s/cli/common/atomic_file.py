@@ -1,5 +1,6 @@
 """Atomic file writes for backups. A file gets its final name only when it is complete."""
 
+import glob
 import os
 import stat
 import tempfile
@@ -30,14 +31,15 @@ def atomic_file(path: Path) -> Iterator[BinaryIO]:
             yield opened
         return
     target = path.resolve()
-    _delete_forgotten(target)
+    delete_forgotten(target.parent, glob.escape(target.name))
     descriptor, name = tempfile.mkstemp(_SUFFIX, f".{target.name}.", target.parent)
     incomplete = Path(name)
     try:
         with os.fdopen(descriptor, "w+b") as opened:
             yield opened
             opened.flush()
-            incomplete.chmod(_mode_of_new_files() if mode is None else stat.S_IMODE(mode))
+            with suppress(OSError):  # SMB shares often refuse chmod
+                incomplete.chmod(_mode_of_new_files() if mode is None else stat.S_IMODE(mode))
             os.fsync(descriptor)
         incomplete.replace(target)
         _sync_folder(target.parent)
@@ -64,13 +66,9 @@ def _sync_folder(folder: Path) -> None:
             os.close(descriptor)
 
 
-def _delete_forgotten(target: Path) -> None:
-    for left in target.parent.glob(f".{_literal(target.name)}.*{_SUFFIX}"):
+def delete_forgotten(folder: Path, pattern: str) -> None:
+    """Delete the temporary files that killed processes have left while writing files whose names match a glob."""
+    for left in folder.glob(f".{pattern}.*{_SUFFIX}"):
         with suppress(OSError):
             if time.time() - left.stat().st_mtime > _FORGOTTEN_S:
                 left.unlink()
-
-
-def _literal(name: str) -> str:
-    """Escape the characters that have a special meaning in a glob pattern."""
-    return "".join(f"[{letter}]" if letter in "*?[" else letter for letter in name)

@@ -46,7 +46,7 @@ class Panel(StrEnum):
 
 _BROKEN_PIPE = 141
 """The exit code that shells report for a process killed by SIGPIPE."""
-_OUTPUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+_OUTPUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EAGAIN)
 _PIPE_WIDTH = 240
 """Width, in characters, of tables and other formatted output that is piped or redirected."""
 
@@ -58,6 +58,17 @@ _SECONDS = (("d", 86_400, "h", 3_600), ("h", 3_600, "min", 60), ("min", 60, "s",
 _SIGNS = {"●": "*", "✓": "+", "✗": "x", "→": "->", "←": "<-", "·": "-", "…": "...", "━": "="}
 _SIGNS |= dict(zip("▁▂▃▄▅▆▇█", "12345678", strict=True))
 """ASCII replacements for symbols that the terminal cannot encode. A symbol without an entry is printed as `?`."""
+
+
+def complete_short_writes() -> None:
+    """Make every write to standard output either write all of its bytes or raise `OSError`.
+
+    With PYTHONUNBUFFERED, which the image sets, Python drops whatever a short write leaves over, as on a full disk. A
+    buffered stream writes the rest. It is flushed after each line, so the output still appears at once.
+    """
+    stream = sys.stdout
+    if stream is sys.__stdout__ and isinstance(stream, io.TextIOWrapper) and isinstance(stream.buffer, io.RawIOBase):
+        sys.stdout = os.fdopen(stream.fileno(), "w", 1, stream.encoding, stream.errors, closefd=False)
 
 
 def allow_any_encoding() -> None:
