@@ -7,7 +7,7 @@ from asyncio.subprocess import PIPE
 import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
-from raftq_k8s.node.offline_recovery import read_backup
+from raftq_k8s.node.offline_recovery import read_backup, verify_backup
 from raftq_k8s.state import commands
 from raftq_k8s.state.machine import SnapshotDamaged
 from raftq_k8s.storage.offline import inspect_volume
@@ -126,6 +126,7 @@ async def test_persisted_state_of_released_main_is_restored_whole(main):
 
 @pytest.mark.parametrize("main", RELEASED)
 def test_backup_of_released_main_is_read_whole(main):
+    verify_backup(STORED / f"backup-{main}.raftq")
     header, state = read_backup(STORED / f"backup-{main}.raftq")
     assert (header.index, header.term) == (33, 1)
     assert json.loads(state.document.whole()[0]) == KEYS

@@ -37,6 +37,7 @@ COMMANDS = {
     "data get shape": 1,
     "snapshot save backup": 0,
     "snapshot save --force backup": 0,
+    "snapshot backup . --keep 1": 0,
     "snapshot show backup": 0,
     "certs pki raftq-0": 0,
     "pause test": 0,

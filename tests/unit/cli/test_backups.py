@@ -1,9 +1,9 @@
-"""Neither `raftq snapshot save` nor the CronJob destroys a better backup, and a damaged backup is never restored."""
+"""A damaged download is never saved, `raftq snapshot save` keeps a better backup, and a damaged one is not restored."""
 
 import asyncio
-import io
 import json
 import os
+import random
 import subprocess
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -12,32 +12,14 @@ import pytest
 import yaml
 
 from raftq_k8s import NoLeader, Raftq
-from raftq_k8s.cli.backups import WorseBackup, check_replacement
+from raftq_k8s.cli.app import run
 from raftq_k8s.client import Client
-from raftq_k8s.node.offline_recovery import BackupHeader, read_backup
-from raftq_k8s.state.commands import ReplaceDocument, encode
-from raftq_k8s.state.machine import StateMachine
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.shared_agents import forked_agents  # noqa: F401
+from tests.support.cli.backup_files import FAR_AHEAD, alter_downloads, backup, document, files
 from tests.support.prerequisites import HISTORY
 from tests.support.releases.released_main import source_of
-
-FAR_AHEAD = 1 << 40
-
-
-def backup(cluster: str = "other", index: int = FAR_AHEAD) -> bytes:
-    state = StateMachine()
-    state.apply(index, encode(ReplaceDocument(b'{"seat":"sold"}')))
-    return BackupHeader(cluster, index, 1).encode() + b"".join(state.freeze().chunks(1000))
-
-
-def document(file: Path) -> str:
-    return read_backup(file)[1].document.whole()[0].decode()
-
-
-def files(folder: Path) -> dict[str, bytes]:
-    return {each.name: each.read_bytes() for each in folder.iterdir()}
 
 
 @pytest.fixture
@@ -81,10 +63,46 @@ def test_any_other_file_is_replaced(raftq, clusters, tmp_path, cluster, index, l
 
 
 @pytest.mark.parametrize("response", [b"", b"<html>Sign in</html>"])
-def test_response_that_is_no_backup_replaces_none(tmp_path, response):
+def test_response_that_is_no_backup_replaces_none(raftq, tmp_path, monkeypatch, response):
     (tmp_path / "backup").write_bytes(backup())
-    with pytest.raises(WorseBackup):
-        check_replacement(tmp_path / "backup", io.BytesIO(response))
+    alter_downloads(monkeypatch, lambda _: response)
+    assert raftq("snapshot", "save", str(tmp_path / "backup"), "--force")[0] == 1
+    assert files(tmp_path) == {"backup": backup()}
+
+
+def cut(content: bytes, chance: random.Random) -> bytes:
+    return content[: chance.randrange(len(content))]
+
+
+def change_one_byte(content: bytes, chance: random.Random) -> bytes:
+    changed = bytearray(content)
+    changed[chance.randrange(content.index(b"\n") + 1, len(content))] ^= chance.randrange(1, 256)
+    return bytes(changed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("damage", "rounds"), [(cut, 200), (change_one_byte, 20)])
+@pytest.mark.parametrize("command", ["save", "backup"])
+def test_damaged_download_fails_and_changes_no_file(raftq, tmp_path, monkeypatch, command, damage, rounds):
+    """`test_offline_recovery.py` gives the verifier every position of a smaller backup."""
+    raftq("data", "replace", json.dumps({f"key/{number}": "x" * 1000 for number in range(40)}))
+    existing = json.loads(raftq("snapshot", "backup", str(tmp_path), "--json")[1])["file"]
+    raftq("data", "put", "newer", "1")
+    targets = {"save": [(existing, "--force"), (str(tmp_path / "new"),)], "backup": [(str(tmp_path), "--keep", "1")]}
+    before = files(tmp_path)
+    chance = random.Random(1)
+    alter_downloads(monkeypatch, lambda content: damage(content, chance))
+    for _ in range(rounds):
+        code, out, error = raftq("snapshot", command, *chance.choice(targets[command]))
+        assert (code, out, error.count("\n")) == (1, "", 1)
+        assert files(tmp_path) == before
+
+
+@pytest.mark.parametrize("target", ["-", os.devnull])
+def test_damaged_download_fails_where_no_file_is_written(node, monkeypatch, capfdbinary, target):
+    alter_downloads(monkeypatch, lambda content: content[:-1])
+    assert run(["snapshot", "save", target, "--force", "--server", node.url]) == 1
+    assert capfdbinary.readouterr().err
 
 
 def test_unconfirmed_backup_replaces_an_older_one(raftq, clusters, lose_leader, tmp_path):
@@ -109,14 +127,14 @@ def test_backup_comes_from_the_first_member_that_has_caught_up(raftq, node, clos
 
 
 def shell(script: str, folder: Path, **variables: str) -> int:
-    async def run() -> int:
+    async def run_script() -> int:
         async with forked_raftq() as raftq:
             process = await processes.create_subprocess_exec(
                 "sh", "-euc", raftq + script, cwd=folder, env=os.environ | variables, stdin=subprocess.DEVNULL
             )
             return await process.wait()
 
-    return asyncio.run(run())
+    return asyncio.run(run_script())
 
 
 @pytest.mark.slow

@@ -1,7 +1,10 @@
 """`raftq snapshot` and `raftq storage check`."""
 
 import errno
+import gzip
+import io
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -55,6 +58,37 @@ def test_snapshot_file_is_summarized(
 def test_document_of_snapshot_is_printed(saved: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     assert run(["snapshot", "show", str(saved), "--document"]) == 0
     assert json.loads(capfdbinary.readouterr().out) == {"colour": "blue", "size": 3}
+
+
+@pytest.mark.parametrize("command", ["show -", "restore - --data data --name raftq-0"])
+def test_snapshot_is_read_from_standard_input(saved: Path, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
+    monkeypatch.chdir(saved.parent)
+    for content, code in ((saved.read_bytes()[:-1], 1), (saved.read_bytes(), 0)):
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
+        assert run(["snapshot", *command.split()]) == code
+
+
+def test_compressed_snapshot_is_recognized(saved: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    saved.write_bytes(gzip.compress(saved.read_bytes()))
+    assert run(["snapshot", "show", str(saved)]) == 1
+    assert "gunzip" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("option", "unbuffered"), [("--document", "1"), ("--json", "1"), ("--document", "")])
+def test_short_write_fails_the_command(saved: Path, option: str, unbuffered: str) -> None:
+    program = (
+        "import resource; from raftq_k8s.cli.main import main; "
+        "resource.setrlimit(resource.RLIMIT_FSIZE, (10, 10)); main()"
+    )
+    with saved.with_name("output").open("wb") as output:
+        done = processes.run(
+            [sys.executable, "-B", "-c", program, "snapshot", "show", str(saved), option],
+            stdout=output,
+            stderr=subprocess.PIPE,
+            env=os.environ | {"PYTHONUNBUFFERED": unbuffered},
+        )
+    assert (done.returncode, done.stderr.count(b"\n")) == (5, 1)
 
 
 def test_damaged_snapshot_is_rejected(saved: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

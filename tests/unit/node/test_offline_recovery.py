@@ -1,13 +1,14 @@
 """Recovery of a volume and restore of a backup: each creates a cluster with a single member, or changes nothing."""
 
 import asyncio
+import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
-from raftq_k8s.node.offline_recovery import BackupHeader, read_backup, recover, start_from_backup
+from raftq_k8s.node.offline_recovery import BackupHeader, BackupVerifier, read_backup, recover, start_from_backup
 from raftq_k8s.node.snapshots import SnapshotBounds
 from raftq_k8s.raft.bootstrap import INDEX_MARGIN, TERM_MARGIN, VolumeNotRecoverable
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
@@ -177,6 +178,40 @@ def test_damaged_backup_is_rejected(tmp_path: Path) -> None:
         (tmp_path / "saved").write_bytes(content)
         with pytest.raises(SnapshotDamaged):
             read_backup(tmp_path / "saved")
+
+
+def verified(content: bytes, chunk_bytes: int) -> BackupHeader:
+    verifier = BackupVerifier()
+    for start in range(0, len(content), chunk_bytes):
+        verifier.feed(content[start : start + chunk_bytes])
+    return verifier.finish()
+
+
+def test_verifier_accepts_a_backup_in_chunks_of_any_size() -> None:
+    whole = backup(HEADING, b'{"colour":"blue"}')
+    assert {verified(whole, size) for size in range(1, len(whole) + 1)} == {HEADING}
+
+
+def test_verifier_rejects_every_cut_every_changed_bit_and_extra_bytes() -> None:
+    whole = backup(HEADING, b'{"colour":"blue"}')
+    damaged = [whole[:length] for length in range(len(whole))] + [whole + b"\0", whole + bytes(4), whole + whole]
+    for position in range(len(HEADING.encode()), len(whole)):
+        damaged += [whole[:position] + bytes([whole[position] ^ 1 << bit]) + whole[position + 1 :] for bit in range(8)]
+    for content in damaged:
+        with pytest.raises(SnapshotDamaged):
+            verified(content, 7)
+
+
+@pytest.mark.parametrize("start", [b"", HEADING.encode()], ids=["first-line", "frame"])
+def test_verifier_does_not_hold_a_large_part_in_memory(start: bytes) -> None:
+    content = start + b"x" * (4 << 20)
+    tracemalloc.start()
+    try:
+        with pytest.raises(SnapshotDamaged):
+            verified(content, 1 << 16)
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.parametrize(

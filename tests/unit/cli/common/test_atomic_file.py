@@ -4,6 +4,7 @@ import os
 import stat
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -37,6 +38,12 @@ def test_new_file_has_the_mode_of_all_new_files(tmp_path):
     write(tmp_path / "backup")
     (tmp_path / "other").touch()
     assert (tmp_path / "backup").stat().st_mode == (tmp_path / "other").stat().st_mode
+
+
+def test_file_is_written_where_chmod_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(Path, "chmod", Mock(side_effect=PermissionError))
+    write(tmp_path / "backup")
+    assert (tmp_path / "backup").read_bytes() == b"new"
 
 
 def test_failure_leaves_the_earlier_file_alone(tmp_path):
