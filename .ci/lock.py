@@ -75,7 +75,7 @@ def missing_wheels(constraints: str) -> Iterator[str]:
 
 def newest_constraints() -> str:
     everything = resolve("pyproject.toml", "-", "--extra", "dev", requirements=BUILD + UNCAPPED)
-    runtime = resolve("pyproject.toml", "--extra", "cli").keys()
+    runtime = resolve("pyproject.toml").keys()
     build = resolve("-", requirements=BUILD).keys() - runtime
     kubectl = resolve("pyproject.toml", "--extra", "kubectl").keys() - runtime - build
     development = everything.keys() - runtime - build - kubectl

@@ -6,6 +6,7 @@ import errno
 import fcntl
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -28,8 +29,22 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 
 
-async def test_agent_does_not_import_typer_or_rich():
-    program = "import sys, raftq_k8s.cli.main, raftq_k8s.agent.main; print({'typer', 'rich'} & sys.modules.keys())"
+async def test_running_agent_has_loaded_no_package_of_the_cli(tmp_path):
+    cluster = PatientCluster(tmp_path, members=1)
+    [agent] = cluster.agents
+    agent.command_prefix = ["env", "PYTHONPROFILEIMPORTTIME=1"]
+    async with cluster:
+        await cluster.all_ready()
+        for path in ("/v1/status", "/v1/cluster", "/v1/openapi.json", "/metrics", "/ui"):
+            await agent.get(path)
+    loaded = set(re.findall(r"^import time:.*\| +(\w+)", agent.log.read_text(), re.MULTILINE))
+    assert "aiohttp" in loaded
+    assert loaded & {"typer", "rich", "cryptography", "yaml"} == set()
+
+
+async def test_packages_that_an_agent_loads_in_a_pod_import_neither_typer_nor_rich():
+    """They do need the CLI's other packages: kopf imports PyYAML, and PyJWT imports cryptography."""
+    program = "import sys, raftq_k8s.agent.main, kopf, jwt; print({'typer', 'rich'} & sys.modules.keys())"
     process = await processes.create_subprocess_exec(sys.executable, "-c", program, stdout=subprocess.PIPE)
     assert await process.communicate() == (b"set()\n", None)
 

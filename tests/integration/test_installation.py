@@ -5,9 +5,11 @@ import json
 import os
 import socket
 import sys
+from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.support import processes
 from tests.support.committed_copy import committed_copy
@@ -73,6 +75,13 @@ def closed_port():
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{reserved.getsockname()[1]}"
+
+
+def test_cli_needs_no_extra_and_its_extra_can_still_be_named(from_wheel):
+    [package] = metadata.distributions(path=[str(from_wheel.packages)])
+    always_installed = {each.name for each in map(Requirement, package.requires) if each.marker is None}
+    assert always_installed >= {"typer", "rich", "cryptography", "pyyaml"}
+    assert "cli" in package.metadata.get_all("Provides-Extra")
 
 
 @pytest.mark.long

@@ -9,15 +9,8 @@ import signal
 import sys
 from types import FrameType
 
-_EXTRAS = {
-    "typer": "cli",
-    "rich": "cli",
-    "cryptography": "cli",
-    "yaml": "cli",
-    "kubernetes": "kubectl",
-    "aiohttp_socks": "kubectl",
-}
-"""The pip extra that installs each optional package."""
+_OPTIONAL = {"kubernetes", "aiohttp_socks"}
+"""The packages that only the pip extra `kubectl` installs."""
 _NEEDS_POSIX = (
     "raftq: this command requires Linux or macOS. On Windows, you can use the commands that connect to a cluster"
 )
@@ -75,12 +68,11 @@ def _run_command() -> int | str:
     except ModuleNotFoundError as error:
         if error.name in _NOT_ON_WINDOWS:
             return _NEEDS_POSIX
-        extra = _EXTRAS.get(error.name or "")
-        if extra is None:
+        if error.name not in _OPTIONAL:
             raise
         return (
             f"raftq: this command needs the package {error.name}. "
-            f'To install it, run this in the root of your clone of the raftq repository: pip install ".[{extra}]"'
+            'To install it, run this in the root of your clone of the raftq repository: pip install ".[kubectl]"'
         )
 
 

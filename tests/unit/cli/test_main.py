@@ -26,12 +26,12 @@ def test_agent_and_run_are_started_without_typer(arguments, monkeypatch):
     assert started == [["--name", "raftq-0"]] * 2
 
 
-@pytest.mark.parametrize(("package", "extra"), [("typer", "cli"), ("yaml", "cli"), ("aiohttp_socks", "kubectl")])
-def test_missing_package_is_named(arguments, monkeypatch, package, extra):
+@pytest.mark.parametrize("package", ["kubernetes", "aiohttp_socks"])
+def test_missing_package_is_named(arguments, monkeypatch, package):
     def load(words):
         raise ModuleNotFoundError(name=package)
 
     monkeypatch.setattr("raftq_k8s.cli.app.run", load)
     arguments("status")
-    with pytest.raises(SystemExit, match=rf'\b{package}\b.*pip install "\.\[{extra}\]"'):
+    with pytest.raises(SystemExit, match=rf'\b{package}\b.*pip install "\.\[kubectl\]"'):
         main.main()

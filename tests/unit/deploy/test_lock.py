@@ -13,7 +13,8 @@ from tests.support.paths import REPOSITORY
 def test_lock_file_is_not_written_if_one_platform_lacks_a_wheel(tmp_path, monkeypatch):
     def uv(command, **_):
         fails = {"x86_64-apple-darwin", "3.14", "--only-binary=:all:"} <= {*command}
-        pins = "".join(f"{name}==1\n" for name in ("cli", "kubectl", "dev", "-") if name in command or "dev" in command)
+        names = ("pyproject.toml", "kubectl", "dev", "-")  # one package for each section
+        pins = "".join(f"{name}==1\n" for name in names if name in command or "dev" in command)
         return SimpleNamespace(returncode=fails, stdout=pins, stderr="no usable wheels")
 
     script = tmp_path / ".ci" / "lock.py"

@@ -95,7 +95,7 @@ def test_required_packages_lack_none_of_their_own() -> None:
     """The launcher installs the packages with `--no-deps`, so the list must include all their dependencies."""
     listed = requirements((REPOSITORY / "constraints.txt").read_text())
     names = {canonicalize_name(name) for name in re.findall(r"^([\w.-]+)==", listed, re.MULTILINE)}
-    needed = needs("raftq_k8s", ["kubectl", "cli"])
+    needed = needs("raftq_k8s", ["kubectl"])
     for name in names:
         try:
             needed |= needs(name, [])
