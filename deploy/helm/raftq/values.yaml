@@ -123,6 +123,35 @@ monitoring:
     # Annotations of the dashboard ConfigMaps, for example `{grafana_folder: Raftq}` to choose the folder in Grafana.
     annotations: {}
 
+### Backups ###
+
+# Scheduled backups of the replicated document (docs/optional/backup.md). The job takes its image, pull secrets, API
+# token, TLS settings, security contexts, `nodeSelector` and `tolerations` from the other values.
+backup:
+  # Create the CronJob NAME-backup. This needs `backup.upload`, `backup.volume` or both.
+  enabled: false
+  # Schedule of the CronJob, in the time zone of the Kubernetes control plane.
+  schedule: "0 3 * * *"
+  # Number of this raftq cluster's backups to keep in `backup.volume`. The job never deletes the files of another raftq
+  # cluster, or uploaded files.
+  keep: 7
+  # Volume for the files, written as in a pod but without a name, for example `{nfs: {server: nas, path: /backups}}` or
+  # `{persistentVolumeClaim: {claimName: backups}}`. The chart creates no PVC.
+  volume: {}
+  # Container that copies the files from the folder /backups to another place, after the backup has been verified. It
+  # needs an `image`. Unless it sets these fields itself, it gets the name `upload`, a read-only mount of the volume
+  # `backups`, `backup.resources` and the agent's `securityContext`.
+  upload: {}
+  # Resource requests and limits of each of the job's containers. They suffice for a full document.
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+    limits:
+      memory: 256Mi
+  # Annotations of the job's pods, for example `{linkerd.io/inject: disabled}` to keep them out of a service mesh.
+  podAnnotations: {}
+
 ### Services and routing ###
 
 service:
@@ -390,10 +419,11 @@ networkPolicy:
   # unless you render a chart with `leaderPorts` without access to the cluster and without `allowExternal`.
   enabled: null
   # If true, the policy admits every client on all other ports, which defeats stricter policies of your own. If false,
-  # it admits only the members, and your own policies must admit the clients. Default: false if the installation finds
-  # other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this value yourself if
-  # you may not list NetworkPolicies, or if you render the chart without access to the cluster, as Argo CD does. With
-  # `leaderPorts`, policies in `extraObjects` count too, and each upgrade lists the policies to warn of defeated ones.
+  # it admits only the members and the backup job, and your own policies must admit the clients. Default: false if the
+  # installation finds other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this
+  # value yourself if you may not list NetworkPolicies, or if you render the chart without access to the cluster, as
+  # Argo CD does. With `leaderPorts`, policies in `extraObjects` count too, and each upgrade lists the policies to warn
+  # of defeated ones.
   allowExternal: null
   # Service meshes whose tunnel, probes and control plane the policies allow: a list of `istio` and `linkerd`, or `[]`
   # for none. Default: the meshes that are installed in the cluster. Set this value yourself if you render the chart
@@ -500,7 +530,8 @@ rbac:
   singletonNamespaces: []
   # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read
   # (docs/optional/security-optional.md). It allows listing pods and Services in the agents' namespace, and GET requests
-  # to the agents' port 7480 through the Kubernetes API. It gives no access to Secrets or to other pods.
+  # to the agents' port 7480 through the Kubernetes API. With backups, it also allows reading CronJobs and Jobs. It
+  # gives no access to Secrets or to other pods.
   cli:
     # Create the Role, even if `rbac.cli.subjects` is empty. Whoever installs the chart must have the Role's
     # permissions.

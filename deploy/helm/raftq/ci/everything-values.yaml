@@ -241,3 +241,17 @@ extraObjects:
     kind: ConfigMap
     metadata:
       name: {{ include "raftq.name" . }}-string
+backup:
+  enabled: true
+  schedule: "@hourly"
+  keep: 24
+  volume:
+    persistentVolumeClaim: {claimName: backups}
+  upload:
+    image: registry.example/rclone:1
+    command: [rclone, copy, /backups, "bucket:backups"]
+  resources:
+    limits:
+      cpu: 1
+  podAnnotations:
+    linkerd.io/inject: disabled

@@ -26,6 +26,12 @@ rules:
       - {{ $target | quote }}
       - {{ printf "https:%s" $target | quote }}
       {{- end }}
+  {{- if .Values.backup.enabled }}
+  # For the report of `raftq doctor` on the backups.
+  - apiGroups: [batch]
+    resources: [cronjobs, jobs]
+    verbs: [get, list]
+  {{- end }}
 {{- with .Values.rbac.cli.subjects }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

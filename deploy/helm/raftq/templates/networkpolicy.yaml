@@ -32,6 +32,18 @@ spec:
       ports:
     {{- if not $isOpen }}
         {{- include "raftq.memberPorts" . | nindent 8 }}
+    {{- if .Values.backup.enabled }}
+    # The backup job.
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "raftq.backupLabels" . | nindent 14 }}
+      ports:
+        - port: 7480
+        {{- range include "raftq.meshes" . | fromJsonArray }}
+        - port: {{ int .tunnel }}
+        {{- end }}
+    {{- end }}
     {{- else }}
         - port: 7400
     - ports:

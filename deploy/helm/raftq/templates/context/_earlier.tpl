@@ -73,6 +73,11 @@ monitoring:
   grafanaDashboard: {labels: {grafana_dashboard: "1"}}
 drainSeconds: 3
 restartOnConfigChange: true
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  keep: 7
+  resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 256Mi}}
 {{- end -}}
 
 {{/*

@@ -36,6 +36,7 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- include "raftq.unquote" (list .Values.proxy "ports" "metricsPort") -}}
 {{- include "raftq.unquote" (list .Values.podDisruptionBudget "maxUnavailable") -}}
 {{- include "raftq.unquote" (list .Values.networkPolicy.egress "apiServerPorts") -}}
+{{- include "raftq.unquote" (list .Values.backup "keep") -}}
 {{- end -}}
 
 {{/*

@@ -34,6 +34,26 @@ app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
 {{- end -}}
 
+{{/*
+Return the name of the backup CronJob, which can have at most 52 characters. A shortened NAME gets a hash, because the
+names of two copies of the chart may differ only at their end.
+*/}}
+{{- define "raftq.backupName" -}}
+{{- $name := include "raftq.name" . -}}
+{{- if gt (len $name) 45 }}{{ $name = printf "%s-%s" (trunc 36 $name) (sha256sum $name | trunc 8) }}{{ end -}}
+{{- printf "%s-backup" $name -}}
+{{- end -}}
+
+{{/*
+Render the labels of the backup Jobs and their pods. `raftq doctor` finds them by the instance and the component. Their
+name differs from the agents', so that no Service and no PodDisruptionBudget selects the pods.
+*/}}
+{{- define "raftq.backupLabels" -}}
+app.kubernetes.io/name: raftq-backup
+app.kubernetes.io/instance: {{ include "raftq.instance" . | quote }}
+app.kubernetes.io/component: backup
+{{- end -}}
+
 {{- define "raftq.serviceAccount" -}}
 {{- .Values.serviceAccount.name | default (ternary (include "raftq.name" .) "default" .Values.serviceAccount.create) -}}
 {{- end -}}

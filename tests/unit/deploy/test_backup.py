@@ -1,0 +1,180 @@
+"""The chart's CronJob for backups."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from raftq_k8s.cli.common.agent_access import choose_access, find_local_tls
+from tests.support.deploy.rendered_chart import (
+    CHART,
+    Deployment,
+    Object,
+    Objects,
+    Refused,
+    allowed,
+    environment,
+    selected,
+)
+
+CLAIM = {"persistentVolumeClaim": {"claimName": "backups"}}
+UPLOAD = {"image": "rclone", "args": ["copy", "/backups", "bucket:"]}
+ON_VOLUME = {"enabled": True, "volume": CLAIM}
+EVERYTHING = (CHART / "ci" / "everything-values.yaml",)
+
+
+def job_pod(chart: Objects) -> Object:
+    pod: Object = chart.one("CronJob")["spec"]["jobTemplate"]["spec"]["template"]
+    return pod
+
+
+def saving_container(chart: Objects) -> Object:
+    spec = job_pod(chart)["spec"]
+    [container] = spec.get("initContainers", spec["containers"])
+    return dict(container)
+
+
+def test_backups_add_only_a_cronjob(deployment: Deployment) -> None:
+    chart = deployment.template(backup=ON_VOLUME)
+    assert [each for each in chart if each["kind"] != "CronJob"] == list(deployment.template())
+    assert chart.one("CronJob")["metadata"]["name"] == "raftq-backup"
+
+
+def test_job_saves_to_the_volume_on_schedule(deployment: Deployment) -> None:
+    chart = deployment.template(backup=ON_VOLUME | {"schedule": "@hourly", "keep": "24"})
+    assert chart.one("CronJob")["spec"]["schedule"] == "@hourly"
+    assert saving_container(chart)["args"] == ["snapshot", "backup", "/backups", "--keep=24"]
+    assert job_pod(chart)["spec"]["volumes"] == [{"name": "backups", **CLAIM}]
+
+
+@pytest.mark.parametrize("volume", [None, {}, {"emptyDir": {"sizeLimit": "1Gi"}}, {"name": "mine", "nfs": None}])
+def test_backups_that_vanish_with_the_pod_are_rejected(deployment: Deployment, volume: Object | None) -> None:
+    with pytest.raises(Refused) as refused:
+        deployment.template(backup={"enabled": True, "volume": volume})
+    assert "`upload`" in refused.value.chart_message
+
+
+def test_upload_without_an_image_is_rejected(deployment: Deployment) -> None:
+    with pytest.raises(Refused, match=r"backup\.upload"):
+        deployment.template(backup={"enabled": True, "upload": {"args": ["copy"]}})
+
+
+def test_upload_runs_after_the_backup_with_the_same_restrictions(deployment: Deployment) -> None:
+    spec = job_pod(deployment.template(backup={"enabled": True, "upload": UPLOAD}))["spec"]
+    [save], [upload] = spec["initContainers"], spec["containers"]
+    assert upload == UPLOAD | {
+        "name": "upload",
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "resources": save["resources"],
+        "securityContext": save["securityContext"],
+        "volumeMounts": [{"name": "backups", "mountPath": "/backups", "readOnly": True}],
+    }
+    assert spec["volumes"] == [{"name": "backups", "emptyDir": {}}]
+
+
+def test_fields_of_the_upload_replace_the_defaults(deployment: Deployment) -> None:
+    own = UPLOAD | {"name": "s3", "securityContext": {"readOnlyRootFilesystem": False}, "resources": {"limits": {}}}
+    [upload] = job_pod(deployment.template(backup={"enabled": True, "upload": own}))["spec"]["containers"]
+    assert own.items() <= upload.items()
+
+
+def test_job_takes_only_the_shared_settings_from_the_installation(deployment: Deployment) -> None:
+    chart = deployment.template(files=EVERYTHING)
+    pod, agents = job_pod(chart), chart.pod()["spec"]
+    for field in ("imagePullSecrets", "nodeSelector", "tolerations", "securityContext"):
+        assert pod["spec"][field] == agents[field]
+    for field in ("image", "imagePullPolicy", "securityContext"):
+        assert saving_container(chart)[field] == chart.agent()[field]
+    assert {"affinity", "topologySpreadConstraints", "serviceAccountName"}.isdisjoint(pod["spec"])
+    assert pod["spec"]["automountServiceAccountToken"] is False
+    assert "example.com/team" not in pod["metadata"]["labels"]
+    assert pod["metadata"]["annotations"] == {"linkerd.io/inject": "disabled"}
+
+
+def test_job_keeps_its_user_with_leader_ports(deployment: Deployment) -> None:
+    """The upload's image may name root, and must be able to read the file."""
+    chart = deployment.template(backup=ON_VOLUME, leaderPorts=[8080], extraContainers=[{"name": "a", "image": "a"}])
+    assert job_pod(chart)["spec"]["securityContext"] == deployment.template().pod()["spec"]["securityContext"]
+
+
+def test_nothing_that_selects_the_agents_selects_the_job(deployment: Deployment) -> None:
+    chart = deployment.template(files=EVERYTHING)
+    kinds = ("Service", "PodDisruptionBudget", "PodMonitor", "StatefulSet", "NetworkPolicy")
+    specs = [each["spec"] for each in chart if each["kind"] in kinds]
+    selectors = [spec.get("selector") or spec["podSelector"] for spec in specs]
+    selectors.append(dict(term.split("=") for term in environment(chart.agent())["RAFTQ_POD_SELECTOR"].split(",")))
+    labels = job_pod(chart)["metadata"]["labels"]
+    assert not [each for each in selectors if selected(each.get("matchLabels", each), labels)]
+
+
+def test_cronjob_jobs_and_pods_have_the_labels_that_doctor_looks_for(deployment: Deployment) -> None:
+    chart = deployment.template(release="shop", backup=ON_VOLUME)
+    wanted = {"app.kubernetes.io/instance": "shop", "app.kubernetes.io/component": "backup"}
+    for each in (chart.one("CronJob"), chart.one("CronJob")["spec"]["jobTemplate"], job_pod(chart)):
+        assert selected(wanted, each["metadata"]["labels"])
+
+
+def test_cli_role_may_read_jobs_only_with_backups(deployment: Deployment) -> None:
+    def rules(**values: Any) -> list[Object]:
+        return list(deployment.template(rbac={"cli": {"create": True}}, **values).one("Role", "raftq-cli")["rules"])
+
+    added = {"apiGroups": ["batch"], "resources": ["cronjobs", "jobs"], "verbs": ["get", "list"]}
+    assert rules(backup=ON_VOLUME) == [*rules(), added]
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_policy_admits_the_job_to_the_api_but_not_to_the_raft_port(deployment: Deployment, is_open: bool) -> None:
+    chart = deployment.template(backup=ON_VOLUME, networkPolicy={"allowExternal": is_open, "meshes": ["linkerd"]})
+    labels = job_pod(chart)["metadata"]["labels"]
+    assert [port for port in (7400, 7480, 4143) if allowed(chart.one("NetworkPolicy"), port, labels)] == [7480, 4143]
+
+
+def test_job_asks_each_pod_without_a_token_by_default(deployment: Deployment) -> None:
+    variables = environment(saving_container(deployment.template(backup=ON_VOLUME, ordinalsStart=1)))
+    servers = [f"http://raftq-{ordinal}.raftq-headless.here.svc:7480" for ordinal in (1, 2, 3)]
+    assert variables == {"RAFTQ_SERVER": " ".join(servers)}
+
+
+def test_job_gets_the_token_if_reads_need_it(deployment: Deployment) -> None:
+    variables = environment(saving_container(deployment.template(files=EVERYTHING)))
+    assert variables["RAFTQ_TOKEN"] == {"secretKeyRef": {"name": "raftq-token", "key": "token"}}
+
+
+@pytest.mark.parametrize(
+    ("public_name", "ca_file", "keys"),
+    [("", Path("/etc/raftq/http-tls/ca.crt"), ["tls.crt", "ca.crt"]), ("raftq.example.com", None, ["tls.crt"])],
+)
+def test_job_verifies_the_same_name_as_the_agents(
+    deployment: Deployment, public_name: str, ca_file: Path | None, keys: list[str]
+) -> None:
+    tls = {"enabled": True, "secretName": "mine", "publicName": public_name}
+    chart = deployment.template(backup=ON_VOLUME, tls=tls)
+    variables = environment(saving_container(chart))
+    access = choose_access(variables["RAFTQ_SERVER"].split(), None, find_local_tls(variables))
+    assert access.servers[0] == "https://raftq-0.raftq-headless.here.svc:7480"
+    assert (access.ca_file, access.server_name) == (ca_file, public_name or "raftq.here.svc")
+    secret = job_pod(chart)["spec"]["volumes"][1]["secret"]
+    assert (secret["secretName"], [each["key"] for each in secret["items"]]) == ("mine", keys)
+
+
+def test_long_names_give_distinct_cronjob_names_of_52_characters(deployment: Deployment) -> None:
+    releases = ("n" * 45, "n" * 46, "n" * 47)
+    names = {
+        deployment.template(release=each, backup=ON_VOLUME).one("CronJob")["metadata"]["name"] for each in releases
+    }
+    assert [len(name) for name in names] == [52, 52, 52]
+
+
+def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
+    deployment: Deployment, tmp_path: Path
+) -> None:
+    chart = tmp_path / "chart"
+    chart.mkdir()
+    for each in CHART.iterdir():
+        if each.name != "values.yaml":
+            (chart / each.name).symlink_to(each)
+    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
+    del defaults["backup"]
+    (chart / "values.yaml").write_text(yaml.safe_dump(defaults))
+    assert deployment.template(chart=chart, backup=ON_VOLUME) == deployment.template(backup=ON_VOLUME)
