@@ -48,8 +48,8 @@ spec:
                 - name: RAFTQ_TOKEN
                   valueFrom: {secretKeyRef: {name: raftq-auth, key: token, optional: true}}
               resources:
-                requests: {cpu: 100m, memory: 256Mi}
-                limits: {memory: 512Mi}
+                requests: {cpu: 100m, memory: 128Mi}
+                limits: {memory: 256Mi}
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
