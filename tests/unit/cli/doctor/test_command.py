@@ -131,6 +131,12 @@ def test_healthy_cluster_outside_kubernetes_gets_no_placeholder(raftq):
     assert not re.search("AGENTS_NAMESPACE|POD", raftq("doctor")[1])
 
 
+async def test_failed_backup_is_reported_beside_a_healthy_cluster(examine, monkeypatch):
+    failed = Finding.warning("backup", "the job failed")
+    monkeypatch.setattr(command, "_check_backups", AsyncMock(return_value=[failed]))
+    assert failed in (await examine([routed("web")])).findings
+
+
 async def test_slow_checks_of_optional_features_get_one_warning_without_their_names(examine, monkeypatch):
     monkeypatch.setattr(command, "_check_monitoring", AsyncMock(side_effect=TimeoutError))
     monkeypatch.setattr(command, "check_feature", AsyncMock(side_effect=TimeoutError))

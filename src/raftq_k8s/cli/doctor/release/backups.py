@@ -92,7 +92,7 @@ def _find_failure(
     if refusal := _find_refusal(cron_job.metadata, seen.events, after=latest_at):
         return _Failure(f"the next backup job cannot be created: {refusal}", describe)
     for job in reversed(jobs):  # a job that is still running does not make up for an earlier failure
-        if job.status.completion_time is not None:
+        if job.status.completion_time is not None or _created_at(job.metadata) < succeeded_at:
             break
         if failure := _check_job(job, seen, now):
             return failure

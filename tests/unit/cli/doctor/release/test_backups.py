@@ -82,12 +82,13 @@ def check(after_s=30, **kinds):
     [
         ({}, YESTERDAY),
         ({"jobs": [job("by-hand", LATER, completionTime=LATER), failed_job()], "events": [NO_JOB]}, LATER),
+        ({"cronjobs": [cron_job(lastSuccessfulTime=LATER)], "jobs": [failed_job()]}, LATER),
         ({"jobs": [failed_job(owner="reports")]}, YESTERDAY),
         ({"jobs": [job(active=1)], "pods": [job_pod(INITIALIZING)], "events": [NO_POD]}, YESTERDAY),
         ({"jobs": [job(active=1)], "pods": [job_pod(RUNNING)], "events": [NO_MOUNT], "after_s": 600}, YESTERDAY),
         ({"cronjobs": [cron_job(lastScheduleTime=TODAY, active=[{"name": "nightly"}])]}, YESTERDAY),
     ],
-    ids=["no jobs", "repaired", "other CronJob failed", "starting", "running", "jobs forbidden"],
+    ids=["no jobs", "repaired", "good job deleted", "other CronJob failed", "starting", "running", "jobs forbidden"],
 )
 def test_working_backups_are_reported_with_the_time_of_the_last_one(kinds, time):
     [finding] = check(**kinds)
