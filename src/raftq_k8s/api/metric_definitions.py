@@ -168,6 +168,11 @@ CORE_METRICS = (
         ("route", "method", "code"),
     ),
     MetricInfo(
+        "raftq_unauthorized_write_age_seconds",
+        "gauge",
+        "Time since this process last refused a write for a missing or wrong API token; absent until then",
+    ),
+    MetricInfo(
         "raftq_http_request_seconds",
         "histogram",
         "Duration of HTTP requests except streams, by access: probe, read, write, candidate or administer",

@@ -74,6 +74,8 @@ class RequestStatistics:
 
         The namespace is empty for a limit per client.
         """
+        self.token_refused_at: float | None = None
+        """When a write was last refused because its API token was missing or wrong, on the event loop's clock."""
         self.durations = {access.category: histograms.Histogram(_REQUEST_BUCKETS_S) for access in Access}
         """Histograms of request durations, by `Access.category`.
 
@@ -178,6 +180,8 @@ class Metrics(Collector):
         yield "raftq_paused", int(self._raftq.state.paused is not None)
         if self._cluster.backup_sent_at is not None:
             yield "raftq_backup_age_seconds", loop_time() - self._cluster.backup_sent_at
+        if self._requests.token_refused_at is not None:
+            yield "raftq_unauthorized_write_age_seconds", loop_time() - self._requests.token_refused_at
         yield "raftq_http_requests_total", self._requests.counts
         yield "raftq_http_request_seconds", self._requests.durations
         yield "raftq_http_problems_total", self._http_problems()

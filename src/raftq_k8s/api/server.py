@@ -20,7 +20,7 @@ from aiohttp import HttpVersion10, hdrs, web
 from raftq_k8s.api import openapi, spec
 from raftq_k8s.api.agent import AgentIdentity, AgentOperations, OperationApi, StatusApi, is_health_probe
 from raftq_k8s.api.aiohttp_internals import TESTED_VERSIONS, InspectingConnection, is_tested_version
-from raftq_k8s.api.auth import Access, Authorizer
+from raftq_k8s.api.auth import TOKEN_PROBLEMS, Access, Authorizer
 from raftq_k8s.api.client_connections import ClientConnections, too_many_client_connections
 from raftq_k8s.api.cluster import ClusterApi
 from raftq_k8s.api.connections import Connection, Connections
@@ -51,6 +51,7 @@ from raftq_k8s.controllers.routing.leader_routes import ROUTE_CHANGE_S
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.control_loop import loop_time
 
 SHUTDOWN_GRACE_S = 3.0
 """Seconds that requests in progress get to finish when the server closes."""
@@ -253,6 +254,8 @@ class HttpApi:
             self.auth.check(request, route.access)
             response = await route.handler(request)
         except Problem as raised:
+            if route is not None and route.access is Access.WRITE and raised.kind in TOKEN_PROBLEMS:
+                self.requests.token_refused_at = loop_time()
             response = self._respond(raised)
         except Redirect as redirect:
             response = redirect.response()

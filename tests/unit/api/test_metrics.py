@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families as plain
 from raftq_k8s.agent.features import METRICS
 from raftq_k8s.api import metrics
 from raftq_k8s.api.agent import AgentIdentity
-from raftq_k8s.api.auth import Access
+from raftq_k8s.api.auth import Access, Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.api.tls import TlsReport
@@ -194,6 +194,7 @@ async def test_status_has_the_age_of_the_latest_stall(http: ClientSession) -> No
 
 async def test_every_declared_metric_is_exported(http: ClientSession, api: HttpApi) -> None:
     api.requests.limit_refusals["namespace_join_limit", "shop"] += 1
+    api.requests.token_refused_at = 0.0
     for path in "/v1/snapshot", "/v1/data/a":
         await http.get(path)
     exported = {name.partition("{")[0] for name in await scrape(http)}
@@ -434,6 +435,26 @@ async def test_backup_counts_once_it_was_sent(http: ClientSession) -> None:
     assert "raftq_backup_age_seconds" not in await scrape(http)
     await (await http.get("/v1/snapshot")).read()
     assert (await scrape(http))["raftq_backup_age_seconds"] >= 0
+
+
+@pytest.mark.parametrize(
+    ("request_line", "token", "counts"),
+    [
+        ("PUT /v1/data/a", None, True),
+        ("POST /v1/transactions", "wrong", True),
+        ("POST /v1/transactions", "right", False),
+        ("GET /v1/data/a", None, False),
+    ],
+)
+async def test_only_a_write_that_is_refused_for_its_token_counts_as_unauthorized(
+    http: ClientSession, api: HttpApi, tmp_path: Path, request_line: str, token: str | None, counts: bool
+) -> None:
+    (tmp_path / "token").write_text("right")
+    api.auth = Authorizer("", tmp_path / "token", protect_reads=True)
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    async with http.request(*request_line.split(), headers=headers, data=b"not JSON") as response:
+        assert not response.ok
+    assert ("raftq_unauthorized_write_age_seconds" in await scrape(http)) == counts
 
 
 async def test_disk_that_hangs_delays_only_its_own_series(http: ClientSession, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Checks of the Raft cluster over HTTP: leader, voters, clocks, disks, the document, stalls, labels and versions."""
+"""Checks of the Raft cluster over HTTP: leader, voters, clocks, disks, writes, stalls, labels and versions."""
 
 import asyncio
 import math
@@ -40,13 +40,15 @@ _QUORUM_LOST_AFTER_S = 60.0
 """Seconds for which a cluster must be without a leader before `raftq doctor` suggests `raftq recover`."""
 _RECENT_STALL_S = 300.0
 """Seconds for which a stall is reported. The alert RaftqEventLoopStalls looks back equally far."""
+_RECENT_REFUSAL_S = 300.0
+"""Seconds for which a write that was refused for its token is reported."""
 _STARTUP_S = 60.0
 """Seconds after an agent's start in which stalls are not reported, because the pod's other containers start too."""
 _READ_LOGS = "read the agents' logs"
 
 
 class MemberTiming(NamedTuple):
-    """A member's clock offset and event loop stalls, measured by contacting that member directly."""
+    """A member's clock offset, event loop stalls and refused writes, measured by contacting that member directly."""
 
     clock_ahead_s: float
     """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
@@ -54,6 +56,8 @@ class MemberTiming(NamedTuple):
     """Seconds since the latest stall, or infinity if none followed the start. `None` if an agent only counts them."""
     has_fast_timeouts: bool = False
     """Whether the member has the election timeout of the profile `fast`."""
+    refused_s_ago: float = math.inf
+    """Seconds since a write was refused for its token. Infinity if none was, or if the agent is older than 0.10.0."""
 
     @property
     def has_stalled_recently(self) -> bool | None:
@@ -123,7 +127,7 @@ async def check_api_certificate(client: Client) -> list[Finding]:
 
 
 async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | None:
-    """Measure a member's clock offset, and read when its event loop last stalled.
+    """Measure a member's clock offset, and read when its event loop last stalled and when it last refused a write.
 
     Returns `None` if no valid response comes from that member.
     """
@@ -146,13 +150,14 @@ async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | Non
 
 def read_timing(status: StatusReport, metrics: str, clock_ahead_s: float, date_s: float) -> MemberTiming:
     """Read a member's timing from its status and its `/metrics`. `date_s` is the status's time on its own clock."""
-    values = {name: float(value) for name, value in re.findall(r"(?m)^(\w+) (\d+\.?\d*(?:e\+\d+)?)$", metrics)}
+    values = {name: float(value) for name, value in re.findall(r"(?m)^(\w+) (\d+\.?\d*(?:e[+-]\d+)?)$", metrics)}
     if status.stalled_s_ago is None:
         has_stalled = bool(values.get("raftq_event_loop_stalls_total"))
     else:
         has_stalled = date_s - status.stalled_s_ago > values.get("process_start_time_seconds", -math.inf) + _STARTUP_S
     is_fast = values.get("raftq_minimum_election_timeout_seconds") == PROFILES["fast"].minimum_election / 1000
-    return MemberTiming(clock_ahead_s, status.stalled_s_ago if has_stalled else math.inf, is_fast)
+    refused_s_ago = values.get("raftq_unauthorized_write_age_seconds", math.inf)
+    return MemberTiming(clock_ahead_s, status.stalled_s_ago if has_stalled else math.inf, is_fast, refused_s_ago)
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
@@ -170,7 +175,7 @@ def check_members(
 ) -> Iterator[Finding]:
     """Yield the findings about the cluster and its members.
 
-    `reports` has the clock offset and latest stall of each member that this machine could reach directly.
+    `reports` has the timing of each member that this machine could reach directly.
     """
     members = cluster.members
     yield _check_leader(cluster, reports)
@@ -190,8 +195,8 @@ def check_members(
     if unreachable := [member.name for member in present if member.name not in reports]:
         yield Finding.skipped(
             "http",
-            f"could not query {', '.join(unreachable)} directly from this machine, so clocks and event loop stalls "
-            "were not checked there",
+            f"could not query {', '.join(unreachable)} directly from this machine, so clocks, event loop stalls "
+            "and refused writes were not checked there",
         )
     if reports:
         yield _check_clocks(reports)
@@ -208,6 +213,7 @@ def check_members(
         )
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
     yield from _check_document(cluster.document)
+    yield from _check_refused_writes(reports)
     yield from _check_stalls(reports)
     if cluster.label is not None:
         yield _check_labels(cluster, cluster.label)
@@ -318,6 +324,20 @@ def _check_document(size: DocumentSize | None) -> Iterator[Finding]:
             "docs/runbooks/RaftqDocumentFillingUp.md"
         )
         yield Finding.warning("document", f"the replicated document is {describe_document(size)}", advice)
+
+
+def _check_refused_writes(reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
+    if recent := [
+        f"{name} ({format_seconds(each.refused_s_ago)} ago)"
+        for name, each in reports.items()
+        if each.refused_s_ago < _RECENT_REFUSAL_S
+    ]:
+        found = f"writes with a missing or wrong API token were refused by {', '.join(recent)}"
+        advice = (
+            "give the current API token to each client that writes (see docs/security.md#api-tokens); this warning "
+            f"ends {format_seconds(_RECENT_REFUSAL_S)} after the last refusal"
+        )
+        yield Finding.warning("writes", found, advice)
 
 
 def _check_stalls(reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:

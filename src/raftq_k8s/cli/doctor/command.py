@@ -122,13 +122,14 @@ def doctor(
     its remedy. The command changes nothing.
 
     The command checks the leader, the voters, clocks, the leader label, event
-    loop stalls, the document's size, routing to the leader, singletons, leader
-    Services and Kubernetes Leases. In an agent's pod, it also checks the agent's
-    settings, volume, DNS, peers, certificates and RBAC permissions. With a
-    kubeconfig, it also explains why pods do not start, and checks the backup jobs,
-    your Ingresses and HTTPRoutes, the proxy's CPU and connection limits, and
-    whether a Prometheus selects the PodMonitor and the PrometheusRule. The exit
-    code is 1 if traffic reaches no Ready leader, or any check reports an error.
+    loop stalls, the document's size, writes that were refused for their token,
+    routing to the leader, singletons, leader Services and Kubernetes Leases. In an
+    agent's pod, it also checks the agent's settings, volume, DNS, peers,
+    certificates and RBAC permissions. With a kubeconfig, it also explains why pods
+    do not start, and checks the backup jobs, your Ingresses and HTTPRoutes, the
+    proxy's CPU and connection limits, and whether a Prometheus selects the
+    PodMonitor and the PrometheusRule. The exit code is 1 if traffic reaches no
+    Ready leader, or any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))

@@ -48,6 +48,18 @@ def test_only_a_recent_stall_is_a_warning(stalls, stalled_s_ago, expected):
     assert [each.state for each in stall_findings(stalls, stalled_s_ago)] == expected
 
 
+@pytest.mark.parametrize(
+    ("age", "is_reported"),
+    [("12.5", True), ("4e-05", True), ("400.0", False), (None, False)],
+    ids=["recent", "just now", "long ago", "never or older agent"],
+)
+def test_only_a_recently_refused_write_is_a_warning(age, is_reported):
+    metrics = f"raftq_unauthorized_write_age_seconds {age}\n" if age else ""
+    timing = read_timing(StatusReport(MemberId("raftq-1")), metrics, 0.0, 1.7e9)
+    found = [each for each in check_members(cluster(), reports() | {"raftq-1": timing}) if each.check == "writes"]
+    assert [(each.state, "raftq-1" in each.found) for each in found] == [(Severity.WARNING, True)] * is_reported
+
+
 def test_stall_during_the_start_is_not_reported():
     assert stall_findings(stalled_s_ago=100, uptime_s=110) == []
 
