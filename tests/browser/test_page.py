@@ -9,8 +9,10 @@ import pytest
 from aiohttp import ClientSession, web
 
 from raftq_k8s.api.ui import describe_view
+from raftq_k8s.cli.status import describe_document
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.release import VERSION
 from raftq_k8s.verdict.facts import ClusterView
@@ -149,6 +151,16 @@ async def test_period_without_the_kubernetes_api_is_drawn_as_unknown(cluster, pa
     observed = OutageHistory(200.0, periods=(), unknown=[(40.0, 20.0)])
     await pretend_cluster(page, cluster.agents[0], observed, at=1000, failovers=failovers)
     await expect(page.locator(".bands .traffic-unknown")).to_have_count(1)
+
+
+@pytest.mark.parametrize(("size_bytes", "is_nearly_full"), [(800 << 10, False), (60 << 20, True)])
+async def test_document_has_the_size_and_the_warning_of_the_command_line(cluster, page, size_bytes, is_nearly_full):
+    size = DocumentSize(size_bytes, 64 << 20, 1200)
+    await pretend_cluster(page, cluster.agents[0], document=msgspec.to_builtins(size))
+    fact = page.locator(".fact", has_text="Replicated data")
+    await expect(fact.locator("strong, p")).to_have_text(re.split("[:,] ", describe_document(size)))
+    assert await fact.locator(".warn").count() == is_nearly_full
+    assert await page.get_by_role("alert").filter(has_text="507").count() == is_nearly_full
 
 
 async def test_routing_problem_of_a_later_release_is_text(cluster, page):
@@ -349,11 +361,12 @@ async def test_numbers_above_the_band_are_explained(cluster, page):
 @pytest.mark.long
 async def test_what_has_no_value_is_left_out(cluster, page, snapshot):
     """No client has written data, and the agents do not run on Kubernetes."""
-    await pretend_cluster(page, cluster.agents[0], label=None)
+    empty = {"size_bytes": 2, "limit_bytes": 1000, "key_count": 0}
+    await pretend_cluster(page, cluster.agents[0], label=None, document=empty)
     plots = page.locator(".plots h3")
     await expect(plots).to_have_count(1)
     snapshot(await plots.inner_text())  # only the round trip time has values
-    await expect(page.locator(".summary .fact")).to_have_count(3)  # the fourth would be the leader label
+    await expect(page.locator(".summary .fact")).to_have_count(3)  # without the leader label and the data
 
 
 @pytest.mark.long

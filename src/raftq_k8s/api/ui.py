@@ -186,7 +186,7 @@ class PageApi:
 
 
 def describe_view(view: ClusterView, outages: OutageHistory | None) -> dict[str, object]:
-    """Return the page's event: the view, the verdict, the wording of each term's leader change, and the outages.
+    """Return the page's event: the view, the verdicts, the wording of each term's leader change, and the outages.
 
     `outages` is `None` if this agent labels no pods.
     """
@@ -195,8 +195,11 @@ def describe_view(view: ClusterView, outages: OutageHistory | None) -> dict[str,
         return [{"from": view.at - began_s, "until": view.at - ended_s} for began_s, ended_s in periods]
 
     outages = outages or OutageHistory(observed_s=view.at, periods=())
+    size = view.document
+    usage = None if size is None or size.is_empty else {"percent": size.percent, "is_nearly_full": size.is_nearly_full}
     return msgspec.structs.asdict(view) | {
         "traffic": judge_traffic(view),
+        "document_usage": usage,
         "reasons": {str(change.term): describe_change(change) for change in view.failovers},
         "outages": in_unix_time(outages.periods),
         "outages_known_from": view.at - outages.observed_s,

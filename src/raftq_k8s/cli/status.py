@@ -157,9 +157,8 @@ def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
 
 def describe_document(size: DocumentSize) -> str:
     """Describe how full the document is, as in `25% full: 16.0 MiB of 64.0 MiB, 1,200 keys`."""
-    percent = 100 * size.size_bytes // size.limit_bytes  # rounded down, so that 80% always comes with the warning
     used = f"{format_bytes(size.size_bytes)} of {format_bytes(size.limit_bytes)}"
-    return f"{percent}% full: {used}, {_count(size.key_count, 'key')}"
+    return f"{size.percent}% full: {used}, {_count(size.key_count, 'key')}"
 
 
 def _title(view: ClusterView) -> RenderableType:

@@ -5,7 +5,7 @@ from typing import Final
 import msgspec
 
 NEARLY_FULL: Final = 0.8
-"""Fraction of the limit from which the CLI and the dashboard warn. The alert RaftqDocumentFillingUp has the same."""
+"""Fraction of the limit from which the CLI, the web UI and the dashboard warn, as RaftqDocumentFillingUp does."""
 EMPTY_BYTES: Final = len(b"{}")
 
 
@@ -22,6 +22,11 @@ class DocumentSize(msgspec.Struct, frozen=True):
     @property
     def is_empty(self) -> bool:
         return self.size_bytes <= EMPTY_BYTES
+
+    @property
+    def percent(self) -> int:
+        """Share of the limit in use. It is rounded down, so that 80% always comes with the warning."""
+        return 100 * self.size_bytes // self.limit_bytes
 
     @property
     def is_nearly_full(self) -> bool:

@@ -2,7 +2,7 @@
 
 import { html, render, useEffect, useReducer, useRef, useState } from "./preact.js";
 import { Data } from "./data.js";
-import { ago, count, dayAndTime, duration, milliseconds } from "./format.js";
+import { ago, bytes, count, dayAndTime, duration, milliseconds } from "./format.js";
 import { Bands, changesWithin, leaderships, Lines, RANGES, Recording, unobserved, usualRange } from "./plots.js";
 import { ofBrowser } from "./storage.js";
 import { follow, keepToken, wake } from "./stream.js";
@@ -138,7 +138,18 @@ function Summary({ view }) {
       ${last && html`<p class="cause">${reason(last, view)}</p>`}
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
+    ${view.document_usage && html`<${DocumentSize} size=${view.document} usage=${view.document_usage} />`}
   </section>`;
+}
+
+/** Show how full the document is. The agent decides when to warn, by the rule of `raftq status`. */
+function DocumentSize({ size, usage }) {
+  return html`<div class="fact">
+    <h2>Replicated data</h2>
+    <strong class=${usage.is_nearly_full ? "warn" : ""}>${usage.percent}% full</strong>
+    <p>${bytes(size.size_bytes)} of ${bytes(size.limit_bytes)}</p>
+    <p>${count(size.key_count, "key")}</p>
+  </div>`;
 }
 
 function Tolerance({ tolerates, voters }) {
@@ -302,6 +313,11 @@ function Notices({ view, connection, silence, release }) {
     </p>`}
     ${view && release !== describeRelease(view) &&
     html`<p class="notice">The agent's version has changed to ${describeRelease(view)}. Reload the page.</p>`}
+    ${view?.document_usage?.is_nearly_full &&
+    html`<p class="notice" role="alert">
+      The replicated document is ${view.document_usage.percent}% full. Delete keys that you no longer need, because
+      writes beyond the limit fail with status 507.
+    </p>`}
     ${view?.waiting_for && html`<p class="notice">${view.asked}: ${view.waiting_for}</p>`}
     ${typeof view?.paused === "string" &&
     html`<p class="notice">

@@ -1,4 +1,4 @@
-/** Formats durations and times in the same style as `raftq status`. */
+/** Formats durations, times and sizes in the same style as `raftq status`. */
 
 const UNITS = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
 
@@ -38,6 +38,12 @@ export function dayAndTime(seconds) {
   return `${time.toLocaleDateString([], { day: "numeric", month: "short" })} ${clock(seconds, false)}`;
 }
 
+/** Format a size of less than 1 GiB, for example as "412 B" or "1.2 MiB". */
+export function bytes(size) {
+  if (size < 1024) return `${size} B`;
+  return size / 1024 < 1023.95 ? `${(size / 1024).toFixed(1)} KiB` : `${(size / 1024 ** 2).toFixed(1)} MiB`;
+}
+
 export function count(number, what) {
-  return number === 1 ? `1 ${what}` : `${number} ${what}s`;
+  return number === 1 ? `1 ${what}` : `${number.toLocaleString("en")} ${what}s`;
 }
