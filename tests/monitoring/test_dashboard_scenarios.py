@@ -529,7 +529,7 @@ def test_document_is_shown_only_if_it_has_contents(shows, title, value):
 
 def test_optional_features_are_in_collapsed_rows_whose_panels_do_not_overlap():
     assert [row["title"] for row in COLLAPSED_ROWS] == [
-        *("Proxy", "Singletons", "Leader Services", "Lease releases", "Replicated data")
+        *("Replicated data", "Proxy", "Singletons", "Leader Services", "Lease releases")
     ]
     for row in COLLAPSED_ROWS:
         assert row["panels"]

@@ -25,11 +25,11 @@ from tools.grafana.selection import joined
 
 def feature_rows() -> list[Section]:
     rows = {
+        "Replicated data": _replicated_data(),
         "Proxy": _proxy(),
         "Singletons": _singletons(),
         "Leader Services": _leader_services(),
         "Lease releases": _lease_releases(),
-        "Replicated data": _replicated_data(),
     }
     return [Section(title, panels, collapsed=True) for title, panels in rows.items()]
 
