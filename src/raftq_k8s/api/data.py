@@ -13,8 +13,10 @@ A read takes one of these values for `?consistency=`:
 - `local`: the response shows what this node has applied. It may be stale, but it is always committed.
 """
 
+import asyncio
 import re
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import hdrs, web
@@ -33,9 +35,9 @@ from raftq_k8s.state.document import NoKeysError
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 
 MAX_LARGE_READS = 4
-"""Maximum number of concurrent downloads of a large document from `GET /v1/data`. A document is large if it exceeds
-`CHUNK_BYTES`.
-"""
+"""Maximum number of concurrent downloads from `GET /v1/data` that exceed `CHUNK_BYTES`."""
+_MAX_SEARCHES = 4
+"""Number of listings that search at the same time. Others wait, because each search keeps a snapshot in memory."""
 
 _WRITTEN = spec.fields(revision=spec.REVISION)
 _KEY_IN_PATH = spec.parameter(
@@ -51,6 +53,7 @@ _CONSISTENCY = spec.parameter(
     {"enum": ["linearizable", "lease", "local"], "default": "linearizable"},
     "consistency level of the read",
 )
+_LIMIT = spec.parameter("query", "limit", spec.NUMBER, "with `prefix`, include only this many keys, the oldest first")
 _TAG_PATTERN = r'^(\*|"[0-9]{1,18}")$'
 _IF_MATCH = spec.parameter(
     "header",
@@ -106,6 +109,7 @@ class DataApi:
         self._timeout_s = timeout_s
         self._caught_up = False
         self._large_reads = 0
+        self._searches = asyncio.Semaphore(_MAX_SEARCHES)
 
     # --------------------------------------------------------------------------------------------------------- one key
 
@@ -171,25 +175,22 @@ class DataApi:
 
     # ----------------------------------------------------------------------------------------------- the whole document
 
-    @route("GET /v1/data", Access.READ, _READ_RESPONSES, _READ_PROBLEMS, (*_READ, spec.PREFIX))
+    @route("GET /v1/data", Access.READ, _READ_RESPONSES, _READ_PROBLEMS, (*_READ, spec.PREFIX, _LIMIT))
     async def get_document(self, request: web.BaseRequest) -> web.StreamResponse:
         """Read the whole document, or only the keys that start with a prefix."""
         redirect_if_asked(self._raftq, request)
+        if "prefix" in request.query:
+            return await self._list_keys(request, request.query["prefix"], _limit_of(request))
         await self._wait_readable(request)
         document = self._raftq.state.document
-        headers, size_bytes = self._read_headers(document.revision), document.size_bytes
+        headers = self._read_headers(document.revision)
         if is_unchanged(request, document.revision):
             return web.Response(status=304, headers=headers)
-        chunks = self._document_chunks(request)
-        if size_bytes <= CHUNK_BYTES:
+        snapshot = document.snapshot()
+        chunks = (snapshot.text,) if snapshot.keys is None else whole_document(snapshot.keys)
+        if document.size_bytes <= CHUNK_BYTES:
             return web.Response(body=b"".join(chunks), headers=headers)
-        if self._large_reads >= MAX_LARGE_READS:
-            raise problems.too_many_readers(MAX_LARGE_READS)
-        self._large_reads += 1
-        try:
-            return await stream_response(request, headers, chunks, None if "prefix" in request.query else size_bytes)
-        finally:
-            self._large_reads -= 1
+        return await self._send_large(request, headers, chunks, document.size_bytes)
 
     @route("PUT /v1/data", Access.WRITE, _WRITE_RESPONSES, spec.WRITE_PROBLEMS, _WRITE, spec.body(spec.ANY))
     async def put_document(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -219,19 +220,31 @@ class DataApi:
         except InvalidJson as error:
             raise problems.not_json(error) from None
 
-    def _document_chunks(self, request: web.BaseRequest) -> Iterable[bytes]:
-        """Return the body for `GET /v1/data` in chunks. The body shows the document as it is now.
-
-        Raise `Problem` if a prefix is requested but the document is not a JSON object.
-        """
-        snapshot, prefix = self._raftq.state.document.snapshot(), request.query.get("prefix")
-        if snapshot.keys is None:
-            if prefix is not None:
+    async def _list_keys(self, request: web.BaseRequest, prefix: str, limit: int | None) -> web.StreamResponse:
+        await self._wait_readable(request)
+        async with self._searches:
+            document = self._raftq.state.document
+            headers = self._read_headers(document.revision)
+            if is_unchanged(request, document.revision):
+                return web.Response(status=304, headers=headers)
+            if (keys := document.snapshot().keys) is None:
                 raise problems.document_has_no_keys()
-            return (snapshot.text,)
-        if prefix is None:
-            return whole_document(snapshot.keys)
-        return keys_with_revisions(snapshot.keys, prefix, snapshot.changed)
+            chunks = keys_with_revisions(keys, prefix, document.revision, limit)
+            start = await _first_chunks(chunks)
+        if len(start) <= CHUNK_BYTES:
+            return web.Response(body=start, headers=headers)
+        return await self._send_large(request, headers, chain([start], chunks))
+
+    async def _send_large(
+        self, request: web.BaseRequest, headers: dict[str, str], chunks: Iterable[bytes], size_bytes: int | None = None
+    ) -> web.StreamResponse:
+        if self._large_reads >= MAX_LARGE_READS:
+            raise problems.too_many_readers(MAX_LARGE_READS)
+        self._large_reads += 1
+        try:
+            return await stream_response(request, headers, chunks, size_bytes)
+        finally:
+            self._large_reads -= 1
 
     # ------------------------------------------------------------------------------------------------- reads and writes
 
@@ -302,6 +315,14 @@ def key_of(request: web.BaseRequest) -> str:
         return encoded.decode()
     except UnicodeDecodeError:
         raise Problem(400, "bad-key", "Invalid key", "the key must be percent-encoded UTF-8") from None
+
+
+def _limit_of(request: web.BaseRequest) -> int | None:
+    if (text := request.query.get("limit")) is None:
+        return None
+    if not re.fullmatch(r"[0-9]{1,19}", text.strip()):
+        raise Problem(400, "bad-parameter", "Invalid parameter", "the query parameter limit must be a number of keys")
+    return int(text)
 
 
 # ------------------------------------------------------------------------------------------------------- preconditions
@@ -408,8 +429,8 @@ def whole_document(keys: FrozenMap) -> Iterator[bytes]:
     yield b"}"
 
 
-def keys_with_revisions(keys: FrozenMap, prefix: str, revision: int) -> Iterator[bytes]:
-    """Yield the keys that start with `prefix`, with their revisions and values, as JSON in chunks.
+def keys_with_revisions(keys: FrozenMap, prefix: str, revision: int, limit: int | None = None) -> Iterator[bytes]:
+    """Yield the first `limit` keys that start with `prefix`, with their revisions and values, as JSON in chunks.
 
     Example: `{"revision": 21, "keys": {"locks/a": {"revision": 12, "value": {"by": "me"}}}}`. The outer `revision` is
     that of the whole document, so that `GET /v1/events?after=` can continue from it.
@@ -417,9 +438,20 @@ def keys_with_revisions(keys: FrozenMap, prefix: str, revision: int) -> Iterator
     yield b'{"revision":%d,"keys":{' % revision
     yield from _join(
         (b'%s:{"revision":%d,"value":%s}' % (encode_json(key), changed, value) for key, value, changed in batch)
-        for batch in keys.batches(prefix)
+        for batch in keys.batches(prefix, limit)
     )
     yield b"}}"
+
+
+async def _first_chunks(chunks: Iterator[bytes]) -> bytes:
+    """Join chunks until they exceed `CHUNK_BYTES`, or none is left. Other tasks can run in between."""
+    start = b""
+    for chunk in chunks:
+        start += chunk
+        if len(start) > CHUNK_BYTES:
+            break
+        await asyncio.sleep(0)
+    return start
 
 
 def _join(batches: Iterable[Iterable[bytes]]) -> Iterator[bytes]:

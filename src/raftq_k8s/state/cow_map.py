@@ -94,15 +94,24 @@ class FrozenMap(msgspec.Struct, frozen=True):
     large_values: dict[str, bytes]
     minimum_revision: int
 
-    def batches(self, prefix: str = "") -> Iterator[list[KeyItem]]:
-        """Yield the keys that start with `prefix`, in order. Each batch takes little time, and may be empty."""
+    def batches(self, prefix: str = "", limit: int | None = None) -> Iterator[list[KeyItem]]:
+        """Yield the keys that start with `prefix`, in order. Each batch takes little time, and may be empty.
+
+        The search stops once it has found `limit` keys.
+        """
         start = b"\xff" + prefix.encode("utf-8", "surrogatepass")
         for number, first in enumerate(range(0, len(self.segments), BATCH_SEGMENTS)):
             records = b"".join(self.segments[first : first + BATCH_SEGMENTS])
             if prefix:
                 records = b"".join([start + rest.partition(b"\xff")[0] for rest in records.split(start)[1:]])
             if records:
-                yield self._decode(records)
+                batch = self._decode(records)
+                if limit is not None:
+                    if len(batch) >= limit:
+                        yield batch[:limit]
+                        return
+                    limit -= len(batch)
+                yield batch
             elif number % _SEARCHES_PER_PAUSE == 0:
                 yield []
 

@@ -215,7 +215,7 @@ async def test_large_document_is_consistent_during_writes(http: ClientSession, r
     async with http.get(f"/v1/data{query}") as response:
         revision = int(response.headers["ETag"].strip('"'))
         shown = await response.json()
-        assert response.content_length == (None if query else len(await response.read()))
+        assert response.content_length == (None if "1/" in query else len(await response.read()))
         assert "Connection" not in response.headers
     changing.cancel()
     assert turns >= 5
@@ -226,6 +226,27 @@ async def test_large_document_is_consistent_during_writes(http: ClientSession, r
         assert len(keys) == (1000 if "1/" in query else 0)
     else:
         assert len(shown) == 3000
+
+
+@pytest.mark.parametrize("limit", [0, 1, 700, 1000, 10**18])
+async def test_listing_has_the_oldest_keys_up_to_its_limit(http: ClientSession, raftq: FakeRaftq, limit: int) -> None:
+    keys = [f"{number % 3}/{number}" for number in reversed(range(3000))]
+    raftq.apply(ReplaceDocument(json.dumps(dict.fromkeys(keys, "x" * 50)).encode()))
+    async with http.get(f"/v1/data?prefix=1/&limit={limit}") as response:
+        assert list((await response.json())["keys"]) == keys[1::3][:limit]
+
+
+@pytest.mark.parametrize("limit", ["", "-1", "1.5", "all", "9" * 30])
+async def test_invalid_limit_is_refused(http: ClientSession, limit: str) -> None:
+    async with http.get(f"/v1/data?prefix=a&limit={limit}") as response:
+        await problem(response, 400)
+
+
+def test_search_stops_at_the_limit() -> None:
+    keys = CowMap()
+    for number in range(20_000):
+        keys.swap(f"a/{number}", b"1", 1)
+    assert list(keys.freeze().batches("a/", 2)) == [[("a/0", b"1", 1), ("a/1", b"1", 1)]]
 
 
 def test_chunks_are_small() -> None:
@@ -246,8 +267,11 @@ async def test_concurrent_large_reads_are_limited(http: ClientSession, api: Http
         assert await reader.readexactly(1) == b"H"  # and reads no further
     async with http.get("/v1/data") as response:
         await problem(response, 503)
-    async with http.get("/v1/data/key-1") as response:
-        assert response.status == 200
+    async with http.get("/v1/data?prefix=key-1") as response:
+        await problem(response, 503)
+    for small in "/v1/data/key-1", "/v1/data?prefix=key-299", "/v1/data?prefix=key-1&limit=1":
+        async with http.get(small) as response:
+            assert response.status == 200
     for _, writer in silent:
         writer.transport.abort()
     async with asyncio.timeout(10):
