@@ -11,10 +11,10 @@ import pytest_asyncio
 from aiohttp import ClientSession
 
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
-from raftq_k8s.client import Client, RequestRejected
+from raftq_k8s.client import Client, RequestRejected, State, StateData
 from tests.support.agents.agent_process import run_python, running_command
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, run_by, variables_of
+from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, run_by, since, variables_of
 
 WAIT_S = 120.0
 
@@ -123,6 +123,14 @@ async def test_agent_never_ignores_the_term_of_a_write(pair: Pair) -> None:
     with pytest.raises(RequestRejected):
         await client.put("late", 1, term=(await client.leader()).term + 1)
     assert await client.get("late") is None
+
+
+async def test_listing_keeps_its_limit_with_an_agent_that_ignores_it(pair: Pair) -> None:
+    client = Client(pair.agent.url)
+    await client.patch({"job/b": 1, "job/a": 2, "job/c": 3})
+    assert list((await client.keys("job/", limit=2)).keys) == ["job/b", "job/a"]
+    if pair.released in since("a568595f"):
+        assert await State(client).run(StateData.keys, "job/", limit=2) == {"job/b": 1, "job/a": 2}
 
 
 async def printed_by(pair: Pair, *command: str) -> str:

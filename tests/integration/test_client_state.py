@@ -1,16 +1,28 @@
-"""`State` with one real agent. `test_bank.py` adds faults."""
+"""`State` with one real agent. `test_bank.py` and `test_state_workers.py` add faults."""
 
 import asyncio
 import contextvars
 import math
+import sys
+from contextlib import aclosing
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.client import Client, RequestOutcomeUnknown, RequestRejected, State, Unavailable, Value
-from tests.support import timeouts
+from raftq_k8s.client import (
+    Change,
+    Client,
+    RequestOutcomeUnknown,
+    RequestRejected,
+    State,
+    StateData,
+    Unavailable,
+    Value,
+)
+from raftq_k8s.client.state_warnings import warn_once
+from tests.support import processes, timeouts
 from tests.support.agents.patient_cluster import PatientCluster
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("client-state")]
@@ -129,11 +141,65 @@ async def test_writer_of_another_key_causes_no_conflict(state, client):
         ({"a": "x" * (1 << 20)}, RequestRejected),
     ],
 )
-async def test_invalid_call_fails_alone_and_changes_nothing(state, client, values, error):
-    calls = state.run(count), state.run(put, {"n": 100} | values), state.run(count)
-    first, failed, last = await asyncio.gather(*calls, return_exceptions=True)
-    assert isinstance(failed, error)
-    assert (first, last, await stored(client)) == (1, 2, {"n": 2})
+async def test_invalid_call_fails_alone_and_changes_nothing_also_in_memory(state, values, error):
+    problems = []
+    for each in state, State.in_memory(timeout_s=timeouts.CONDITION_S):
+        calls = each.run(count), each.run(put, {"n": 100} | values), each.run(count)
+        first, failed, last = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(failed, error)
+        assert (first, last, await each.run(StateData.keys)) == (1, 2, {"n": 2})
+        problems.append((failed.problem.type, failed.problem.status) if error is RequestRejected else None)
+    assert problems[0] == problems[1]
+
+
+async def test_key_of_a_subclass_of_str_is_stored_as_its_text(state, client):
+    class Markup(str):
+        __slots__ = ()
+
+    await asyncio.gather(state.run(count, Markup("<b>")), state.run(count))
+    assert await state.run(StateData.keys, Markup("<")) == {"<b>": 1}
+    assert await stored(client) == {"<b>": 1, "n": 1}
+
+
+@pytest.mark.parametrize("prefix", ["a b+c", "50%25", "a&limit=0", "é#?", "\x00", ".."])
+async def test_prefix_of_a_listing_stays_text(state, prefix):
+    await state.run(put, {"other": 0, f"{prefix}/1": 1})
+    assert await state.run(StateData.keys, prefix) == {f"{prefix}/1": 1}
+
+
+@pytest.mark.parametrize(("limit", "transactions"), [(2, 1), (3, 2)], ids=["reached", "not reached"])
+async def test_writer_of_another_key_repeats_only_a_listing_below_its_limit(state, client, limit, transactions):
+    async def function(data):
+        listed = await data.keys("job/", limit=limit)
+        if not client.transactions:
+            await client.put("other", 1)
+        return list(listed)
+
+    await client.replace({"job/b": 1, "job/a": 2})
+    assert await state.run(function) == ["job/b", "job/a"]
+    assert len(client.transactions) == transactions
+
+
+async def test_watch_sees_the_deletion_of_a_key_that_is_put_again(state, client):
+    async def move(data):
+        data.delete("a")
+        data.put("a", 3)
+
+    revision = await client.replace({"a": 1, "b": 2})
+    await state.run(move)
+    async with aclosing(client.watch(revision)) as writes:
+        assert (await anext(writes)).changes == (Change("a", None), Change("a", b"3"))
+    assert list((await client.keys(limit=1)).keys) == ["b"]
+
+
+@pytest.mark.parametrize("read", [lambda client: client.get("a"), Client.keys, Client.document])
+async def test_only_a_read_through_the_client_in_a_function_warns_and_only_once(state, client, caplog, read):
+    warn_once.cache_clear()
+    await asyncio.gather(state.run(count), state.run(StateData.keys), read(client))
+    assert caplog.records == []
+    for _ in range(2):
+        await state.run(lambda data: read(client))
+    assert ["data.keys" in message for message in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("error", [TimeoutError, asyncio.CancelledError])
@@ -293,3 +359,24 @@ async def test_function_sees_the_context_variables_of_its_caller(state):
 async def test_threads_share_a_state(state):
     counts = await asyncio.gather(*(asyncio.to_thread(lambda: asyncio.run(state.run(count))) for _ in range(8)))
     assert sorted(counts) == list(range(1, 9))
+
+
+_FORKING_PROGRAM = """
+import os, sys
+from raftq_k8s.client import Client, State
+
+async def count(data):
+    data.put("n", await data.get("n", 0) + 1)
+
+state = State(Client(sys.argv[1]), timeout_s=60)
+state.run_sync(count)
+if child := os.fork():
+    assert os.waitpid(child, 0)[1] == 0
+state.run_sync(count)
+"""
+
+
+async def test_synchronous_calls_work_after_a_fork_and_let_the_process_exit_quietly(url, client):
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", _FORKING_PROGRAM, url]  # of the fork
+    ended = await asyncio.to_thread(processes.run, command, capture_output=True, text=True)
+    assert (ended.returncode, ended.stderr, await stored(client)) == (0, "", {"n": 3})

@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Self, TypeAlias, TypeVar
 
 import msgspec
 from aiohttp.abc import AbstractResolver
 
-from raftq_k8s.client import http, leading, models, retries
+from raftq_k8s.client import http, leading, models, retries, state_warnings
 from raftq_k8s.client.errors import ProblemDetails, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.client.event_streams import resuming_events
 from raftq_k8s.client.fencing_token import FencingToken
@@ -123,7 +124,7 @@ class Client(WriteMethods):
         if not http.fits_in_url(path := key_path(key)):
             return (await self.keys(key[:MAX_KEY_BYTES], consistency=consistency)).keys.get(key)
         try:
-            response = await self._read(path, consistency=consistency)
+            response = await self._read_data(path, consistency=consistency)
         except RequestRejected as error:
             if error.problem.kind == "no-such-key":
                 return None
@@ -132,18 +133,21 @@ class Client(WriteMethods):
 
     async def document(self, *, consistency: Consistency = "linearizable") -> Value:
         """Return the whole document, with the revision of its last change."""
-        response = await self._read(http.DATA_PATH, consistency=consistency)
+        response = await self._read_data(http.DATA_PATH, consistency=consistency)
         return Value(response.body, revision_of(response))
 
-    async def keys(self, prefix: str = "", *, consistency: Consistency = "linearizable") -> models.KeyValues:
-        """Return the keys that start with `prefix`, together with their values.
+    async def keys(
+        self, prefix: str = "", *, limit: int | None = None, consistency: Consistency = "linearizable"
+    ) -> models.KeyValues:
+        """Return the keys that start with `prefix`, together with their values, in the order of their creation.
 
-        Raises `NotAnObject` if the document is not a JSON object.
+        With `limit`, only that many of the oldest keys are returned. Raises `NotAnObject` if the document is not a JSON
+        object.
         """
-        found = decode((await self._read(http.DATA_PATH, prefix=prefix, consistency=consistency)).body, _Listing)
-        return models.KeyValues(
-            found.revision, {key: Value(bytes(at.value), at.revision) for key, at in found.keys.items()}
-        )
+        query = {"prefix": prefix} if limit is None else {"prefix": prefix, "limit": str(http.valid_limit(limit))}
+        found = decode((await self._read_data(http.DATA_PATH, **query, consistency=consistency)).body, _Listing)
+        oldest = islice(found.keys.items(), limit)  # agents before 0.10.0 ignore the limit
+        return models.KeyValues(found.revision, {key: Value(bytes(at.value), at.revision) for key, at in oldest})
 
     async def send(self, request: HttpRequest, server: str | None = None) -> HttpResponse:
         """Send an arbitrary request to `server`, or by default to any server that responds.
@@ -473,6 +477,10 @@ class Client(WriteMethods):
     def _url_of(self, server: str) -> str:
         """Return the URL of `server`. A member's `HOST:PORT` gets the scheme that this client uses."""
         return http.normalize_endpoint(server, self._trust.scheme)
+
+    async def _read_data(self, path: str, **query: str) -> HttpResponse:
+        state_warnings.check_client_read()
+        return await self._read(path, **query)
 
     async def _read(self, path: str, **query: str) -> HttpResponse:
         return await self._call(HttpRequest("GET", path, query), RetrySafety.READ_ONLY)

@@ -366,6 +366,13 @@ def key_path(key: str) -> str:
         raise ValueError(f"the key {key!r} is not valid Unicode") from None
 
 
+def valid_limit(limit: object) -> int:
+    """Return the limit of a listing. Raises `ValueError` if it is not a number of keys."""
+    if not isinstance(limit, int) or limit < 0:
+        raise ValueError(f"the limit must be an integer of at least 0, not {limit!r}")
+    return int(limit)
+
+
 def fits_in_url(path: str) -> bool:
     """Return whether agents accept a result of `key_path`. Earlier releases could store longer keys."""
     return len(path) <= _MAX_PATH_LENGTH

@@ -19,6 +19,7 @@ configuration. The exceptions are a write that may already have taken effect, an
 import asyncio
 import random
 from collections.abc import Mapping
+from contextvars import ContextVar
 from enum import Enum, auto
 from http import HTTPStatus
 from typing import TypeAlias
@@ -65,6 +66,9 @@ The cluster produces these errors when it applies the write, so every retry gets
 
 After any other rejection, an earlier attempt may still have taken effect.
 """
+
+waits_for_server = ContextVar("waits_for_server", default=True)
+"""Whether a call keeps trying while no server accepts a connection. `State` turns this off for its own requests."""
 
 
 class RetrySafety(Enum):
@@ -177,6 +181,13 @@ def fail_if_none_is_trusted(endpoints: http.Endpoints, failed: Mapping[str, Atte
     """Raise a certificate error if every server's last attempt in `failed` ended with one."""
     found = [each.error for each in map(failed.get, endpoints) if isinstance(each, NotExecuted) and each.is_untrusted]
     if len(found) == len(endpoints):
+        raise found[0]
+
+
+def _fail_if_none_is_reachable(endpoints: http.Endpoints, failed: Mapping[str, AttemptOutcome]) -> None:
+    """Raise `Unreachable` if every server's last attempt in `failed` ended with it, unless `waits_for_server`."""
+    found = [each.error for each in map(failed.get, endpoints) if isinstance(each, NotExecuted)]
+    if not waits_for_server.get() and sum(isinstance(error, Unreachable) for error in found) == len(endpoints):
         raise found[0]
 
 
@@ -299,6 +310,7 @@ class RetryingTransport:
                     failed[server] = outcome
                     if not budget.possibly_executed:
                         fail_if_none_is_trusted(self.endpoints, failed)
+                        _fail_if_none_is_reachable(self.endpoints, failed)
                     round_over = failures % len(self.endpoints) == 0
                     ended = now()
                     delay_s = budget.backoff_s(outcome, round_over=round_over, took_s=ended - began, now=ended)

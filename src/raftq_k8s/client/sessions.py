@@ -164,16 +164,23 @@ class WriteMethods(ABC):
         self, operations: Sequence[Operation], conditions: Sequence[Condition] = (), *, term: int | UnsetType = UNSET
     ) -> TransactionResult:
         """Run a transaction. If all conditions hold, apply all operations atomically. Otherwise apply none."""
-        body: dict[str, Any] = {"if": list(map(_encode_condition, conditions)), "do": operations}
-        if term is not UNSET:
-            # Agents before 0.8.0 reject this field, whereas they would ignore a header and write without the check.
-            body["term"] = _valid_term(term)
-        return await self.transact_json(encode_value(body))
+        return await self.transact_json(encode_transaction(operations, conditions, term))
 
     async def transact_json(self, text: bytes) -> TransactionResult:
         """Run a transaction that is given in the JSON format of `POST /v1/transactions`."""
         response = await self.send(HttpRequest("POST", "/v1/transactions", body=text))
         return decode(response.body, TransactionResult)
+
+
+def encode_transaction(
+    operations: Sequence[Operation], conditions: Sequence[Condition], term: int | UnsetType
+) -> bytes:
+    """Return the body for `POST /v1/transactions`."""
+    body: dict[str, Any] = {"if": list(map(_encode_condition, conditions)), "do": operations}
+    if term is not UNSET:
+        # Agents before 0.8.0 reject this field, whereas they would ignore a header and write without the check.
+        body["term"] = _valid_term(term)
+    return encode_value(body)
 
 
 def _as_in_url(key: str | bytes) -> str:

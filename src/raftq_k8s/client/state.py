@@ -1,8 +1,8 @@
 """`State`, which runs a function on the replicated document as one transaction.
 
 The rule is optimistic concurrency control: read keys, decide, and write on the condition that every key that was read
-is unchanged. A call therefore takes effect as if it had run at the moment of its transaction. No value is kept from one
-transaction to the next.
+is unchanged. A call therefore takes effect as if it had run at the moment of its transaction. `state_accesses.py` has
+the conditions.
 
 The waiting calls of an event loop run one after another, each on top of the writes of those before it, and share one
 transaction. If the agent rejects it, nothing was written, and half as many calls try again. A call that causes the
@@ -15,17 +15,20 @@ import copy
 import random
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from raftq_k8s.client import errors
+from raftq_k8s.client.background_loop import run_in_background
 from raftq_k8s.client.client import Client
-from raftq_k8s.client.http import HttpRequest
-from raftq_k8s.client.models import LeaderInfo, decode
+from raftq_k8s.client.models import Value
 from raftq_k8s.client.shared_transport import LoopIdentity, current_loop
-from raftq_k8s.client.state_data import Accesses, CallDraft, StateData
-from raftq_k8s.util.agent_address import PROBLEM_PREFIX
+from raftq_k8s.client.state_accesses import Accesses
+from raftq_k8s.client.state_data import CallDraft, StateData
+from raftq_k8s.client.state_memory import MemoryStore
+from raftq_k8s.client.state_store import AgentStore, Store
+from raftq_k8s.client.state_warnings import is_in_function, running_call
 
 _MAX_SHARING_CALLS = 64
 _MAX_COLLECTING_S = 0.05
@@ -33,11 +36,11 @@ _MAX_COLLECTING_S = 0.05
 _MAX_CONFLICT_PAUSE_S = 0.05
 _MAX_WAITING_SHARE = 0.8
 """Part of the timeout after which a function no longer starts. In an overload, all calls would end too late."""
+_KEEP_CONNECTIONS_S = 60.0
+"""Time for which a call of `run_sync` keeps the connections open for later calls."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
-
-_current_draft: contextvars.ContextVar[CallDraft | None] = contextvars.ContextVar("draft", default=None)
 
 
 @dataclass
@@ -50,6 +53,10 @@ class _StateCall:
     result: Any = None
     error: BaseException | None = None
     may_take_effect: bool = False
+    contended: set[str | None] = field(default_factory=set)
+    """The keys that have caused a conflict."""
+    reusable: dict[str, Value | None] = field(default_factory=dict)
+    """The reads that the next run need not repeat."""
 
     async def attempt(self, draft: CallDraft) -> None:
         """Run the function once with the caller's context variables. Cancel it if the caller gives up."""
@@ -60,15 +67,29 @@ class _StateCall:
             task.cancel()
 
     async def _record_outcome(self, draft: CallDraft) -> None:
-        _current_draft.set(draft)
+        running_call.set(draft)
         self.error = None
         try:
             self.result = await self.function(StateData(draft))
             draft.refuse_forgotten_put()
         except BaseException as error:  # the caller raises it
             self.error = error
-            draft.own.writes.clear()
+            draft.discard_writes()
         draft.has_ended = True
+
+    def record_conflict(self, key: str | None, reads: Mapping[str, Value | None]) -> None:
+        """Let the next run fetch only the contended keys. Otherwise, a rival with fewer reads would always win."""
+        self.contended.add(key)
+        if key in self.reusable:  # the other reused values may be outdated too, and each would cost a run
+            self.reusable = {}
+        else:
+            self.reusable = {name: found for name, found in reads.items() if name not in self.contended}
+
+    def outcome(self) -> Any:
+        """Return the function's result, or raise the call's error."""
+        if self.error is not None:
+            raise self.error
+        return self.result
 
 
 class State:
@@ -79,10 +100,20 @@ class State:
     """
 
     def __init__(self, client: Client, *, timeout_s: float = 10.0) -> None:
-        self._client = client
+        self._store: Store = AgentStore(client)
         self._timeout_s = timeout_s
-        self._term: int | None = None
         self._queues: dict[LoopIdentity, tuple[deque[_StateCall], asyncio.Task[None]]] = {}
+        self._connection_keepers: dict[LoopIdentity, asyncio.Task[None]] = {}
+
+    @classmethod
+    def in_memory(cls, document: Mapping[str, Any] | None = None, *, timeout_s: float = 10.0) -> Self:
+        """Return a `State` for unit tests, which needs no agent. Its keys and values start as those of `document`.
+
+        It has the limits, the order of keys and the errors of a leader with the default settings.
+        """
+        state = cls(Client(), timeout_s=timeout_s)
+        state._store = MemoryStore(document or {})
+        return state
 
     async def run(
         self, function: Callable[Concatenate[StateData, _P], Awaitable[_T]], /, *args: _P.args, **kwargs: _P.kwargs
@@ -93,24 +124,49 @@ class State:
         function that raises changes nothing. The function can run several times, and a discarded run can see
         inconsistent values, so it must have no other effects. While it runs, the other calls of this event loop wait.
 
-        Raises `NotLeaderInTerm` if this pod does not lead, and `Unavailable` if the time runs out. After
-        `RequestOutcomeUnknown` or a cancellation, the call may have taken effect, or may do so later. Other errors are
-        those of `Client.transact`.
+        Raises `NotLeaderInTerm` if this pod does not lead, and `Unavailable` if the time runs out or the agent is down.
+        After `RequestOutcomeUnknown` or a cancellation, the call may have taken effect, or may do so later. Other
+        errors are those of `Client.transact`.
         """
-        if (outer := _current_draft.get()) and not outer.has_ended:
-            raise RuntimeError("calls of State.run cannot be nested: call the other function directly with `data`")
-        start_by = time.monotonic() + _MAX_WAITING_SHARE * self._timeout_s
-        call = _StateCall(lambda data: function(data, *args, **kwargs), start_by)
+        _refuse_nested_call()
+        result: _T = (await self._complete(lambda data: function(data, *args, **kwargs))).outcome()
+        return result
+
+    def run_sync(
+        self, function: Callable[Concatenate[StateData, _P], Awaitable[_T]], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> _T:
+        """Do the same as `run` in synchronous code, such as a Flask view. `function` is still a coroutine function.
+
+        It runs in a background thread, where the calls of all threads share their transactions and connections.
+        """
+
+        async def complete() -> _StateCall:
+            self._keep_connections()
+            return await self._complete(lambda data: function(data, *args, **kwargs))
+
+        _refuse_nested_call()
+        result: _T = run_in_background(complete()).outcome()  # raised there, `SystemExit` would stop the event loop
+        return result
+
+    def _keep_connections(self) -> None:
+        async def keep() -> None:
+            async with self._store.connections():
+                await asyncio.sleep(_KEEP_CONNECTIONS_S)
+
+        loop = current_loop()
+        if loop not in self._connection_keepers or self._connection_keepers[loop].done():
+            self._connection_keepers[loop] = asyncio.create_task(keep())
+
+    async def _complete(self, function: Callable[[StateData], Awaitable[Any]]) -> _StateCall:
+        """Queue a call, and return it once it has an outcome."""
+        call = _StateCall(function, start_by=time.monotonic() + _MAX_WAITING_SHARE * self._timeout_s)
         self._queue().append(call)
         try:
             async with asyncio.timeout(self._timeout_s):
                 await call.confirmed
         except TimeoutError:
             raise self._timeout_error(call) from None
-        if call.error is not None:
-            raise call.error
-        result: _T = call.result
-        return result
+        return call
 
     def _timeout_error(self, call: _StateCall) -> errors.ClientError:
         late = f"the call could not finish within {self._timeout_s:g} seconds"
@@ -134,33 +190,25 @@ class State:
         try:
             await asyncio.sleep(0)  # an eager task starts before the first call is in the queue
             while waiting:
-                term = self._term = self._term or await self._own_term()
-                max_calls = await self._transact(waiting, max_calls, term)
+                max_calls = await self._transact(waiting, max_calls, await self._store.term())
         except Exception as error:
             _finish(waiting, error)
         finally:
             del self._queues[loop]
-
-    async def _own_term(self) -> int:
-        # `Client.leader` would refuse the lower term of a reinstalled cluster. The agent checks the term anyway.
-        response = await self._client.send(HttpRequest("GET", "/v1/leader"))
-        leader = decode(response.body, LeaderInfo)
-        if not leader.is_me:
-            message = f"the agent at {response.server} is not the leader: send the request to {leader.id}"
-            problem = errors.ProblemDetails(f"{PROBLEM_PREFIX}not-leader-in-term", status=409, detail=message)
-            raise errors.NotLeaderInTerm(message, problem)
-        return leader.term
 
     async def _transact(self, waiting: deque[_StateCall], max_calls: int, term: int) -> int:
         """Serve up to `max_calls` waiting calls with one transaction. Return the limit for the next transaction."""
         calls, accesses = await self._collect(waiting, max_calls)
         if not calls:
             return max_calls
+        conditions = accesses.conditions()
         sent_at = time.monotonic()
         try:
-            await self._client.transact(accesses.operations(), accesses.conditions(), term=term)
+            await self._store.transact(accesses.operations(), conditions, term)
         except errors.RequestRejected as error:
-            await self._handle_rejection(error, calls, waiting, time.monotonic() - sent_at)
+            if isinstance(error, errors.PreconditionFailed) and len(calls) == 1:
+                calls[0].record_conflict(conditions[error.condition].key, accesses.reads)
+            await _handle_rejection(error, calls, waiting, time.monotonic() - sent_at)
             return max(1, len(calls) // 2)
         except Exception as error:
             _finish(calls, error)
@@ -178,35 +226,41 @@ class State:
             if call.confirmed.cancelled() or time.monotonic() > call.start_by:
                 _finish([call], self._timeout_error(call))
                 continue
-            draft = CallDraft(self._client, accesses)
+            draft = CallDraft(self._store, accesses, call.reusable)
             await call.attempt(draft)
             if call.confirmed.cancelled() or not draft.has_ended:
                 continue
-            combined = accesses.followed_by(draft.own)
-            if calls and not combined.can_be_shared():
+            is_full = not draft.accesses.can_be_shared()
+            if calls and is_full:
                 waiting.appendleft(call)
                 break
             call.may_take_effect = True
             calls.append(call)
-            accesses = combined
+            accesses = draft.accesses
+            if is_full:
+                break
         return calls, accesses
 
-    async def _handle_rejection(
-        self, error: errors.RequestRejected, calls: list[_StateCall], waiting: deque[_StateCall], took_s: float
-    ) -> None:
-        for call in calls:
-            call.may_take_effect = False
-        if isinstance(error, errors.NotLeaderInTerm):
-            self._term = None
-        is_conflict = isinstance(error, errors.PreconditionFailed | errors.NotLeaderInTerm)
-        if len(calls) > 1:
-            waiting.extendleft(reversed(calls))
-        elif is_conflict:
-            waiting.extend(calls)  # at the end, so that one contended key does not block the other calls
-        else:
-            _finish(calls, error)
-        if is_conflict:  # without a random pause, the same one of two busy workers could lose every time
-            await asyncio.sleep(random.uniform(0, min(took_s, _MAX_CONFLICT_PAUSE_S)))
+
+def _refuse_nested_call() -> None:
+    if is_in_function():
+        raise RuntimeError("calls of State.run cannot be nested: call the other function directly with `data`")
+
+
+async def _handle_rejection(
+    error: errors.RequestRejected, calls: list[_StateCall], waiting: deque[_StateCall], took_s: float
+) -> None:
+    for call in calls:
+        call.may_take_effect = False
+    is_conflict = isinstance(error, errors.PreconditionFailed | errors.NotLeaderInTerm)
+    if len(calls) > 1:
+        waiting.extendleft(reversed(calls))
+    elif is_conflict:
+        waiting.extend(calls)  # at the end, so that one contended key does not block the other calls
+    else:
+        _finish(calls, error)
+    if is_conflict:  # without a random pause, the same one of two busy workers could lose every time
+        await asyncio.sleep(random.uniform(0, min(took_s, _MAX_CONFLICT_PAUSE_S)))
 
 
 def _finish(calls: Iterable[_StateCall], error: Exception | None = None) -> None:

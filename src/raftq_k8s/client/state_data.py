@@ -1,122 +1,172 @@
-"""Records what the functions of `State.run` read and write, and combines several calls into one transaction."""
+"""`StateData`, through which a function of `State.run` reads and writes, and the record of one run of a function."""
 
 import copy
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any
 
 import msgspec
 
-from raftq_k8s.client.client import Client
-from raftq_k8s.client.http import key_path
+from raftq_k8s.client.http import key_path, valid_limit
 from raftq_k8s.client.models import Value
-from raftq_k8s.client.sessions import Condition, Delete, Put
+from raftq_k8s.client.state_accesses import Accesses
+from raftq_k8s.client.state_store import Store
+from raftq_k8s.client.state_warnings import check_dictionary_keys
 from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 from raftq_k8s.state.json_text import encode_value, validate_value
 
-_MAX_SHARED_BYTES = 256 << 10
-"""Size of the keys and values up to which calls share a transaction. A larger call gets its own."""
-
-
-@dataclass
-class Accesses:
-    """The keys that were read from the agent, and the JSON to write. `None` stands for an absent key."""
-
-    reads: dict[str, Value | None] = field(default_factory=dict)
-    writes: dict[str, bytes | None] = field(default_factory=dict)
-
-    def followed_by(self, later: "Accesses") -> "Accesses":
-        return Accesses(self.reads | later.reads, self.writes | later.writes)
-
-    def can_be_shared(self) -> bool:
-        size = sum(map(len, [*self.reads, *self.writes, *filter(None, self.writes.values())]))
-        return max(len(self.reads), len(self.writes)) <= MAX_TRANSACTION_SIZE and size <= _MAX_SHARED_BYTES
-
-    def conditions(self) -> list[Condition]:
-        return [Condition(key, found.revision if found else 0) for key, found in self.reads.items()]
-
-    def operations(self) -> list[Put | Delete]:
-        return [Delete(key) if text is None else Put(key, msgspec.Raw(text)) for key, text in self.writes.items()]
+_TOO_MANY_KEYS = f"a call can use at most {MAX_TRANSACTION_SIZE} keys"
+_LOWER_THE_LIMIT = "split it into several calls, or pass a lower `limit` to data.keys"
 
 
 class StateData:
     """The document as one call of `State.run` sees it, including the call's own writes.
 
-    A call can use up to 64 keys. A further key or an empty one raises `ValueError`.
+    A call can use up to 64 keys, including listed ones. A further key or an empty one raises `ValueError`.
     """
 
     def __init__(self, draft: "CallDraft") -> None:
         self._draft = draft
 
-    async def get(self, key: str, default: Any = None) -> Any:
+    async def get(self, key: str, default: Any = None, *, type: Any = Any) -> Any:  # noqa: A002 (as in msgspec)
         """Return the value of a key, or `default` if the key does not exist.
 
-        If you change a list or dictionary that you have read, `put` it. Otherwise the call raises `RuntimeError`.
+        The value is plain JSON, unless you name a `type` that msgspec can decode, such as `dict[int, int]`, a
+        dataclass, `UUID` or `Decimal`. A value of another type raises `msgspec.ValidationError`.
+
+        If you change a value that you have read, `put` it. Otherwise the call raises `RuntimeError`.
         """
+        key = _valid_key(key)
         if (text := await self._draft.read(key)) is not None:
-            return self._draft.working_copy(key, lambda: msgspec.json.decode(text))
-        if isinstance(default, list | dict):
-            return self._draft.working_copy(key, lambda: copy.deepcopy(default))
-        return default
+            return self._decoded(key, text, type)
+        is_mutable = isinstance(default, list | dict) or (type is not Any and not isinstance(default, Hashable))
+        return self._draft.working_copy(key, type, lambda: copy.deepcopy(default)) if is_mutable else default
+
+    async def keys(self, prefix: str = "", *, limit: int | None = None, type: Any = Any) -> dict[str, Any]:  # noqa: A002
+        """Return the keys that start with `prefix` and their values, oldest first. `type` is that of each value.
+
+        A key keeps its place when it is changed, and moves to the end when it is deleted and put again. With `limit`,
+        which can be up to 64, only that many keys are returned. Too many keys for the call raise `ValueError`.
+
+        A listing that stays below its limit, or has none, makes the call run again if any key of the document changes.
+        """
+        prefix = "" if prefix == "" else _valid_key(prefix)
+        if limit is not None and valid_limit(limit) > MAX_TRANSACTION_SIZE:
+            raise ValueError(f"{_TOO_MANY_KEYS}: {_LOWER_THE_LIMIT}")
+        listed = await self._draft.read_keys(prefix, MAX_TRANSACTION_SIZE + 1 if limit is None else limit)
+        return {key: self._decoded(key, text, type) for key, text in listed.items() if text is not None}
 
     def put(self, key: str, value: Any) -> None:
         """Set a key to `value` as it is now. Raises `TypeError` or `ValueError` if JSON cannot represent it."""
-        self._draft.write(key, validate_value(encode_value(value)))
+        text = validate_value(encode_value(value))
+        check_dictionary_keys(text)
+        self._draft.write(_valid_key(key), text)
 
     def delete(self, key: str) -> None:
         """Delete a key, if it exists."""
-        self._draft.write(key, None)
+        self._draft.write(_valid_key(key), None)
+
+    def _decoded(self, key: str, text: bytes, kind: Any) -> Any:
+        try:
+            return self._draft.working_copy(key, kind, lambda: msgspec.json.decode(text, type=kind))
+        except msgspec.ValidationError as error:
+            raise msgspec.ValidationError(f"the value of {key!r} does not have the requested type: {error}") from None
+
+
+def _valid_key(key: object) -> str:
+    if not isinstance(key, str):
+        raise TypeError(f"the key must be a string, not {key!r}")
+    key_path(key)  # raises for an invalid key
+    return str.__str__(key)  # msgspec cannot encode a subclass of `str`, which would fail the whole transaction
 
 
 class CallDraft:
-    """The accesses of one run of a function, on top of those of the `earlier` calls in the same transaction."""
+    """One run of a function, on top of the accesses of the `earlier` calls in the same transaction.
 
-    def __init__(self, client: Client, earlier: Accesses) -> None:
-        self.own = Accesses()
+    Keys in `reusable` are not fetched again. Like all reads, they are confirmed by the transaction.
+    """
+
+    def __init__(self, store: Store, earlier: Accesses, reusable: Mapping[str, Value | None]) -> None:
+        self.accesses = earlier.copy()
+        """The accesses of the earlier calls and of this one."""
         self.has_ended = False
-        self._client = client
+        self._store = store
         self._earlier = earlier
+        self._reusable = reusable
         self._keys: set[str] = set()
-        self._originals: dict[str, Any] = {}
-        self._copies: dict[str, Any] = {}
+        self._copies: dict[str, dict[Any, tuple[Any, Any]]] = {}
+        """For each key and type, the value as it was read, and the copy that the function got."""
 
     async def read(self, key: str) -> bytes | None:
-        self._use(key)
-        for known in self.own, self._earlier:
-            if key in known.writes:
-                return known.writes[key]
-            if key in known.reads:
-                found = known.reads[key]
-                return found.text if found else None
-        # A local read is enough, because the transaction confirms it. Of concurrent reads of a key, the first counts.
-        self.own.reads.setdefault(key, await self._client.get(key, consistency="local"))
-        return await self.read(key)
+        self._use([key])
+        if not self.accesses.knows(key):
+            found = self._reusable[key] if key in self._reusable else await self._store.get(key)
+            self._refuse_if_ended()
+            if not self.accesses.knows(key):  # of concurrent reads of a key, the first counts
+                self._record(lambda accesses: accesses.record_read(key, found))
+        return self.accesses.text_of(key)
 
-    def working_copy(self, key: str, create: Callable[[], Any]) -> Any:
+    async def read_keys(self, prefix: str, limit: int) -> dict[str, bytes | None]:
+        self._refuse_if_ended()
+        while True:
+            count = self.accesses.keys_to_fetch(prefix, limit)
+            stored = await self._store.keys(prefix, count)
+            self._refuse_if_ended()
+            if self.accesses.keys_to_fetch(prefix, limit) == count:  # another task of the function can delete keys
+                break
+        keys = self.accesses.listed_keys(prefix, limit, stored)
+        try:
+            self._use(keys)
+        except ValueError:  # this outcome rests on the listing too
+            self._record(lambda accesses: accesses.require(None, stored.revision))
+            raise
+        self._record(lambda accesses: accesses.record_listing(limit, stored))
+        return {key: self.accesses.text_of(key) for key in keys}
+
+    def working_copy(self, key: str, kind: Any, create: Callable[[], Any]) -> Any:
         """Return the same object for a key until the key is written, so that no change is made to a lost copy."""
         original = create()
-        if key not in self._copies or self._originals[key] != original:  # two reads can have different defaults
-            self._originals[key] = original
-            self._copies[key] = create()
-        return self._copies[key]
+        copies = self._copies.setdefault(key, {})
+        if kind not in copies or _differ(copies[kind][0], original):  # two reads can have different defaults
+            copies[kind] = original, create()
+        return copies[kind][1]
 
     def write(self, key: str, text: bytes | None) -> None:
-        self._use(key)
-        self.own.writes[key] = text
+        self._use([key])
+        self.accesses.record_write(key, text)
         self._copies.pop(key, None)
 
+    def discard_writes(self) -> None:
+        self.accesses.writes = self._earlier.writes.copy()
+        self.accesses.deleted = self._earlier.deleted.copy()
+
     def refuse_forgotten_put(self) -> None:
-        for key, value in self._copies.items():
-            if value != self._originals[key]:
+        for key, copies in self._copies.items():
+            if any(_differ(original, value) for original, value in copies.values()):
                 raise RuntimeError(f"the value of {key!r} was changed but not stored: call data.put, or change a copy")
 
-    def _use(self, key: str) -> None:
+    def _record(self, read: Callable[[Accesses], None]) -> None:
+        """Record a read, unless this call would then need more conditions than a transaction can have."""
+        accesses = self.accesses.copy()
+        read(accesses)
+        if len(accesses.revisions) - len(self._earlier.revisions) > MAX_TRANSACTION_SIZE:
+            raise ValueError(f"{_TOO_MANY_KEYS}, and a listing below its limit counts as one more: {_LOWER_THE_LIMIT}")
+        self.accesses = accesses
+
+    def _use(self, keys: Iterable[str]) -> None:
+        self._refuse_if_ended()
+        used = self._keys.union(keys)
+        if len(used) > MAX_TRANSACTION_SIZE:
+            raise ValueError(f"{_TOO_MANY_KEYS}, including listed ones: {_LOWER_THE_LIMIT}")
+        self._keys = used
+
+    def _refuse_if_ended(self) -> None:
         if self.has_ended:
             raise RuntimeError("this call has ended: use `data` only until your function returns")
-        if not isinstance(key, str):
-            raise TypeError(f"the key must be a string, not {key!r}")
-        if key not in self._keys:
-            key_path(key)  # raises for an invalid key
-            if len(self._keys) == MAX_TRANSACTION_SIZE:
-                raise ValueError(f"a call can use at most {MAX_TRANSACTION_SIZE} keys: split it into several calls")
-            self._keys.add(key)
+
+
+def _differ(original: Any, value: Any) -> bool:
+    """Return whether a value was changed. Its JSON decides, because a class need not define equality."""
+    try:
+        return bool(original != value) and encode_value(original) != encode_value(value)
+    except (TypeError, ValueError):
+        return True

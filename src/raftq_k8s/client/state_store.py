@@ -1,0 +1,116 @@
+"""What `State` needs from the document, and the agent in this pod as its source."""
+
+import ipaddress
+import math
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager
+from typing import Protocol
+from urllib.parse import urlsplit
+
+from raftq_k8s.client import errors
+from raftq_k8s.client.client import Client
+from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client.models import KeyValues, LeaderInfo, Value, decode
+from raftq_k8s.client.retries import waits_for_server
+from raftq_k8s.client.sessions import Condition, Delete, Put
+from raftq_k8s.client.state_warnings import running_call
+from raftq_k8s.util.agent_address import PROBLEM_PREFIX
+
+_COUNT_VOTERS_EVERY_S = 5.0
+"""A cluster can be scaled, and a new one can start with one voter, without a change of the term."""
+
+
+class Store(Protocol):
+    """Reads may be outdated, because the transaction confirms them."""
+
+    def connections(self) -> AbstractAsyncContextManager[object]:
+        """Keep the connections of the running event loop open."""
+
+    async def term(self) -> int:
+        """Return the term in which this pod leads, as far as is known. Raises `NotLeaderInTerm` on a follower."""
+
+    async def get(self, key: str) -> Value | None: ...
+
+    async def keys(self, prefix: str, limit: int) -> KeyValues: ...
+
+    async def transact(
+        self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int
+    ) -> None: ...
+
+
+class AgentStore:
+    """The agent in this pod.
+
+    If the agent has died, requests fail at once, so that the service's clients can move to the next leader. They wait
+    for an agent that has never responded, because it may still be starting, and for the only voter of a cluster.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._term: int | None = None
+        self._has_successor = False
+        self._counted_at = -math.inf
+
+    def connections(self) -> Client:
+        return self._client
+
+    async def term(self) -> int:
+        with self._requesting():
+            if time.monotonic() - self._counted_at > _COUNT_VOTERS_EVERY_S:
+                self._has_successor = len((await self._client.status()).voters) > 1
+                self._counted_at = time.monotonic()
+            term = self._term = self._term or await self._ask_for_term()
+        return term
+
+    async def _ask_for_term(self) -> int:
+        # `Client.leader` would refuse the lower term of a reinstalled cluster. The agent checks the term anyway.
+        response = await self._client.send(HttpRequest("GET", "/v1/leader"))
+        leader = decode(response.body, LeaderInfo)
+        if leader.is_me:
+            return leader.term
+        remedy = f"send the request to {leader.id}"
+        if not _is_loopback(response.server):
+            remedy = f"{leader.id} leads, and State needs the agent in this pod, at localhost, not a Service's address"
+        message = f"the agent at {response.server} is not the leader: {remedy}"
+        problem = errors.ProblemDetails(f"{PROBLEM_PREFIX}not-leader-in-term", status=409, detail=message)
+        raise errors.NotLeaderInTerm(message, problem)
+
+    async def get(self, key: str) -> Value | None:
+        with self._requesting():
+            return await self._client.get(key, consistency="local")
+
+    async def keys(self, prefix: str, limit: int) -> KeyValues:
+        with self._requesting():
+            return await self._client.keys(prefix, limit=limit, consistency="local")
+
+    async def transact(self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int) -> None:
+        try:
+            with self._requesting():
+                await self._client.transact(operations, conditions, term=term)
+        except errors.NotLeaderInTerm:
+            self._term = None
+            raise
+
+    @contextmanager
+    def _requesting(self) -> Iterator[None]:
+        fails_at_once = self._has_successor
+        waiting = waits_for_server.set(not fails_at_once)
+        call = running_call.set(None)  # these reads are protected, so the client must not warn of them
+        try:
+            yield
+        except errors.Unreachable as error:
+            if not fails_at_once or error.tls_failed:
+                raise
+            raise errors.Unavailable(f"this pod's agent is down, so the call changed nothing: {error}") from error
+        finally:
+            running_call.reset(call)
+            waits_for_server.reset(waiting)
+
+
+def _is_loopback(server: str) -> bool:
+    host = urlsplit(server).hostname or ""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

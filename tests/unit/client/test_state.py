@@ -1,0 +1,304 @@
+"""`State` in memory: listings, types, conflicts and synchronous calls. `test_client_state.py` uses a real agent."""
+
+import asyncio
+import contextvars
+import dataclasses
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+from unittest.mock import AsyncMock
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from raftq_k8s.client import Client, Delete, NotLeaderInTerm, Put, State, StateData, StorageFull
+from raftq_k8s.client.http import HttpResponse
+from raftq_k8s.client.state_memory import _BODY_LIMIT_BYTES, MemoryStore
+from raftq_k8s.client.state_warnings import warn_once
+from raftq_k8s.config.settings import AgentConfig
+from tests.support import timeouts
+
+
+@dataclasses.dataclass
+class Account:
+    balance: int = 0
+
+
+@dataclasses.dataclass(eq=False)
+class Incomparable:
+    balance: int = 0
+
+
+def state_with(document=None):
+    state = State.in_memory(document, timeout_s=timeouts.CONDITION_S)
+    for name in "get", "transact":
+        setattr(state._store, name, AsyncMock(wraps=getattr(state._store, name)))
+    return state
+
+
+async def edit(state, *operations):
+    """Write as another process would."""
+    await MemoryStore.transact(state._store, operations, [], 1)
+
+
+def jobs(count):
+    return {f"job/{number}": number for number in range(count)}
+
+
+async def count(data):
+    data.put("n", await data.get("n", 0) + 1)
+    return await data.get("n")
+
+
+async def move_to_the_end(data, keys):
+    for key in keys:
+        data.delete(key)
+        data.put(key, "moved")
+
+
+# ------------------------------------------------------------------------------------------------------------ listings
+
+
+@pytest.mark.parametrize(("stored", "limit"), [(64, None), (100, 64)])
+async def test_call_can_list_and_change_64_keys(stored, limit):
+    async def drain(data):
+        listed = await data.keys("job/", limit=limit)
+        for key in listed:
+            await data.get(key)
+            data.delete(key)
+        return listed
+
+    assert await state_with(jobs(stored)).run(drain) == jobs(64)
+
+
+@pytest.mark.parametrize(
+    ("stored", "limit", "others"), [(65, None, 0), (64, 64, 1), (1, 65, 0), (0, 1, 64), (9, -1, 0)]
+)
+async def test_listing_that_does_not_fit_the_call_names_the_limit(stored, limit, others):
+    async def function(data):
+        for number in range(others):
+            await data.get(f"other/{number}")
+        await data.keys("job/", limit=limit)
+
+    with pytest.raises(ValueError, match="limit"):
+        await state_with(jobs(stored)).run(function)
+
+
+async def test_error_of_an_outdated_listing_never_leaves():
+    state = state_with(jobs(65))
+
+    async def function(data):
+        try:
+            return await data.keys("job/")
+        finally:
+            await edit(state, Delete("job/64"))
+
+    assert await state.run(function) == jobs(64)
+
+
+async def test_key_that_existed_only_during_a_listing_is_not_returned():
+    state = state_with()
+
+    async def function(data):
+        await data.get("job/0")
+        if state._store.transact.called:
+            return await data.keys("job/", limit=1)
+        await edit(state, Put("job/0", 0))
+        listed = await data.keys("job/", limit=1)
+        await edit(state, Delete("job/0"), Put("job/1", 1))
+        return listed
+
+    assert await state.run(function) == {"job/1": 1}
+
+
+async def test_deletion_during_a_listing_does_not_cut_it_short():
+    async def function(data):
+        listing = asyncio.create_task(data.keys("job/", limit=1))
+        await asyncio.sleep(0)
+        data.delete("job/0")
+        return await listing
+
+    assert await state_with(jobs(3)).run(function) == {"job/1": 1}
+
+
+@pytest.mark.parametrize(("moved", "first"), [(32, "job/32"), (33, "job/0")])
+async def test_keys_that_are_put_again_keep_their_places_only_beyond_64_operations(moved, first):
+    state = state_with(jobs(40))
+    await state.run(move_to_the_end, jobs(moved))
+    assert list(await state.run(StateData.keys, limit=1)) == [first]
+    assert await state.run(StateData.get, "job/0") == "moved"
+
+
+async def test_calls_share_no_transaction_in_which_their_keys_could_not_move():
+    state = state_with(jobs(41))
+    keys = list(jobs(41))
+    await asyncio.gather(state.run(move_to_the_end, keys[:20]), state.run(move_to_the_end, keys[20:40]))
+    assert list(await state.run(StateData.keys)) == keys[40:] + keys[:40]
+
+
+async def test_change_of_a_listed_value_needs_a_put():
+    async def function(data):
+        (await data.keys())["cart"].append(1)
+
+    with pytest.raises(RuntimeError):
+        await state_with({"cart": []}).run(function)
+
+
+# --------------------------------------------------------------------------------------------------------------- types
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [({7: 1}, dict[int, int]), (Account(3), Account), ([UUID(int=7)], list[UUID]), (Decimal("1.10"), Decimal)],
+)
+async def test_value_comes_back_with_its_type(value, kind):
+    async def function(data):
+        return await data.get("a", type=kind), await data.keys(type=kind)
+
+    assert await state_with({"a": value}).run(function) == (value, {"a": value})
+
+
+async def test_value_of_another_type_names_its_key():
+    with pytest.raises(msgspec.ValidationError, match="job/0"):
+        await state_with(jobs(1)).run(StateData.keys, type=Account)
+
+
+@pytest.mark.parametrize("kind", [Account, Incomparable])
+async def test_only_a_changed_object_needs_a_put(kind):
+    async def function(data, amount):
+        (await data.get("a", type=kind)).balance += amount
+        await data.get("a")
+
+    state = state_with({"a": kind()})
+    await state.run(function, 0)
+    with pytest.raises(RuntimeError):
+        await state.run(function, 1)
+
+
+async def test_default_of_a_type_is_copied_unless_it_is_a_marker():
+    empty, marker = Account(), object()
+
+    async def function(data):
+        account = await data.get("a", empty, type=Account)
+        account.balance += 1
+        data.put("a", account)
+        return await data.get("b", marker, type=Account)
+
+    assert await state_with().run(function) is marker
+    assert empty == Account()
+
+
+@pytest.mark.parametrize(("options", "total", "warnings"), [({"type": dict[int, int]}, 5, []), ({}, 1, [True])])
+async def test_integer_keys_add_up_with_a_type_and_warn_once_without(caplog, options, total, warnings):
+    async def add(data):
+        totals = await data.get("totals", {}, **options)
+        totals[7] = totals.get(7, 0) + 1
+        data.put("totals", totals)
+
+    warn_once.cache_clear()
+    state = state_with()
+    for _ in range(5):
+        await state.run(add)
+    assert await state.run(StateData.get, "totals") == {"7": total}
+    assert ["type=" in message for message in caplog.messages] == warnings
+
+
+# ----------------------------------------------------------------------------------------------------------- conflicts
+
+
+async def test_call_with_many_reads_outruns_a_rival_with_few():
+    state = state_with(jobs(40))
+
+    async def get(key):
+        if state._store.get.call_count % 5 == 0:  # the rival needs the time of five reads for a change
+            await edit(state, Put("hot", state._store.get.call_count))
+        return await MemoryStore.get(state._store, key)
+
+    async def report(data):
+        return [await data.get(key) for key in ["hot", *jobs(40)]]
+
+    state._store.get.side_effect = get
+    assert await state.run(report) == [40, *range(40)]
+
+
+async def test_call_whose_keys_have_all_changed_runs_only_twice_more():
+    state = state_with(jobs(40))
+
+    async def total(data):
+        values = [await data.get(key) for key in jobs(40)]
+        if not state._store.transact.called:
+            await edit(state, *(Put(key, 1) for key in jobs(40)))
+        return sum(values)
+
+    assert await state.run(total) == 40
+    assert state._store.transact.call_count == 3
+
+
+# --------------------------------------------------------------------------------------------------- limits and errors
+
+
+def test_memory_has_the_default_body_limit():
+    assert {field.name: field.default for field in msgspec.structs.fields(AgentConfig)}[
+        "body_limit_bytes"
+    ] == _BODY_LIMIT_BYTES
+
+
+@pytest.mark.parametrize(("host", "is_a_mistake"), [("127.0.0.1", False), ("[::1]", False), ("raftq", True)])
+async def test_error_of_a_follower_names_localhost_if_the_address_is_another(host, is_a_mistake):
+    client = AsyncMock(Client)
+    client.send.return_value = HttpResponse(f"http://{host}:7480", 200, {}, b'{"id":"a-1","address":null,"term":2}')
+    with pytest.raises(NotLeaderInTerm, match="a-1") as raised:
+        await State(client).run(count)
+    assert ("localhost" in str(raised.value)) == is_a_mistake
+
+
+async def test_full_document_refuses_a_write_in_memory():
+    state = state_with(jobs(1))
+    state._store._document.limit_bytes = len('{"job/0":0}')
+    with pytest.raises(StorageFull):
+        await state.run(count)
+
+
+# --------------------------------------------------------------------------------------------------- synchronous calls
+
+
+def test_threads_share_one_queue(monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+    state = state_with()
+
+    async def count_once_all_wait(data):
+        [(waiting, _)] = state._queues.values()
+        while await data.get("n") is None and len(waiting) < 7:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        return await count(data)
+
+    with ThreadPoolExecutor(8) as threads:
+        counts = threads.map(state.run_sync, 8 * [count_once_all_wait])
+    assert sorted(counts) == list(range(1, 9))
+    assert state._store.transact.call_count == 1
+
+
+def test_synchronous_call_sees_the_context_variables_of_its_thread():
+    user = contextvars.ContextVar("user")
+    user.set("ann")
+    assert state_with().run_sync(lambda data: asyncio.sleep(0, user.get())) == "ann"
+
+
+def test_exit_in_a_synchronous_call_reaches_the_caller_and_stops_no_later_call():
+    async def leave(data):
+        sys.exit(3)
+
+    state = state_with()
+    with pytest.raises(SystemExit):
+        state.run_sync(leave)
+    assert state.run_sync(count) == 1
+
+
+def test_nested_synchronous_call_is_refused():
+    async def function(data):
+        state.run_sync(count)
+
+    state = state_with()
+    with pytest.raises(RuntimeError):
+        state.run_sync(function)

@@ -1,0 +1,132 @@
+"""Random calls of `State` give the results and the order of keys that a plain `dict` gives."""
+
+import asyncio
+import random
+from itertools import count
+
+import pytest
+
+from raftq_k8s.client import Delete, Put, State
+from raftq_k8s.client.state_memory import MemoryStore
+from tests.support import timeouts
+
+PREFIXES = ["", "a/", "b/", "a/1"]
+
+
+class Refused(Exception):
+    pass
+
+
+class RivalledStore(MemoryStore):
+    """Before some requests, another writer changes the document and the `model`."""
+
+    def __init__(self, rng, rivalry, *, ignores_limit):
+        super().__init__({})
+        self.model = {}
+        self.rng = rng
+        self.rivalry = rivalry
+        self.ignores_limit = ignores_limit
+        self.values = count(-1, -1)
+
+    async def interfere(self):
+        while self.rng.random() < self.rivalry:
+            key = random_key(self.rng)
+            if key in self.model and self.rng.random() < 0.7:
+                await super().transact([Delete(key)], [], 1)
+                del self.model[key]
+            else:
+                await super().transact([Put(key, value := next(self.values))], [], 1)
+                self.model[key] = value
+
+    async def get(self, key):
+        await self.interfere()
+        return await super().get(key)
+
+    async def keys(self, prefix, limit):
+        await self.interfere()
+        return await super().keys(prefix, None if self.ignores_limit else limit)
+
+    async def transact(self, operations, conditions, term):
+        await self.interfere()
+        await super().transact(operations, conditions, term)
+
+
+def random_key(rng):
+    return f"{rng.choice('ab')}/{rng.randrange(4)}"
+
+
+def random_steps(rng):
+    choices = {
+        "get": lambda: (random_key(rng),),
+        "put": lambda: (random_key(rng), rng.randrange(10**6)),
+        "delete": lambda: (random_key(rng),),
+        "keys": lambda: (rng.choice(PREFIXES), rng.choice([None, 0, 1, 1, 2, 3])),
+        "raise": tuple,
+    }
+    names = rng.choices(list(choices), weights=[6, 9, 6, 8, 1], k=rng.randint(1, 6))
+    return [(name, *choices[name]()) for name in names]
+
+
+async def on_data(data, steps):
+    seen = []
+    for step in steps:
+        match step:
+            case "get", key:
+                seen.append(await data.get(key))
+            case "put", key, value:
+                data.put(key, value)
+            case "delete", key:
+                data.delete(key)
+            case "keys", prefix, limit:
+                seen.append(list((await data.keys(prefix, limit=limit)).items()))
+            case _:
+                raise Refused(*seen)
+    return seen
+
+
+def on_dict(model, steps):
+    """Return what the steps see, and the resulting dictionary."""
+    seen = []
+    changed = model.copy()
+    for step in steps:
+        match step:
+            case "get", key:
+                seen.append(changed.get(key))
+            case "put", key, value:
+                changed[key] = value
+            case "delete", key:
+                changed.pop(key, None)
+            case "keys", prefix, limit:
+                seen.append([item for item in changed.items() if item[0].startswith(prefix)][:limit])
+            case _:
+                return seen, model
+    return seen, changed
+
+
+@pytest.mark.parametrize("rivalry", [0, 0.3])
+@pytest.mark.parametrize("concurrent_calls", [1, 6], ids=["unshared", "shared"])
+@pytest.mark.parametrize("seeds", [15, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+async def test_random_calls_match_a_dict_in_results_and_order(monkeypatch, seeds, concurrent_calls, rivalry):
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_CONFLICT_PAUSE_S", 0)
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+    for seed in range(seeds):
+        await check_calls(seed, concurrent_calls, rivalry)
+
+
+async def check_calls(seed, concurrent_calls, rivalry):
+    rng = random.Random(seed)
+    state = State.in_memory(timeout_s=timeouts.CONDITION_S)
+    store = state._store = RivalledStore(rng, rivalry, ignores_limit=seed % 3 == 0)
+
+    async def call(steps):
+        try:
+            seen = await state.run(on_data, steps)
+        except Refused as error:
+            seen = list(error.args)
+        expected, store.model = on_dict(store.model, steps)  # callers wake in the order of their calls
+        assert seen == expected, f"seed {seed}: {steps}"
+
+    for _ in range(60 // concurrent_calls):
+        await asyncio.gather(*(call(random_steps(rng)) for _ in range(concurrent_calls)))
+        stored = await MemoryStore.keys(store, "", None)
+        assert [(key, found.value) for key, found in stored.keys.items()] == list(store.model.items()), f"seed {seed}"
