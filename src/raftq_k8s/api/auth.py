@@ -31,6 +31,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from raftq_k8s.api.problems import Problem
+from raftq_k8s.util.agent_address import is_loopback
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.util.text_input import split_lines
 
@@ -101,7 +102,7 @@ class Authorizer:
             Access.METRICS: ("metrics token", metrics + (admin or api)),
         }
         """For each category of route, the name of the token that it needs and the files of the tokens it accepts."""
-        self._trusts_clients = token_file is None and _is_loopback(host)
+        self._trusts_clients = token_file is None and is_loopback(host)
         self._advertised = advertised
         self._open = {Access.PROBE, Access.CANDIDATE, Access.NAMESPACE_READ}
         if not metrics:
@@ -225,19 +226,9 @@ def _forbidden(reason: str) -> Problem:
 
 def _is_local_origin(origin: str) -> bool:
     try:
-        return _is_loopback(urlsplit(origin).hostname or "")
+        return is_loopback(urlsplit(origin).hostname or "")
     except ValueError:
         return False
-
-
-def _is_loopback(host: str) -> bool:
-    if host.lower() == "localhost":
-        return True
-    try:
-        address = ip_address(host.partition("%")[0])
-    except ValueError:
-        return False
-    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def _read_digests(path: Path) -> tuple[bytes, ...]:

@@ -1,6 +1,5 @@
 """What `State` needs from the document, and the agent in this pod as its source."""
 
-import ipaddress
 import math
 import time
 from collections.abc import Iterator, Sequence
@@ -15,7 +14,7 @@ from raftq_k8s.client.models import KeyValues, LeaderInfo, Value, decode
 from raftq_k8s.client.retries import waits_for_server
 from raftq_k8s.client.sessions import Condition, Delete, Put
 from raftq_k8s.client.state_warnings import running_call
-from raftq_k8s.util.agent_address import PROBLEM_PREFIX
+from raftq_k8s.util.agent_address import PROBLEM_PREFIX, is_loopback
 
 _COUNT_VOTERS_EVERY_S = 5.0
 """A cluster can be scaled, and a new one can start with one voter, without a change of the term."""
@@ -70,7 +69,7 @@ class AgentStore:
         if leader.is_me:
             return leader.term
         remedy = f"send the request to {leader.id}"
-        if not _is_loopback(response.server):
+        if not is_loopback(urlsplit(response.server).hostname or ""):
             remedy = f"{leader.id} leads, and State needs the agent in this pod, at localhost, not a Service's address"
         message = f"the agent at {response.server} is not the leader: {remedy}"
         problem = errors.ProblemDetails(f"{PROBLEM_PREFIX}not-leader-in-term", status=409, detail=message)
@@ -106,11 +105,3 @@ class AgentStore:
         finally:
             running_call.reset(call)
             waits_for_server.reset(waiting)
-
-
-def _is_loopback(server: str) -> bool:
-    host = urlsplit(server).hostname or ""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -4,6 +4,7 @@ This module has few imports, all from the standard library, because every proces
 """
 
 from collections.abc import Sequence
+from ipaddress import ip_address
 from os import environ
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -51,6 +52,16 @@ def parse_address(url: str) -> tuple[str, int]:
             f"{url!r} must not have a path, query or fragment: use {parts.scheme or 'http'}://{parts.netloc}"
         )
     return host, port
+
+
+def is_loopback(host: str) -> bool:
+    if host.lower() == "localhost":
+        return True
+    try:
+        address = ip_address(host.partition("%")[0])
+    except ValueError:
+        return False
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def uses_tls(urls: Sequence[str]) -> bool:
