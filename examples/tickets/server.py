@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from raftq_k8s.client import Client, ClientError, State, StateData
+from raftq_k8s.client import Client, ClientError, NotLeaderInTerm, State, StateData
 
 KEEP_ORDERS_S = 3600  # longer than any client repeats an order, and shorter than the life of a pod
 
@@ -33,29 +33,31 @@ async def sell(data: StateData, order: str) -> int:
     return ticket
 
 
-async def forget(data: StateData, orders: list[tuple[str, int]]) -> None:
-    for key, ticket in orders:
-        if await data.get(key) == ticket:  # the listing may be outdated
-            data.delete(key)
+async def forget(data: StateData, last_ticket: int) -> bool:
+    """Delete the oldest orders whose tickets are not above `last_ticket`, and return whether there were any."""
+    orders = await data.keys("order/", limit=64)  # a call can use 64 keys
+    old = [key for key, ticket in orders.items() if ticket <= last_ticket]
+    for key in old:
+        data.delete(key)
+    return bool(old)
 
 
 async def expire_orders(raftq: Client, state: State) -> None:
     """Wait for `KEEP_ORDERS_S`, and then delete the orders that were placed before the wait."""
     counter = await raftq.get("last-ticket")
     await asyncio.sleep(KEEP_ORDERS_S)
-    if counter is not None and (await raftq.leader()).is_me:
-        orders = (await raftq.keys("order/")).keys
-        old = [(key, found.value) for key, found in orders.items() if found.revision <= counter.revision]
-        for start in range(0, len(old), 64):  # a call can use 64 keys
-            await state.run(forget, old[start : start + 64])
+    while counter is not None and await state.run(forget, counter.value):
+        pass
 
 
 async def keep_expiring(raftq: Client, state: State) -> None:
     while True:
         try:
             await expire_orders(raftq, state)
-        except ClientError as error:
-            print(f"old orders will be deleted later: {error}", flush=True)
+        except NotLeaderInTerm:
+            pass  # the leader's pod deletes them
+        except Exception as error:  # it would otherwise end this task unnoticed
+            print(f"old orders will be deleted later: {error!r}", flush=True)
             await asyncio.sleep(10)
 
 

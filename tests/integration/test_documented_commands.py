@@ -6,12 +6,13 @@ import os
 import re
 import subprocess
 from pathlib import Path
+from unittest.mock import DEFAULT, AsyncMock, Mock
 
 import pytest
 import pytest_asyncio
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.client import Client, State
+from raftq_k8s.client import Client, NotLeaderInTerm, State
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.patient_cluster import PatientCluster
@@ -58,12 +59,14 @@ export TOKEN=none
 """
 PREPARED = {
     "docs/keep-state.md": "export TMPDIR=/tmp",
+    "docs/optional/data.md": "raftq transfer raftq-0 || true  # a transaction with a term needs the leader",
     "docs/http.md": "raftq transfer raftq-0 || true  # so that it can be transferred to raftq-2",
     "docs/storage.md": "raftq snapshot save backup && raftq snapshot restore backup --data /data --name raftq-0",
 }
 """What must be there before the commands of a page run."""
 EXAMPLES = {
     "docs/keep-state.md": {"--name a-0": "--name a-0 --raft-port 7400 --http-port 7480", "--retry 5 ": ""},
+    "docs/optional/data.md": {'"revision": 22': "\"revision\": '$(revision shape)'"},
     "docs/optional/http.md": {"after=17": "after='$(revision locks/b)'"},
 }
 """Numbers that are only examples, and what has their value here."""
@@ -151,10 +154,39 @@ async def test_examples_of_the_client_work(cluster):
 )
 async def test_example_of_state_stores_its_key(cluster, page, key, value):
     server = (await cluster.leader()).url
-    [text] = [block.text for block in blocks() if (block.page, block.language) == (page, "python")]
+    text = python_of(page)[0]
     code = compile(text.replace("http://localhost:7480", server), page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     await eval(code, {"Client": Client, "State": State, "os": os})
     assert (await Client(server).get(key)).value == value
+
+
+def python_of(page):
+    return [block.text for block in blocks() if (block.page, block.language) == (page, "python")]
+
+
+@pytest.fixture
+def queue_of_the_guide():
+    names = {"State": State}
+    exec("\n".join(python_of("docs/keep-state.md")[1:]), names)
+    return names
+
+
+def test_unit_test_of_the_guide_passes(queue_of_the_guide):
+    queue_of_the_guide["test_expired_job_goes_to_the_end_of_the_queue"]()
+
+
+async def test_loop_of_the_guide_outlives_errors_and_requeues_more_jobs_than_fit_a_call(queue_of_the_guide, caplog):
+    guide = queue_of_the_guide
+    state = State.in_memory()
+    for job in range(70):
+        await state.run(guide["submit"], job, "payload")
+        await state.run(guide["claim"], now=0)
+    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=[NotLeaderInTerm(""), KeyError, *4 * [DEFAULT]]))
+    guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, asyncio.CancelledError]))
+    with pytest.raises(asyncio.CancelledError):
+        await guide["keep_requeuing"]()
+    assert [record.exc_info[0] for record in caplog.records] == [KeyError]
+    assert [(await state.run(guide["claim"], now=0))[0] for _ in range(70)] == list(map(str, range(70)))
 
 
 async def _write_continuously(client: Client) -> None:

@@ -162,12 +162,10 @@ async def test_expiry_deletes_only_old_orders_and_frees_no_ticket(cluster):
         assert await order(http, "bob") == 102
 
 
-async def test_running_seller_expires_orders_but_none_that_has_changed(cluster):
+async def test_running_seller_expires_orders(cluster):
     client = Client((await cluster.leader()).url)
     revision = await client.replace({"last-ticket": 2, "order/ann": 2})
     module = example()
-    await State(client).run(module["forget"], [("order/ann", 1)])
-    assert "order/ann" in await document(cluster)
     module["KEEP_ORDERS_S"] = 0.01
     async with TestServer(module["create_app"](client)), aclosing(client.watch(revision)) as writes:
         assert (await anext(writes)).changes == (Change("order/ann", None),)
