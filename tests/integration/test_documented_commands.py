@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.client import Client, NotLeaderInTerm, State
+from raftq_k8s.client import Client, NotLeaderInTerm, State, Unavailable
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.patient_cluster import PatientCluster
@@ -175,17 +175,27 @@ def test_unit_test_of_the_guide_passes(queue_of_the_guide):
     queue_of_the_guide["test_expired_job_goes_to_the_end_of_the_queue"]()
 
 
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.xdist_group("documented-commands")
+@pytest.mark.slow
+async def test_status_page_of_the_guide_lists_the_values(cluster, queue_of_the_guide):
+    client = queue_of_the_guide["raftq"] = Client((await cluster.leader()).url)
+    await State(client).run(queue_of_the_guide["submit"], "a", "first")
+    assert await queue_of_the_guide["pending_jobs"]() == {"pending/a": "first"}
+
+
 async def test_loop_of_the_guide_outlives_errors_and_requeues_more_jobs_than_fit_a_call(queue_of_the_guide, caplog):
     guide = queue_of_the_guide
     state = State.in_memory()
     for job in range(70):
         await state.run(guide["submit"], job, "payload")
         await state.run(guide["claim"], now=0)
-    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=[NotLeaderInTerm(""), KeyError, *4 * [DEFAULT]]))
-    guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, asyncio.CancelledError]))
+    failures = [NotLeaderInTerm(""), Unavailable("down"), KeyError]
+    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=failures + 4 * [DEFAULT]))
+    guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, None, asyncio.CancelledError]))
     with pytest.raises(asyncio.CancelledError):
         await guide["keep_requeuing"]()
-    assert [record.exc_info[0] for record in caplog.records] == [KeyError]
+    assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR"]
     assert [(await state.run(guide["claim"], now=0))[0] for _ in range(70)] == list(map(str, range(70)))
 
 
