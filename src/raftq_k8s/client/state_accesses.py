@@ -32,9 +32,11 @@ class Accesses:
     """The JSON to store, or `None` for a deletion. New keys are created in this order."""
     deleted: set[str] = field(default_factory=set)
     """The keys that have lost their places in the document, including those that were put again."""
+    complete_listings: dict[str, KeyValues] = field(default_factory=dict)
+    """The listings that stayed below their limits, by prefix. Fetching them again would make a conflict more likely."""
 
     def copy(self) -> "Accesses":
-        return Accesses(self.reads.copy(), self.revisions.copy(), self.writes.copy(), self.deleted.copy())
+        return Accesses(**{name: value.copy() for name, value in vars(self).items()})
 
     def knows(self, key: str) -> bool:
         return key in self.writes or key in self.reads
@@ -72,7 +74,7 @@ class Accesses:
         written = [key for key, text in self.writes.items() if text is not None and key.startswith(prefix)]
         return list(islice(dict.fromkeys(kept + written), limit))
 
-    def record_listing(self, limit: int, stored: KeyValues) -> None:
+    def record_listing(self, prefix: str, limit: int, stored: KeyValues) -> None:
         kept = [(key, found) for key, found in stored.keys.items() if key not in self.deleted]
         if len(kept) >= limit:
             for key, found in kept[:limit]:
@@ -80,6 +82,7 @@ class Accesses:
         else:
             self.reads = dict(kept) | self.reads
             self.require(None, stored.revision)
+            self.complete_listings[prefix] = stored
 
     def can_be_shared(self) -> bool:
         operations = len(self.writes) + len(self._moved())

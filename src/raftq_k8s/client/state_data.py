@@ -1,13 +1,13 @@
 """`StateData`, through which a function of `State.run` reads and writes, and the record of one run of a function."""
 
 import copy
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import msgspec
 
 from raftq_k8s.client.http import key_path, valid_limit
-from raftq_k8s.client.models import Value
+from raftq_k8s.client.models import KeyValues, Value
 from raftq_k8s.client.state_accesses import Accesses
 from raftq_k8s.client.state_store import Store
 from raftq_k8s.client.state_warnings import check_dictionary_keys
@@ -37,15 +37,17 @@ class StateData:
         """
         key = _valid_key(key)
         if (text := await self._draft.read(key)) is not None:
-            return self._decoded(key, text, type)
-        is_mutable = isinstance(default, list | dict) or (type is not Any and not isinstance(default, Hashable))
-        return self._draft.working_copy(key, type, lambda: copy.deepcopy(default)) if is_mutable else default
+            return self._draft.working_copy(key, type, text)
+        if isinstance(default, list | dict) or (type is not Any and _is_storable(default)):
+            return self._draft.working_default(key, type, default)
+        return default
 
     async def keys(self, prefix: str = "", *, limit: int | None = None, type: Any = Any) -> dict[str, Any]:  # noqa: A002
         """Return the keys that start with `prefix` and their values, oldest first. `type` is that of each value.
 
-        A key keeps its place when it is changed, and moves to the end when it is deleted and put again. With `limit`,
-        which can be up to 64, only that many keys are returned. Too many keys for the call raise `ValueError`.
+        A key keeps its place when it is changed. It moves to the end when it is deleted and put again, unless the call
+        would then exceed 64 operations. With `limit`, which can be up to 64, only that many keys are returned. Too many
+        keys for the call raise `ValueError`.
 
         A listing that stays below its limit, or has none, makes the call run again if any key of the document changes.
         """
@@ -53,7 +55,7 @@ class StateData:
         if limit is not None and valid_limit(limit) > MAX_TRANSACTION_SIZE:
             raise ValueError(f"{_TOO_MANY_KEYS}: {_LOWER_THE_LIMIT}")
         listed = await self._draft.read_keys(prefix, MAX_TRANSACTION_SIZE + 1 if limit is None else limit)
-        return {key: self._decoded(key, text, type) for key, text in listed.items() if text is not None}
+        return {key: self._draft.working_copy(key, type, text) for key, text in listed.items() if text is not None}
 
     def put(self, key: str, value: Any) -> None:
         """Set a key to `value` as it is now. Raises `TypeError` or `ValueError` if JSON cannot represent it."""
@@ -65,18 +67,21 @@ class StateData:
         """Delete a key, if it exists."""
         self._draft.write(_valid_key(key), None)
 
-    def _decoded(self, key: str, text: bytes, kind: Any) -> Any:
-        try:
-            return self._draft.working_copy(key, kind, lambda: msgspec.json.decode(text, type=kind))
-        except msgspec.ValidationError as error:
-            raise msgspec.ValidationError(f"the value of {key!r} does not have the requested type: {error}") from None
-
 
 def _valid_key(key: object) -> str:
     if not isinstance(key, str):
         raise TypeError(f"the key must be a string, not {key!r}")
     key_path(key)  # raises for an invalid key
     return str.__str__(key)  # msgspec cannot encode a subclass of `str`, which would fail the whole transaction
+
+
+def _is_storable(value: object) -> bool:
+    """Return whether `value` can be put. Otherwise it is a marker for an absent key, which must keep its identity."""
+    try:
+        encode_value(value)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 class CallDraft:
@@ -107,27 +112,41 @@ class CallDraft:
 
     async def read_keys(self, prefix: str, limit: int) -> dict[str, bytes | None]:
         self._refuse_if_ended()
-        while True:
-            count = self.accesses.keys_to_fetch(prefix, limit)
-            stored = await self._store.keys(prefix, count)
-            self._refuse_if_ended()
-            if self.accesses.keys_to_fetch(prefix, limit) == count:  # another task of the function can delete keys
-                break
+        stored = self.accesses.complete_listings.get(prefix) or await self._fetch_keys(prefix, limit)
         keys = self.accesses.listed_keys(prefix, limit, stored)
         try:
             self._use(keys)
         except ValueError:  # this outcome rests on the listing too
             self._record(lambda accesses: accesses.require(None, stored.revision))
             raise
-        self._record(lambda accesses: accesses.record_listing(limit, stored))
+        self._record(lambda accesses: accesses.record_listing(prefix, limit, stored))
         return {key: self.accesses.text_of(key) for key in keys}
 
-    def working_copy(self, key: str, kind: Any, create: Callable[[], Any]) -> Any:
+    async def _fetch_keys(self, prefix: str, limit: int) -> KeyValues:
+        while True:
+            count = self.accesses.keys_to_fetch(prefix, limit)
+            stored = await self._store.keys(prefix, count)
+            self._refuse_if_ended()
+            if self.accesses.keys_to_fetch(prefix, limit) == count:  # another task of the function can delete keys
+                return stored
+
+    def working_copy(self, key: str, kind: Any, text: bytes) -> Any:
         """Return the same object for a key until the key is written, so that no change is made to a lost copy."""
-        original = create()
         copies = self._copies.setdefault(key, {})
-        if kind not in copies or _differ(copies[kind][0], original):  # two reads can have different defaults
-            copies[kind] = original, create()
+        if kind not in copies:
+            try:
+                value = msgspec.json.decode(text, type=kind)
+            except msgspec.ValidationError as error:
+                raise msgspec.ValidationError(f"the value of {key!r} has another type: {error}") from None
+            # Decoding is faster than copying, but a class may fill a missing field differently each time.
+            copies[kind] = msgspec.json.decode(text) if kind is Any else copy.deepcopy(value), value
+        return copies[kind][1]
+
+    def working_default(self, key: str, kind: Any, default: Any) -> Any:
+        """Do the same as `working_copy` for an absent key."""
+        copies = self._copies.setdefault(key, {})
+        if kind not in copies or _differ(copies[kind][0], default):  # two reads can have different defaults
+            copies[kind] = copy.deepcopy(default), copy.deepcopy(default)
         return copies[kind][1]
 
     def write(self, key: str, text: bytes | None) -> None:

@@ -7,7 +7,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from unittest.mock import AsyncMock
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import msgspec
 import pytest
@@ -30,9 +30,14 @@ class Incomparable:
     balance: int = 0
 
 
+@dataclasses.dataclass
+class Extended(Account):
+    identifier: UUID = dataclasses.field(default_factory=uuid4)
+
+
 def state_with(document=None):
     state = State.in_memory(document, timeout_s=timeouts.CONDITION_S)
-    for name in "get", "transact":
+    for name in "get", "keys", "transact":
         setattr(state._store, name, AsyncMock(wraps=getattr(state._store, name)))
     return state
 
@@ -137,6 +142,13 @@ async def test_calls_share_no_transaction_in_which_their_keys_could_not_move():
     assert list(await state.run(StateData.keys)) == keys[40:] + keys[:40]
 
 
+async def test_calls_that_poll_an_empty_queue_share_one_listing(monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+    state = state_with()
+    assert await asyncio.gather(*(state.run(StateData.keys, "job/", limit=1) for _ in range(3))) == 3 * [{}]
+    assert state._store.keys.call_count == 1
+
+
 async def test_change_of_a_listed_value_needs_a_put():
     async def function(data):
         (await data.keys())["cart"].append(1)
@@ -164,29 +176,30 @@ async def test_value_of_another_type_names_its_key():
         await state_with(jobs(1)).run(StateData.keys, type=Account)
 
 
-@pytest.mark.parametrize("kind", [Account, Incomparable])
+@pytest.mark.parametrize("kind", [Account, Incomparable, Extended])
 async def test_only_a_changed_object_needs_a_put(kind):
     async def function(data, amount):
         (await data.get("a", type=kind)).balance += amount
         await data.get("a")
 
-    state = state_with({"a": kind()})
+    state = state_with({"a": Account()})
     await state.run(function, 0)
     with pytest.raises(RuntimeError):
         await state.run(function, 1)
 
 
-async def test_default_of_a_type_is_copied_unless_it_is_a_marker():
-    empty, marker = Account(), object()
+@pytest.mark.parametrize("kind", [Account, Incomparable])
+async def test_default_of_a_type_is_copied_unless_it_is_a_marker(kind):
+    empty, marker = kind(), object()
 
     async def function(data):
-        account = await data.get("a", empty, type=Account)
+        account = await data.get("a", empty, type=kind)
         account.balance += 1
         data.put("a", account)
-        return await data.get("b", marker, type=Account)
+        return await data.get("b", marker, type=kind)
 
     assert await state_with().run(function) is marker
-    assert empty == Account()
+    assert empty.balance == 0
 
 
 @pytest.mark.parametrize(("options", "total", "warnings"), [({"type": dict[int, int]}, 5, []), ({}, 1, [True])])
