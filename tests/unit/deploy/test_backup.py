@@ -55,6 +55,12 @@ def test_backups_that_vanish_with_the_pod_are_rejected(deployment: Deployment, v
     assert "`upload`" in refused.value.chart_message
 
 
+@pytest.mark.parametrize("volume", [{"claimName": "backups"}, {"pvc": {"claimName": "backups"}}])
+def test_volume_of_an_unknown_type_is_rejected(deployment: Deployment, volume: Object) -> None:
+    with pytest.raises(Refused, match="persistentVolumeClaim"):
+        deployment.template(backup={"enabled": True, "volume": volume})
+
+
 def test_upload_without_an_image_is_rejected(deployment: Deployment) -> None:
     with pytest.raises(Refused, match=r"backup\.upload"):
         deployment.template(backup={"enabled": True, "upload": {"args": ["copy"]}})
@@ -108,9 +114,10 @@ def test_nothing_that_selects_the_agents_selects_the_job(deployment: Deployment)
     assert not [each for each in selectors if selected(each.get("matchLabels", each), labels)]
 
 
-def test_cronjob_jobs_and_pods_have_the_labels_that_doctor_looks_for(deployment: Deployment) -> None:
+def test_cronjob_jobs_and_pods_have_the_documented_labels(deployment: Deployment) -> None:
     chart = deployment.template(release="shop", backup=ON_VOLUME)
     wanted = {"app.kubernetes.io/instance": "shop", "app.kubernetes.io/component": "backup"}
+    assert job_pod(chart)["metadata"]["labels"]["app.kubernetes.io/name"] == "raftq-backup"
     for each in (chart.one("CronJob"), chart.one("CronJob")["spec"]["jobTemplate"], job_pod(chart)):
         assert selected(wanted, each["metadata"]["labels"])
 
