@@ -45,7 +45,7 @@ names of two copies of the chart may differ only at their end.
 {{- end -}}
 
 {{/*
-Render the labels of the backup Jobs and their pods. `raftq doctor` finds them by the instance and the component. Their
+Render the labels of the backup Jobs and their pods. `raftq doctor` finds them by the name and the instance. Their
 name differs from the agents', so that no Service and no PodDisruptionBudget selects the pods.
 */}}
 {{- define "raftq.backupLabels" -}}

@@ -25,9 +25,9 @@ from raftq_k8s.kube.objects import CronJob, Job, ObjectMeta, Pod
 from raftq_k8s.util.timestamp import rfc3339
 
 BACKUP: Final = "backup"
-_COMPONENT_LABEL: Final = "app.kubernetes.io/component"
-_MANIFEST_NAME: Final = "raftq-backup"
-"""Name of the CronJob in `deploy/backup/cronjob.yaml`, which has no label for its installation."""
+_NAME_LABEL: Final = "app.kubernetes.io/name"
+_NAME: Final = "raftq-backup"
+"""Name label of the chart's backup pods, and name of the CronJob in `deploy/backup`, which has no labels."""
 _START_S: Final = 120.0
 """Seconds in which a job may start without a warning, unless Kubernetes reports an obstacle."""
 
@@ -50,10 +50,9 @@ class _Failure(NamedTuple):
 def is_backup(cron_job: CronJob, releases: Collection[str]) -> bool:
     """Return whether a CronJob backs up one of the chart's `releases`, or comes from `deploy/backup`."""
     pod_labels = cron_job.spec.job_template.spec.template.metadata.labels
-    if release := installation_of(cron_job.metadata, pod_labels):
-        component = (cron_job.metadata.labels | pod_labels).get(_COMPONENT_LABEL)
-        return release in releases and component == BACKUP
-    return cron_job.metadata.name == _MANIFEST_NAME
+    if pod_labels.get(_NAME_LABEL) == _NAME and (release := installation_of(cron_job.metadata, pod_labels)):
+        return release in releases
+    return cron_job.metadata.name == _NAME
 
 
 def check_backups(seen: Backups, now: float) -> Iterator[Finding]:

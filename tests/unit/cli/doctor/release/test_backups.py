@@ -25,7 +25,11 @@ from tests.support.cli.stuck_objects import (
     waiting,
 )
 
-OF_CHART = {"app.kubernetes.io/instance": "raftq", "app.kubernetes.io/component": "backup"}
+OF_CHART = {
+    "app.kubernetes.io/name": "raftq-backup",
+    "app.kubernetes.io/instance": "raftq",
+    "app.kubernetes.io/component": "backup",
+}
 YESTERDAY, TODAY, LATER = "2026-01-04T09:00:07Z", "2026-01-05T09:00:00Z", "2026-01-05T09:00:20Z"
 SAVED = terminated(0, "Completed")
 INITIALIZING = waiting("PodInitializing")
@@ -148,6 +152,14 @@ def test_cron_job_alone_can_show_that_backups_have_stopped(fields):
 )
 def test_only_the_installations_backups_are_checked(candidate, agent_labels, is_checked):
     assert len(check(cronjobs=[candidate], agent_labels=agent_labels)) == is_checked
+
+
+def test_backup_of_a_database_in_the_same_helm_release_is_not_reported():
+    assert check(cronjobs=[cron_job("pg-dump", labels=OF_CHART | {"app.kubernetes.io/name": "postgresql"})]) == []
+
+
+def test_manifest_is_checked_after_argo_cd_has_labelled_it():
+    assert check(cronjobs=[cron_job(labels={}, own_labels={"app.kubernetes.io/instance": "argo-application"})])
 
 
 def test_user_who_may_not_list_cron_jobs_gets_no_finding():
