@@ -39,6 +39,8 @@ spec:
               terminationMessagePolicy: FallbackToLogsOnError
               env:
                 # Unlike the Service `raftq`, these addresses also work while your application is not Ready.
+                # With TLS, use names that the certificate has, such as https://raftq-0.raftq-headless.raftq.svc:7480
+                # in the namespace raftq. Also mount ca.crt from the certificate's Secret, and name it in RAFTQ_CA_FILE.
                 - name: RAFTQ_SERVER
                   value: >-
                     http://raftq-0.raftq-headless:7480
