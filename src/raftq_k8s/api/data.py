@@ -23,6 +23,7 @@ from aiohttp import hdrs, web
 
 from raftq_k8s.api import mistaken_writes, problems, spec
 from raftq_k8s.api.auth import Access
+from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, encode_json, redirect_if_asked, route, stream_response
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.transactions import MAX_INTEGER, DocumentWriter
@@ -222,7 +223,12 @@ class DataApi:
 
     async def _list_keys(self, request: web.BaseRequest, prefix: str, limit: int | None) -> web.StreamResponse:
         await self._wait_readable(request)
+        client_left = asyncio.Event()
+        if self._searches.locked() and isinstance(request.protocol, Connection):
+            request.protocol.call_at_end(client_left.set)
         async with self._searches:
+            if client_left.is_set():  # searches for clients that have timed out would make the wait ever longer
+                raise problems.too_many_readers(_MAX_SEARCHES)
             document = self._raftq.state.document
             headers = self._read_headers(document.revision)
             if is_unchanged(request, document.revision):
@@ -230,6 +236,8 @@ class DataApi:
             if (keys := document.snapshot().keys) is None:
                 raise problems.document_has_no_keys()
             chunks = keys_with_revisions(keys, prefix, document.revision, limit)
+            if document.size_bytes <= CHUNK_BYTES:  # with its revisions, the listing can still be larger
+                return web.Response(body=b"".join(chunks), headers=headers)
             start = await _first_chunks(chunks)
         if len(start) <= CHUNK_BYTES:
             return web.Response(body=start, headers=headers)

@@ -7,13 +7,14 @@ import pytest
 from aiohttp import ClientSession
 from yarl import URL
 
-from raftq_k8s.api.data import MAX_LARGE_READS, keys_with_revisions, whole_document
+from raftq_k8s.api.data import _MAX_SEARCHES, MAX_LARGE_READS, keys_with_revisions, whole_document
 from raftq_k8s.api.http import CHUNK_BYTES
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, TooLarge, VolumeFull
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument
 from raftq_k8s.state.cow_map import CowMap
 from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
+from tests.support.waiting import until
 
 LIMIT = 1 << 16
 
@@ -256,6 +257,49 @@ def test_chunks_are_small() -> None:
     for chunks in keys_with_revisions(keys.freeze(), "5", 600), whole_document(keys.freeze()):
         assert max(map(len, chunks)) < CHUNK_BYTES + 50_000
     assert b"" in list(keys_with_revisions(keys.freeze(), "x", 1))
+
+
+async def test_no_listing_of_a_small_document_counts_as_a_large_read(
+    http: ClientSession, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftq_k8s.api.data.MAX_LARGE_READS", 0)
+    raftq.apply(ReplaceDocument(json.dumps({f"a/{number}": 1 for number in range(4000)}).encode()))
+    async with http.get("/v1/data?prefix=a/") as response:
+        assert response.status == 200
+        assert raftq.state.document.size_bytes < CHUNK_BYTES < len(await response.read())
+
+
+async def test_waiting_listing_is_refused_if_its_client_has_left(
+    http: ClientSession, api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    searched = []
+    may_end = asyncio.Event()
+
+    def search(keys, prefix, revision, limit):
+        searched.append(prefix)
+        while not may_end.is_set():
+            yield b""
+
+    async def list_keys(prefix):
+        async with http.get(f"/v1/data?prefix={prefix}") as response:
+            assert response.status == 200
+
+    monkeypatch.setattr("raftq_k8s.api.data.keys_with_revisions", search)
+    await raftq.submit(PutKey("large", b'"' + b"x" * CHUNK_BYTES + b'"'), 1.0)
+    running = asyncio.gather(*(list_keys("slow") for _ in range(_MAX_SEARCHES)))
+    await until(lambda: len(searched) == _MAX_SEARCHES, "the searches")
+    reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
+    writer.write(b"GET /v1/data?prefix=abandoned HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    writer.write_eof()
+    running = asyncio.gather(running, list_keys("later"))
+    async with http.get("/v1/data/large") as response:  # gives the server time to receive both requests
+        await response.read()
+    may_end.set()
+    await running
+    answer = await reader.read()
+    writer.close()
+    assert answer.startswith(b"HTTP/1.1 503")
+    assert searched[_MAX_SEARCHES:] == ["later"]
 
 
 async def test_concurrent_large_reads_are_limited(http: ClientSession, api: HttpApi, raftq: FakeRaftq) -> None:
