@@ -38,7 +38,7 @@ class StateData:
         key = _valid_key(key)
         if (text := await self._draft.read(key)) is not None:
             return self._draft.working_copy(key, type, text)
-        if isinstance(default, list | dict) or (type is not Any and _is_storable(default)):
+        if isinstance(default, list | dict) or (type is not Any and default is not None and _is_storable(default)):
             return self._draft.working_default(key, type, default)
         return default
 

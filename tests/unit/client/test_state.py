@@ -202,6 +202,15 @@ async def test_default_of_a_type_is_copied_unless_it_is_a_marker(kind):
     assert empty.balance == 0
 
 
+async def test_changed_default_still_needs_a_put_after_a_read_without_a_default():
+    async def function(data):
+        (await data.get("a", Account(), type=Account)).balance += 1
+        await data.get("a", type=Account)
+
+    with pytest.raises(RuntimeError):
+        await state_with().run(function)
+
+
 @pytest.mark.parametrize(("options", "total", "warnings"), [({"type": dict[int, int]}, 5, []), ({}, 1, [True])])
 async def test_integer_keys_add_up_with_a_type_and_warn_once_without(caplog, options, total, warnings):
     async def add(data):
