@@ -54,6 +54,8 @@ jobs:
           eval "$(python3 -m tests.cluster env)"
           RAFTQ_E2E_IMAGE=$(python3 -m tests.cluster build . --tag raftq:nightly --quiet)
           export RAFTQ_E2E_IMAGE
+          micromamba create --yes --prefix "$RUNNER_TEMP/s3" --override-channels --channel conda-forge rclone seaweedfs
+          PATH=$PATH:$RUNNER_TEMP/s3/bin # for the test of backups in a bucket
           make --keep-going tools e2e-full soak-cluster soak-tickets soak-redis \
             soak-programs soak-lead soak-services soak-leases MINUTES=30
       - if: always()

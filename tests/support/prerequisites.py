@@ -91,6 +91,11 @@ SERVERS = Prerequisite(
     "sudo apt-get install nginx mosquitto prometheus gunicorn",
     _on_path("nginx", "mosquitto", "prometheus", "gunicorn"),
 )
+S3_PROGRAMS = Prerequisite(
+    "rclone or SeaweedFS is not installed",
+    "micromamba create --prefix ~/s3 --channel conda-forge rclone seaweedfs, and add ~/s3/bin to the PATH",
+    _on_path("rclone", "weed"),
+)
 HISTORY = Prerequisite(
     "this copy lacks the released commits",
     "git fetch --unshallow (a source archive has no history: use git clone)",

@@ -93,7 +93,7 @@ def test_full_document_survives_a_backup_a_rollout_a_lost_volume_and_a_restore(
     expected = digest_of_tickets(sold)
 
     with step("backup", may_elect=False):
-        backup = manual.back_up_with_cronjob()
+        backup = manual.back_up_to_volume(release)
     assert "failed" not in release.get("job", "first-backup")["status"]
     figures.append(f"backup of {sold:,} keys: {backup.stat().st_size >> 20} MiB")
 
@@ -106,7 +106,7 @@ def test_full_document_survives_a_backup_a_rollout_a_lost_volume_and_a_restore(
     assert patch(release, dict.fromkeys(tickets(0, 1), 9)) == 200
     assert digest(release, MEMBERS[0]) != expected
     with step("restore", may_elect=False):
-        manual.run(commands_with("raftq --namespace raftq data replace"))
+        manual.run(commands_with("backup.raftq --document | raftq --namespace"))
     assert {digest(release, member) for member in MEMBERS} == {expected}
 
     with step("deleting keys"):

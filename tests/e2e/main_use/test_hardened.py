@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support import processes, timeouts
+from tests.support.cluster.backup_manual import Manual, commands_with
 from tests.support.cluster.cluster_access import Access, Answer, CommandFailed, Image, helm, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST
 from tests.support.cluster.elected_workload import ELECTION, ElectedWorkload, elected, let_agents_read_pods
@@ -148,6 +149,16 @@ def test_hardened_values_keep_their_promises(
 
     for status in (in_pod, partial(on_laptop, release, "status")):  # each fails while a pod is slow to respond
         assert {each["name"] for each in eventually(status, "raftq status to succeed")["members"]} == {*MEMBERS}
+
+
+def test_backup_on_a_volume_restores_the_document(release: Release, image: Image, tmp_path: Path) -> None:
+    manual = Manual(release.namespace, image, tmp_path)
+    assert ask_leader(release, "PUT", "/v1/data/colour", "blue", release.token).status == 201
+    manual.back_up_to_volume(release)
+    assert manual.diagnose_backups()["state"] == "ok"
+    assert ask_leader(release, "PUT", "/v1/data/colour", "red", release.token).status == 200
+    manual.run(commands_with("backup.raftq --document | raftq --namespace"))
+    assert ask_leader(release, "GET", "/v1/data/colour", token=release.token).json() == "blue"
 
 
 @pytest.mark.long

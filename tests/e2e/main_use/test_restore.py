@@ -1,7 +1,8 @@
 """A backup is restored by the commands of docs/optional/backup.md, but beside old volumes, or on every volume as etcd
-wants it: never more than one member leads, and the others say why they are not ready.
+wants it: never more than one member leads, and the others say why they are not ready. The CronJob's manifests work too.
 """
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -10,13 +11,16 @@ import pytest
 from tests.support.cluster.backup_manual import Manual, commands_with
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release
+from tests.support.paths import REPOSITORY
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import source_of
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 
 FIRST, SECOND, _ = MEMBERS
 STOP = commands_with("--replicas=0")
-RESTORE = commands_with("snapshot restore /dev/stdin")
+RESTORE = commands_with("snapshot restore -")
 
 
 @pytest.fixture
@@ -69,6 +73,21 @@ def wait_explained(release: Release) -> list[str]:
 
     reasons = eventually(found, "all members to be ready or to name another cluster", every_s=0.2)
     return [name for name, reason in reasons.items() if reason]
+
+
+@HISTORY.mark
+def test_manifests_of_0_9_0_and_of_today_work_and_the_chart_keeps_their_files(
+    release: Release, image: Image, manual: Manual
+) -> None:
+    for job, source in (("released", source_of("78002907")), ("current", REPOSITORY)):
+        manifest = (source / "deploy/backup/cronjob.yaml").read_text()
+        release.kubectl("apply", "--filename=-", feed=re.sub(r"image: .*", f"image: {image.name}", manifest))
+        manual.run_job(job)
+        release.kubectl("delete", "cronjob", "raftq-backup")
+    manual.schedule_on_volume(release)
+    manual.run_job("chart")
+    documents = [manual.run(f"raftq snapshot show {file} --document") for file in manual.copy_from_volume()]
+    assert documents == ['{"colour":"red"}\n'] * 3
 
 
 def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Release, manual: Manual) -> None:

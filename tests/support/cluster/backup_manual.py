@@ -1,17 +1,22 @@
 """Runs the commands of docs/optional/backup.md as its reader would, but in a test's namespace."""
 
+import json
 import shlex
 import sys
 from pathlib import Path
 
+import yaml
+
 from raftq_k8s.release import VERSION
 from tests.support import timeouts
-from tests.support.cluster.cluster_access import Image, run
-from tests.support.documented_commands import blocks, command_blocks
+from tests.support.cluster.cluster_access import Image, Object, run
+from tests.support.cluster.raftq_release import Release
+from tests.support.documented_commands import APPLY, blocks, command_blocks
 from tests.support.paths import REPOSITORY
 
 _PAGE = "docs/optional/backup.md"
 _IMAGE = f"localhost/raftq:{VERSION}"
+_CLAIM = "raftq-backups"
 
 
 def commands_with(words: str) -> str:
@@ -20,11 +25,19 @@ def commands_with(words: str) -> str:
     return commands
 
 
+def file_with(words: str) -> str:
+    """Return the page's only block of YAML or of variables that contains these words."""
+    files = (each for each in blocks() if each.page == _PAGE and each.language in ("yaml", "ini"))
+    [text] = [each.text for each in files if words in each.text]
+    return text
+
+
 class Manual:
     def __init__(self, namespace: str, image: Image, folder: Path) -> None:
+        self.folder = folder
         self._namespace = namespace
-        self._folder = folder
-        [pod] = [each.text for each in blocks() if each.page == _PAGE and each.language == "yaml"]
+        self._image = image
+        pod = file_with("kind: Pod")
         assert _IMAGE in pod
         self._pod = pod.replace(_IMAGE, image.name)
         for name in ("deploy", "examples"):
@@ -32,17 +45,39 @@ class Manual:
 
     def run(self, commands: str, claim: str = "data-raftq-0") -> str:
         """Run commands, with a temporary pod that mounts `claim`, and return their output. Raises `CommandFailed`."""
-        (self._folder / "restore.yaml").write_text(self._pod.replace("data-raftq-0", claim))
+        (self.folder / "restore.yaml").write_text(self._pod.replace("data-raftq-0", claim))
         script = (
             f'raftq() {{ {shlex.quote(sys.executable)} -m raftq_k8s.cli.main "$@"; }}',
-            f"cd {shlex.quote(str(self._folder))}",
+            f"cd {shlex.quote(str(self.folder))}",
             commands.replace("--namespace raftq", f"--namespace {self._namespace}"),
         )
         return run("bash", "-ec", "\n".join(script), timeout_s=timeouts.LONG_CLUSTER_TEST_S)
 
-    def back_up_with_cronjob(self) -> Path:
-        """Install the CronJob, run it once, and copy its file to this machine. Return that file."""
-        self.run(commands_with("create job"))
-        self.run(commands_with("cp restore:"), claim="raftq-backups")
-        [saved] = (self._folder / "backups").glob("*.raftq")
-        return saved.rename(self._folder / "backup.raftq")
+    def run_job(self, name: str) -> None:
+        """Start a job of the CronJob, and wait until it has succeeded."""
+        self.run(commands_with("create job").partition(APPLY)[2].replace("first-backup", name))
+
+    def diagnose_backups(self) -> Object:
+        """Return the finding of `raftq doctor` about the backups."""
+        findings = json.loads(self.run("raftq --namespace raftq doctor --json || true"))["findings"]
+        [finding] = [each for each in findings if each["check"] == "backup"]
+        return dict(finding)
+
+    def schedule_on_volume(self, release: Release) -> None:
+        """Create the PVC unless it exists, and upgrade the Helm release with the page's values for a volume."""
+        claim, _ = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
+        release.kubectl("apply", "--filename=-", feed=json.dumps(claim))
+        (self.folder / "backup.yaml").write_text(file_with(_CLAIM))
+        release.upgrade(self._image, "--values", str(self.folder / "backup.yaml"))
+
+    def copy_from_volume(self) -> list[Path]:
+        """Copy the PVC's files to this machine, and return them."""
+        self.run(commands_with("cp restore:"), claim=_CLAIM)
+        return sorted((self.folder / "backups").glob("*.raftq"))
+
+    def back_up_to_volume(self, release: Release) -> Path:
+        """Schedule backups, run the job once, and return a copy of its file under the name that the page restores."""
+        self.schedule_on_volume(release)
+        self.run_job("first-backup")
+        [saved] = self.copy_from_volume()
+        return saved.rename(self.folder / "backup.raftq")

@@ -87,15 +87,19 @@ class Failover(NamedTuple):
 def namespace(subject: str) -> Iterator[str]:
     """Create a namespace that enforces the restricted Pod Security Standard, and delete it afterwards."""
     name = f"e2e-{subject}-{secrets.token_hex(3)}"
+    create_namespace(name)
+    try:
+        yield name
+    finally:
+        delete_namespace(name)
+
+
+def create_namespace(name: str) -> None:
     level = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
     kubectl(
         *("create", "--filename", "-"),
         feed=json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": level}}),
     )
-    try:
-        yield name
-    finally:
-        delete_namespace(name)
 
 
 def delete_namespace(name: str) -> None:
