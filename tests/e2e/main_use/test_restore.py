@@ -1,4 +1,4 @@
-"""A backup is restored by the commands of docs/optional/backup.md, but beside old volumes, or on every volume as etcd
+"""A backup is restored by the commands of docs/recovery.md, but beside old volumes, or on every volume as etcd
 wants it: never more than one member leads, and the others say why they are not ready. The CronJob's manifests work too.
 """
 

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/optional/backup.md as its reader would, but in a test's namespace."""
+"""Runs the commands of the manual's pages on backups as their reader would, but in a test's namespace."""
 
 import json
 import shlex
@@ -14,20 +14,20 @@ from tests.support.cluster.raftq_release import Release
 from tests.support.documented_commands import APPLY, blocks, command_blocks
 from tests.support.paths import REPOSITORY
 
-_PAGE = "docs/optional/backup.md"
+_PAGES = ("docs/optional/backup.md", "docs/recovery.md")
 _IMAGE = f"localhost/raftq:{VERSION}"
 _CLAIM = "raftq-backups"
 
 
 def commands_with(words: str) -> str:
-    """Return the page's only block of commands that contains these words."""
-    [commands] = {each.commands for each in command_blocks() if each.page == _PAGE and words in each.commands}
+    """Return the pages' only block of commands that contains these words."""
+    [commands] = {each.commands for each in command_blocks() if each.page in _PAGES and words in each.commands}
     return commands
 
 
 def file_with(words: str) -> str:
-    """Return the page's only block of YAML or of variables that contains these words."""
-    files = (each for each in blocks() if each.page == _PAGE and each.language in ("yaml", "ini"))
+    """Return the pages' only block of YAML or of variables that contains these words."""
+    files = (each for each in blocks() if each.page in _PAGES and each.language in ("yaml", "ini"))
     [text] = [each.text for each in files if words in each.text]
     return text
 
