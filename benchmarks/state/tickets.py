@@ -1,7 +1,7 @@
 """Measures the ticket example end to end, on three agents on loopback.
 
 The control is the example of raftq 0.9.0 with its own client. In Flask, `State.run_sync` is compared with
-`asyncio.run`. The sellers take turns in short rounds, each with an empty document. The run takes about 4 minutes, and
+`asyncio.run`. The sellers take short turns, each with an empty document. The run takes about 5 minutes, and
 needs a C compiler, the Git history and `make tools`.
 """
 
@@ -27,42 +27,47 @@ from tests.support.ticket_sales import buying
 
 _RELEASES = {"control": "78002907", "current": None}
 _FLASK_CALLS = {"control": "asyncio.run", "current": "run_sync"}
-_ROUND_S = 2.0
+_EXAMPLE_ROUND_S = [0.25] * 16
+"""The turns of one round. They are short, so that a change of the machine's speed affects both sellers alike."""
+_FLASK_ROUND_S = [2.0]
+"""With `asyncio.run`, a single request can outlast a short turn."""
 
 _Seller: TypeAlias = Callable[[LocalAgent], AbstractAsyncContextManager[int]]
 
 
-async def _rate(seller: _Seller, leader: LocalAgent, clients: int) -> int:
+async def _rate(port: int, leader: LocalAgent, clients: int, seconds: float) -> int:
     client = Client(leader.url)
     await client.replace({})
-    async with seller(leader) as port:
-        per_second = await sellers.order_tickets(port, clients, _ROUND_S)
+    per_second = await sellers.order_tickets(port, clients, seconds)
     tickets = {each.value for each in (await client.keys("order/")).keys.values()}
-    if len(tickets) < (per_second - 1) * _ROUND_S:
+    if len(tickets) < (per_second - 1) * seconds:
         raise bench.LoadFailed(f"the document has only {len(tickets)} tickets after {per_second} sales per second")
     return per_second
 
 
 async def _compare(
-    measurement: str, contenders: Mapping[str, _Seller], cluster: LocalCluster, clients: int, rounds: int
+    measurement: str, contenders: Mapping[str, _Seller], leader: LocalAgent, clients: int, turns_s: Sequence[float]
 ) -> dict[str, Any]:
     say(measurement)
     rates: dict[str, list[int]] = {name: [] for name in contenders}
-    for number in range(rounds):
-        for name in sorted(contenders, reverse=number % 2 == 1):
-            rates[name].append(await _rate(contenders[name], await cluster.leader(), clients))
+    async with AsyncExitStack() as stack:
+        ports = {name: await stack.enter_async_context(seller(leader)) for name, seller in contenders.items()}
+        for number, seconds in enumerate(turns_s):
+            for name in sorted(contenders, reverse=number % 2 == 1):
+                rates[name].append(await _rate(ports[name], leader, clients, seconds))
     return {"measurement": measurement, **rates}
 
 
 async def _rates(sync_ms: int, rounds: int) -> AsyncIterator[dict[str, Any]]:
     examples = {name: partial(sellers.example, release=release) for name, release in _RELEASES.items()}
     async with sellers.agents(sync_ms) as cluster:
+        leader = await cluster.leader()
         for clients in 1, 16:
             measurement = f"sales per second, clients: {clients}, sync: +{sync_ms} ms"
-            yield await _compare(measurement, examples, cluster, clients, rounds)
+            yield await _compare(measurement, examples, leader, clients, rounds * _EXAMPLE_ROUND_S)
         if not sync_ms:
             calls = {name: partial(sellers.flask, call=call) for name, call in _FLASK_CALLS.items()}
-            yield await _compare("sales per second, Flask with 16 threads", calls, cluster, 16, rounds)
+            yield await _compare("sales per second, Flask with 16 threads", calls, leader, 16, rounds * _FLASK_ROUND_S)
 
 
 async def _transfer_pauses(release: str | None, cluster: LocalCluster, rounds: int) -> list[float]:
