@@ -12,6 +12,7 @@ import pytest
 import pytest_asyncio
 
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from tests.support import timeouts
 from tests.support.agents.agent_process import put
 from tests.support.agents.labelled_cluster import create_pods, labelled_cluster
 from tests.support.agents.local_holder import LocalHolder
@@ -23,6 +24,8 @@ from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import PROMETHEUS
 
 FAILOVERS = 3
+AFTERMATH_S = 20
+"""Time in which the last events reach all panels."""
 LARGE_BYTES = 1_000_000
 """An agent takes a snapshot after writes of 16 MiB."""
 
@@ -66,6 +69,8 @@ async def prometheus(tmp_path_factory):
         await release_a_lease(cluster, server, LocalHolder(kube))
         await start_programs(cluster, server)
         clients.cancel()
+        # Without an end, each slow query would lengthen the range of the next one.
+        server.history_ends = time.time() + AFTERMATH_S
         yield server
 
 
@@ -227,7 +232,8 @@ async def test_each_failover_is_marked(prometheus, name):
     marks = await values(prometheus, filled_in(annotation["expr"], prometheus))
     terms = await values(prometheus, "raftq_term and on (pod) raftq_is_leader == 1")
     assert FAILOVERS <= len(marks) <= len(terms), "each leadership must have at most one mark"
-    assert max(marks) / 1000 <= time.time() < min(marks) / 1000 + 600, "marks must be milliseconds since the epoch"
+    earliest = prometheus.started - timeouts.CONDITION_S  # the first election can precede Prometheus
+    assert earliest < min(marks) / 1000 <= max(marks) / 1000 <= time.time(), "marks must be Unix times in milliseconds"
 
 
 async def values(server, query):

@@ -67,6 +67,8 @@ class PrometheusServer:
             (folder / name).write_text(yaml.safe_dump(content))
         self.log = folder / "prometheus.log"
         self.started = time.time()
+        self.history_ends = float("inf")
+        """The Unix time after which `since_start` ignores samples."""
 
     async def __aenter__(self) -> "PrometheusServer":
         self._process = self._start()
@@ -123,7 +125,7 @@ class PrometheusServer:
     async def since_start(self, query: str) -> list[dict[str, Any]]:
         """Series that had a value since the server started, with one each tenth of a second: a value that only one
         scrape saw is among them."""
-        period = {"start": str(self.started), "end": str(time.time()), "step": "0.1"}
+        period = {"start": str(self.started), "end": str(min(time.time(), self.history_ends)), "step": "0.1"}
         found = await self.get("query_range", query=query, **period)
         series = found["result"] if found else []
         return [each for each in series if any(isfinite(float(value)) for _, value in each["values"])]
