@@ -17,7 +17,7 @@ import redis
 from examples.redis_replicas.keeper.__main__ import FAILOVER_S
 from examples.redis_replicas.keeper.rules import DEFAULT_TIMEOUT_S
 from tests.support.prerequisites import REDIS
-from tests.support.redis_pods import CONTAINERS, PASSWORD, RedisPods
+from tests.support.redis_pods import PASSWORD, RedisPods
 from tests.support.redis_writers import Writer, connect
 from tests.support.waiting import eventually
 
@@ -35,9 +35,9 @@ def installed():
 def cluster(installed):
     yield installed
     for pod in installed.pods:  # pytest shows this after a failure
-        for container in CONTAINERS:
-            print(f"--- {pod.name} {container}", *pod.log(container).splitlines()[-25:], sep="\n")
-            (pod.folder / f"{container}.log").write_text("")
+        for log in sorted(pod.folder.glob("*.log")):
+            print(f"--- {pod.name} {log.stem}", *log.read_text().splitlines()[-25:], sep="\n")
+            log.write_text("")
 
 
 @pytest.fixture

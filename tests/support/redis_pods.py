@@ -18,7 +18,7 @@ import yaml
 from tests.support import processes, timeouts
 from tests.support.paths import REPOSITORY
 from tests.support.redis_writers import connect
-from tests.support.waiting import eventually
+from tests.support.waiting import Unanswered, eventually
 
 EXAMPLE = REPOSITORY / "examples" / "redis_replicas"
 VALUES = yaml.safe_load((EXAMPLE / "values.yaml").read_text())
@@ -157,7 +157,7 @@ class RedisPods:
         return eventually(self._primary_and_replicas, "a primary with two replicas", every_s=0.1)
 
     def _primary_and_replicas(self) -> list[Pod] | None:
-        with suppress(OSError, redis.RedisError):
+        try:
             leaders = [json.loads(pod.request(_HTTP_PORT, "/v1/leader")) for pod in self.pods]
             self.pods[0].start("proxy")
             pods = sorted(self.pods, key=lambda pod: pod.name != leaders[0]["id"])
@@ -166,4 +166,6 @@ class RedisPods:
             if len(terms) == 1 and all(each["is_linked"] for each in servers[1:]) and all(map(Pod.is_ready, pods)):
                 info = self.client().info()
                 return pods if (info["run_id"], info["connected_slaves"]) == (servers[0]["run"], 2) else None
-        return None
+        except (OSError, redis.RedisError) as error:
+            raise Unanswered(f"{type(error).__name__}: {error}") from error
+        raise Unanswered(f"a pod is not linked, not ready or in another term: {terms}, {servers}")
