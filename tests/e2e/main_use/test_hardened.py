@@ -153,12 +153,12 @@ def test_hardened_values_keep_their_promises(
 
 def test_backup_on_a_volume_restores_the_document(release: Release, image: Image, tmp_path: Path) -> None:
     manual = Manual(release.namespace, image, tmp_path)
-    assert ask_leader(release, "PUT", "/v1/data/colour", "blue", release.token).status == 201
+    assert ask_leader(release, "PUT", "/v1/data/saved", "blue", release.token).status == 201
     manual.back_up_to_volume(release)
     assert manual.diagnose_backups()["state"] == "ok"
-    assert ask_leader(release, "PUT", "/v1/data/colour", "red", release.token).status == 200
+    assert ask_leader(release, "PUT", "/v1/data/saved", "red", release.token).status == 200
     manual.run(commands_with("backup.raftq --document | raftq --namespace"))
-    assert ask_leader(release, "GET", "/v1/data/colour", token=release.token).json() == "blue"
+    assert ask_leader(release, "GET", "/v1/data/saved", token=release.token).json() == "blue"
 
 
 @pytest.mark.long
