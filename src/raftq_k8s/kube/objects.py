@@ -198,7 +198,7 @@ class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
     readiness_gates: tuple[ReadinessGate, ...] = ()
 
 
-class PodCondition(msgspec.Struct, frozen=True):
+class StatusCondition(msgspec.Struct, frozen=True):
     type: str
     status: str = ""
     """The status of the condition: `True`, `False` or `Unknown`."""
@@ -208,7 +208,7 @@ class PodCondition(msgspec.Struct, frozen=True):
 
 class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
     phase: str = ""
-    conditions: tuple[PodCondition, ...] = ()
+    conditions: tuple[StatusCondition, ...] = ()
     container_statuses: tuple[ContainerStatus, ...] = ()
     init_container_statuses: tuple[ContainerStatus, ...] = ()
     ephemeral_container_statuses: tuple[ContainerStatus, ...] = ()
@@ -259,7 +259,7 @@ class Pod(msgspec.Struct, frozen=True):
         statuses = *self.status.init_container_statuses, *self.status.container_statuses
         return tuple(each for each in statuses if not each.ready)
 
-    def condition(self, kind: str) -> PodCondition | None:
+    def condition(self, kind: str) -> StatusCondition | None:
         """Return the condition of the type `kind`, such as `PodScheduled`, or `None` if the pod lacks it."""
         return next((each for each in self.status.conditions if each.type == kind), None)
 
@@ -388,19 +388,12 @@ class StatefulSet(msgspec.Struct, frozen=True):
     status: StatefulSetStatus = StatefulSetStatus()
 
 
-class JobCondition(msgspec.Struct, frozen=True):
-    type: str
-    status: str = ""
-    reason: str = ""
-    message: str = ""
-
-
 class JobStatus(msgspec.Struct, frozen=True, rename="camel"):
     active: int = 0
     """The number of pending and running pods."""
     completion_time: datetime | None = None
     """When the Job succeeded. It is `None` for a Job that has failed."""
-    conditions: tuple[JobCondition, ...] = ()
+    conditions: tuple[StatusCondition, ...] = ()
 
 
 class Job(msgspec.Struct, frozen=True):

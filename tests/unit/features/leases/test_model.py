@@ -29,10 +29,10 @@ from raftq_k8s.kube.objects import (
     LeaseSpec,
     ObjectMeta,
     Pod,
-    PodCondition,
     PodSpec,
     PodStatus,
     Running,
+    StatusCondition,
     Terminated,
 )
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
@@ -128,7 +128,7 @@ class World:
                 state, last = ContainerState(), newest  # in back-off
             earlier = ContainerState() if last is None else recorded(last)
             statuses.append(ContainerStatus(name, newest.id if newest is not None else "", state, earlier))
-        conditions = (PodCondition("Ready", "False", "PodFailed"),) if pod.is_over else ()
+        conditions = (StatusCondition("Ready", "False", "PodFailed"),) if pod.is_over else ()
         return Pod(
             ObjectMeta(pod.name, pod.name, "1", generate_name=generated_name(pod)),
             PodSpec(tuple(map(Container, pod.containers))),
