@@ -38,9 +38,9 @@ nav:
       - monitoring.md
   - Keep state:
       - keep-state.md
-      - optional/data.md
-      - optional/client.md
-      - optional/backup.md
+      - data.md
+      - client.md
+      - backup.md
       - examples/redis_replicas/README.md
   - Install and operate:
       - install.md
@@ -146,7 +146,7 @@ not_in_nav: |
   /direct-route.md
   /subchart.md
   /application.md
-  /backup.md
+  /optional/backup.md
   /choose-an-approach.md
   /leader-services.md
   /leases.md

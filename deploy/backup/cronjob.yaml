@@ -1,5 +1,5 @@
 # Saves a backup of the document every night, and keeps the newest ones. Use this manifest if you run the agents without
-# the chart, which has the value `backup` instead. docs/optional/backup.md has the steps.
+# the chart, which has the value `backup` instead. docs/backup.md has the steps.
 # This claim is deleted with its namespace, so copy the files to another place.
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -59,14 +59,14 @@ export TOKEN=none
 """
 PREPARED = {
     "docs/keep-state.md": "export TMPDIR=/tmp",
-    "docs/optional/data.md": "raftq transfer raftq-0 || true  # a transaction with a term needs the leader",
+    "docs/data.md": "raftq transfer raftq-0 || true  # a transaction with a term needs the leader",
     "docs/http.md": "raftq transfer raftq-0 || true  # so that it can be transferred to raftq-2",
     "docs/storage.md": "raftq snapshot save backup && raftq snapshot restore backup --data /data --name raftq-0",
 }
 """What must be there before the commands of a page run."""
 EXAMPLES = {
     "docs/keep-state.md": {"--name a-0": "--name a-0 --raft-port 7400 --http-port 7480", "--retry 5 ": ""},
-    "docs/optional/data.md": {'"revision": 22': "\"revision\": '$(revision shape)'"},
+    "docs/data.md": {'"revision": 22': "\"revision\": '$(revision shape)'"},
     "docs/optional/http.md": {"after=17": "after='$(revision locks/b)'"},
 }
 """Numbers that are only examples, and what has their value here."""
@@ -130,7 +130,7 @@ async def test_examples_of_the_client_work(cluster):
     async with Client(server) as client:
         counter, request = await client.put("counter", 7), await client.put("request", "me")
         for block in blocks():
-            if block.page != "docs/optional/client.md":
+            if block.page != "docs/client.md":
                 continue
             text = block.text.replace("if_revision=7", f"if_revision={counter.revision}")
             text = text.replace('"request", 41', f'"request", {request.revision}').replace("http://raftq:7480", server)

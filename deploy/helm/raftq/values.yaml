@@ -125,7 +125,7 @@ monitoring:
 
 ### Backups ###
 
-# Scheduled backups of the replicated document (docs/optional/backup.md). The job takes its image, pull secrets, API
+# Scheduled backups of the replicated document (docs/backup.md). The job takes its image, pull secrets, API
 # token, TLS settings, security contexts, `nodeSelector` and `tolerations` from the other values.
 backup:
   # Create the CronJob NAME-backup. This needs `backup.upload`, `backup.volume` or both.

@@ -14,7 +14,7 @@ from tests.support.cluster.raftq_release import Release
 from tests.support.documented_commands import APPLY, blocks, command_blocks
 from tests.support.paths import REPOSITORY
 
-_PAGES = ("docs/optional/backup.md", "docs/recovery.md")
+_PAGES = ("docs/backup.md", "docs/recovery.md")
 _IMAGE = f"localhost/raftq:{VERSION}"
 _CLAIM = "raftq-backups"
 
