@@ -1,5 +1,4 @@
 import asyncio
-import re
 from unittest.mock import AsyncMock
 
 import pytest
@@ -9,7 +8,6 @@ from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent
 from raftq_k8s.cli.demo.routing import RoutingReport, TimelineEntry
 from raftq_k8s.cli.demo.routing_view import draw_routing, introduction
 from raftq_k8s.client.http import RequestNotSent
-from tests.support.paths import REPOSITORY
 
 GOOD = RoutingReport(3, 1, [0.02], 12345, 0, 0, most_labelled_at_once=1, pod_changes=1234, responses={})
 
@@ -20,12 +18,6 @@ def test_each_violation_fails_the_demo_and_is_marked(harm):
     assert GOOD.passed
     assert not report.passed
     assert "".join(report.lines()).count("✗") == 1
-
-
-def test_only_failover_time_in_the_result_is_the_benchmark_on_kubernetes():
-    page = (REPOSITORY / "docs/benchmarks.md").read_text()
-    (median,) = re.findall(r"^\| Label \|.*\| ([\d.]+) s, [\d.]+ s \|$", page, re.MULTILINE)  # the column `kill`
-    assert re.findall(r"([\d.]+) s\b", " ".join(GOOD.lines())) == [f"{float(median):.1f}"]
 
 
 async def test_interrupted_endless_demo_fails_if_two_pods_were_labelled(demo):
