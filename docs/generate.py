@@ -66,7 +66,7 @@ def _escape_pipes(text: str) -> str:
 
 
 _OPTIONAL_SETTINGS = {
-    *("lease_reads", "body_limit_bytes", "auth_writes", "leader_services", "release_leases", "pod_token_review"),
+    *("leader_services", "release_leases", "pod_token_review"),
     *("client_request_limit", "namespace_election_limit", "namespace_candidate_limit", "namespace_join_limit"),
     *("application_mode", "application_exec", "application_webhook", "application_file", "application_watchdog"),
     *("application_status_source", "application_stop_timeout_ms", "application_start_timeout_ms"),
@@ -113,15 +113,13 @@ def _test_files(tests: Sequence[Path]) -> str:
 
 
 _FIRST_PATHS = ("/leader", "/v1/leader", "/is-leader", "/is-follower", "/v1/cluster", "/v1/status", "/v1/history")
-_OPTIONAL_PATHS = (
-    *("/v1/data", "/v1/events", "/v1/transactions", "/v1/sessions", "/v1/upload", "/v1/snapshot"),
-    *("/v1/application", "/v1/services", "/v1/leases", "/v1/elections", "/ui/workloads"),
-)
+_DATA_PATHS = ("/v1/data", "/v1/events", "/v1/transactions", "/v1/sessions", "/v1/upload", "/v1/snapshot")
+_OPTIONAL_PATHS = ("/v1/application", "/v1/services", "/v1/leases", "/v1/elections", "/ui/workloads")
 
 
 def route_table(_: str, *, optional: bool) -> str:
     """List the routes of the optional features, or all other routes, in the order of the prefixes above."""
-    prefixes = _OPTIONAL_PATHS if optional else (*_FIRST_PATHS, "/v1/", "/")
+    prefixes = _OPTIONAL_PATHS if optional else (*_FIRST_PATHS, *_DATA_PATHS, "/v1/", "/")
 
     def place(route: tuple[str, str]) -> tuple[int, str]:
         return next(number for number, prefix in enumerate(prefixes) if route[1].startswith(prefix)), route[1]

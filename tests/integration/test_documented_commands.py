@@ -67,7 +67,7 @@ PREPARED = {
 EXAMPLES = {
     "docs/keep-state.md": {"--name a-0": "--name a-0 --raft-port 7400 --http-port 7480", "--retry 5 ": ""},
     "docs/data.md": {'"revision": 22': "\"revision\": '$(revision shape)'"},
-    "docs/optional/http.md": {"after=17": "after='$(revision locks/b)'"},
+    "docs/http.md": {"after=17": "after='$(revision locks/b)'"},
 }
 """Numbers that are only examples, and what has their value here."""
 

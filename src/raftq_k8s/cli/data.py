@@ -19,7 +19,7 @@ from raftq_k8s.util.text_input import to_utf8
 
 commands = typer.Typer()
 data = typer.Typer(name="data", help="Read, write and watch the replicated JSON document.", no_args_is_help=True)
-commands.add_typer(data, rich_help_panel=Panel.OPTIONAL)
+commands.add_typer(data, rich_help_panel=Panel.STATE)
 
 
 def _check_key(key: str | None) -> str | None:

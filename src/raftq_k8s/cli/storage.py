@@ -41,7 +41,7 @@ _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 commands = typer.Typer()
 snapshot = typer.Typer(name="snapshot", help="Back up and restore the replicated JSON document.", no_args_is_help=True)
 storage = typer.Typer(name="storage", help="Check the volume of a stopped agent.", no_args_is_help=True)
-commands.add_typer(snapshot, rich_help_panel=Panel.OPTIONAL)
+commands.add_typer(snapshot, rich_help_panel=Panel.STATE)
 commands.add_typer(storage, rich_help_panel=Panel.MAINTENANCE)
 
 

@@ -98,7 +98,8 @@ def test_help_leads_to_the_main_use(help_of):
     first, *_, last = (re.findall(r"^  (\w+)", section(page, panel), re.MULTILINE) for panel in Panel)
     assert re.findall(r"^(\S.*):$", page, re.MULTILINE)[: len(Panel)] == list(Panel)
     assert first == ["status", "doctor", "history", "transfer"]
-    assert {*last} == {"services", "leases", "data", "snapshot", "bench", "elections", "adopt", "run"}
+    assert {*last} == {"services", "leases", "bench", "elections", "adopt", "run"}
+    assert re.findall(r"^  (\w+)", section(page, Panel.STATE), re.MULTILINE) == ["data", "snapshot"]
     assert "singleton" not in page.partition(Panel.OPTIONAL)[0]
     assert page.splitlines()[-1].strip() == "raftq demo --routing"
 

@@ -40,6 +40,7 @@ class Panel(StrEnum):
 
     CLUSTER = "Check and move the leader"
     SETUP = "Set up routing to the leader"
+    STATE = "Keep state"
     MAINTENANCE = "Maintain and repair a cluster"
     OPTIONAL = "Optional features"
 
