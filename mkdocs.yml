@@ -90,6 +90,7 @@ nav:
       - cli.md
       - http.md
       - metrics.md
+      - deploy/monitoring/README.md
       - kubernetes-objects.md
       - rbac.md
       - storage.md
@@ -124,14 +125,13 @@ nav:
           - runbooks/RaftqLimitReached.md
           - runbooks/RaftqProgramNoSpare.md
           - runbooks/RaftqProgramNotRunning.md
-  - Design:
+  - Contribute:
+      - CONTRIBUTING.md
       - design/architecture.md
       - design/routing.md
       - design/proxy.md
       - design/decisions.md
       - design/benchmark-methods.md
-  - Contribute:
-      - CONTRIBUTING.md
       - design/style.md
       - tests/cluster/README.md
       - simulator/README.md

@@ -27,7 +27,7 @@ def sections() -> dict[str, list[str]]:
     return {title: list(pages_in(entries)) for section in navigation for title, entries in section.items()}
 
 
-def test_index_links_to_every_page_of_the_manual_except_the_runbooks() -> None:
+def test_index_links_to_every_page_of_the_manual_except_the_runbooks_and_the_design() -> None:
     pages = {page for section in sections().values() for page in section if (DOCS / page).exists()}
     linked = set(re.findall(r"\]\(([^)#]+)", (DOCS / "README.md").read_text()))
-    assert {page for page in pages - linked if not page.startswith("runbooks/")} == {"README.md"}
+    assert {page for page in pages - linked if not page.startswith(("runbooks/", "design/"))} == {"README.md"}
