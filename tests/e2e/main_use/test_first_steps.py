@@ -40,6 +40,8 @@ APPLY_WITHOUT_WAITING = APPLY.replace(" --wait", "")
 REGISTRY = "registry.example.org"
 NOT_RUN = re.compile(r"^make test|^make demo$|^kind create")
 """What `.ci/new-user` runs, and what needs the real kind."""
+BY_HAND = "^make image|^echo 'image|--create-namespace"
+"""The quick start's alternative to `make deploy`."""
 COMMAND = re.compile(r"(?:'[^']*'|[^'\n])+")
 """A line of a script, which continues while a quotation is open."""
 READY_LINES = {"port-forward": "Forwarding from", "ARGS=--ui": "http://"}
@@ -231,7 +233,7 @@ def install(terminal: Terminal, image: Image, lines: dict[str, Any]) -> None:
 
 def test_commands_of_the_readme_work(terminal: Terminal) -> None:
     """The tests of the routing guide add an application to the values file, with images that need no download."""
-    outputs = follow(commands_of("README.md", without="^make image|^echo|--create-namespace"), terminal)
+    outputs = follow(commands_of("README.md"), terminal)
     assert {"make deploy", APPLY, "make demo ARGS=--ui"} <= outputs.keys()
     assert roles(outputs["make deploy"]) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
@@ -242,7 +244,7 @@ def test_commands_of_the_readme_work(terminal: Terminal) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
-    *steps, apply_monitoring, uninstall, delete, remove_file = commands_of("docs/quick-start.md")
+    *steps, apply_monitoring, uninstall, delete, remove_file = commands_of("docs/quick-start.md", without=BY_HAND)
     [monitoring] = [block.text for block in values_blocks() if block.page == "docs/quick-start.md"]
     with operator_kinds():
         outputs = follow(steps, terminal)
@@ -266,9 +268,9 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
-def test_helm_install_of_the_readme_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
+def test_helm_install_of_the_quick_start_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
     release = terminal.release
-    follow(commands_of("README.md", without="^make de|^kubectl|^helm get|--values values.yaml$"), terminal)
+    follow([each for each in commands_of("docs/quick-start.md") if re.search(BY_HAND, each)], terminal)
     values = web_server(pod_spec(release)["containers"][0]["image"])
     terminal.edit_values(values)
     release.kubectl("apply", "--filename=-", feed=yaml.safe_dump(documented_file("web-service.yaml")))
