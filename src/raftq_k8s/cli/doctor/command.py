@@ -53,7 +53,8 @@ from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.backups import BACKUP, check_backups
 from raftq_k8s.cli.doctor.release.issue import PodFinding
-from raftq_k8s.cli.doctor.release.monitoring import MONITORING, check_monitoring
+from raftq_k8s.cli.doctor.release.monitoring import check_monitoring
+from raftq_k8s.cli.doctor.release.pod_monitor import MONITORING
 from raftq_k8s.cli.doctor.release.rollout import excuse_voters
 from raftq_k8s.cli.doctor.release.snapshot import runs_agent
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
@@ -252,10 +253,7 @@ async def _check_backups(remote: "RemoteCluster | None") -> list[Finding]:
 async def _check_monitoring(remote: "RemoteCluster | None") -> list[Finding]:
     if remote is None:
         return []
-    try:
-        return list(check_monitoring(await remote.read_monitoring()))
-    except KubeError as error:
-        return [Finding.skipped(MONITORING, f"the selectors of Prometheus are not checked: {error}")]
+    return list(check_monitoring(await remote.read_monitoring()))
 
 
 def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> Iterator[_Check]:

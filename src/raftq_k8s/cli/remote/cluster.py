@@ -183,10 +183,10 @@ class RemoteCluster(AbstractResolver):
         return diagnose(seen, selected(), self._release)
 
     async def read_monitoring(self) -> "Monitoring":
-        """Read the installation's PodMonitors and PrometheusRules, and what selects them. Raises `KubeError`."""
-        from raftq_k8s.cli.doctor.release.reading import ReleaseReader
+        """Read the installation's PodMonitors and PrometheusRules, and what they depend on."""
+        from raftq_k8s.cli.doctor.release.monitoring_reading import read_monitoring
 
-        return await self._wait_for(ReleaseReader(self._api, self._release).read_monitoring())
+        return await self._wait_for(read_monitoring(self._api, self._release))
 
     async def read_backups(self) -> "Backups":
         """Read the CronJobs that back up the installation, and their jobs. Raises `KubeError`."""

@@ -8,13 +8,15 @@ matches no object, and an absent namespace selector only the namespace of the Pr
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.doctor.release.pod_monitor import MONITORING, PodMonitor, check_pod_monitor
 from raftq_k8s.cli.label_selectors import holds, requirements_of
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import ObjectMeta
 from raftq_k8s.kube.resources import Resource
 
-MONITORING: Final = "monitoring"
+_DEFAULT_INTERVAL: Final = "30s"
 _API: Final = "monitoring.coreos.com/v1"
 PROMETHEUSES: Final[Resource[dict[str, Any]]] = Resource(_API, "Prometheus", "prometheuses", dict)
 NAMESPACES: Final = Resource("v1", "Namespace", "namespaces", ObjectMeta, is_namespaced=False)
@@ -49,20 +51,32 @@ class Monitoring(NamedTuple):
     """The Prometheus objects of all namespaces."""
     namespace_labels: Mapping[str, str] = {}
     """The labels of the agents' namespace."""
+    pod_monitors: Sequence[PodMonitor] = ()
+    """The details of the PodMonitors among `objects`."""
+    error: KubeError | None = None
+    """Why the Prometheus objects or the labels of the namespace could not be read."""
 
 
 def check_monitoring(seen: Monitoring) -> Iterator[Finding]:
-    """Yield one finding for each PodMonitor and PrometheusRule."""
+    """Yield the findings about each PodMonitor and PrometheusRule."""
+    if seen.error is not None:
+        yield Finding.skipped(MONITORING, f"the selectors of Prometheus are not checked: {seen.error}")
+        for each in seen.pod_monitors:
+            yield from check_pod_monitor(each, {})
+        return
+    servers = {"{namespace}/{name}".format_map(each["metadata"]): each for each in seen.servers}
+    monitors = {each.metadata.uid: each for each in seen.pod_monitors}
     for kind, metadata in seen.objects:
         subject = f"the {kind.resource.kind} {metadata.name}"
-        needs = {
-            "{namespace}/{name}".format_map(each["metadata"]): [*_needs(each, kind, metadata, seen.namespace_labels)]
-            for each in seen.servers
-        }
+        needs = {name: [*_needs(each, kind, metadata, seen.namespace_labels)] for name, each in servers.items()}
         if not needs:  # another collector, such as Grafana Alloy, may read the object
             yield Finding.skipped(MONITORING, f"{subject} is not checked, because no Prometheus object was found")
-        elif server := next((name for name, steps in needs.items() if not steps), None):
-            yield Finding.ok(MONITORING, f"the Prometheus {server} selects {subject}")
+        elif selecting := [name for name, steps in needs.items() if not steps]:
+            intervals = {name: servers[name]["spec"].get("scrapeInterval") or _DEFAULT_INTERVAL for name in selecting}
+            findings = check_pod_monitor(monitors[metadata.uid], intervals) if metadata.uid in monitors else []
+            if not any(each.state is Severity.WARNING for each in findings):
+                yield Finding.ok(MONITORING, f"the Prometheus {selecting[0]} selects {subject}")
+            yield from findings
         else:
             advice = "; or ".join(f"for the Prometheus {name}, {', and '.join(steps)}" for name, steps in needs.items())
             found = f"no Prometheus selects {subject}, so none {kind.purpose}"
