@@ -27,7 +27,8 @@ unexport PYTHONDONTWRITEBYTECODE
     soak-tickets soak-redis cluster-up cluster-down manifests release clean bench-failover
 
 help: ## show this list
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 } \
+	    sub(/^## /, "") { printf "%23s%s\n", "", $$0 }' $(MAKEFILE_LIST)
 
 demo: .venv/demo.stamp ## show traffic following the leader, without Kubernetes (try ARGS=--ui)
 	@.venv/bin/raftq demo --routing $(ARGS)
@@ -56,6 +57,7 @@ soak: .venv/dev.stamp ## search for new bugs with long tests, the simulator, and
 unit: .venv/dev.stamp ## run only the fast unit tests, with fewer random examples
 	$(PYTEST_PARALLEL) tests/unit --suite=basic --hypothesis-profile=quick $(ARGS)
 
+# COVERED in .ci/run must name the same files, because that script runs their fast tests only here.
 coverage: .venv/dev.stamp ## check that the fast tests cover every line and branch of the consensus core
 	$(PYTEST_PARALLEL) tests/unit/raft -m "not slow" --ignore-glob="*/test_random_*" --ignore-glob="*/test_fuzz_*" \
 	    --cov=raftq_k8s.raft --cov-report=term-missing:skip-covered --cov-fail-under=100 $(ARGS)
@@ -82,39 +84,46 @@ cluster-up: ## start a three-node Kubernetes cluster with faults on this machine
 cluster-down: ## remove that cluster, and keep its downloads
 	@$(PYTHON) -m tests.cluster down
 
-e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBECONFIG (see CONTRIBUTING.md)
+e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBECONFIG (see tests/README.md)
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e $(ARGS)
 
 e2e-full: .venv/dev.stamp ## run all end-to-end tests, including the long ones, on the cluster of KUBECONFIG
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e --long $(ARGS)
 
 # The two parts must not run at the same time, because each injects faults into the whole cluster.
-soak-cluster: ## run soak-routing (with ROUTING_ARGS), and then soak-agents (with MINUTES and ARGS) (35 minutes)
+soak-cluster: ## run soak-routing (with ROUTING_ARGS), and then soak-agents (with MINUTES and ARGS) (35 to 45 minutes)
+## use after you change controllers/, the handover or the agent's shutdown
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going soak-routing soak-agents ROUTING_ARGS='$(ROUTING_ARGS)'
 
 soak-routing: ROUTING_ARGS ?= $(ARGS)
 soak-routing: .venv/dev.stamp ## test the web example's Service under 200 faults on the fault-injecting cluster (23 minutes)
 	.venv/bin/python -m tests.soak.soak_routing $(ROUTING_ARGS)
 
-soak-agents: .venv/dev.stamp ## test the agents under random faults on the fault-injecting cluster (MINUTES=10)
+soak-agents: .venv/dev.stamp ## inject random faults on the fault-injecting cluster while clients write data (MINUTES=10)
 	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)
 
-soak-tickets: .venv/dev.stamp ## test the ticket example through 50 changes of leader on the fault-injecting cluster (12 minutes)
+soak-tickets: .venv/dev.stamp ## check on the fault-injecting cluster that 50 changes of leader lose no ticket and sell none twice (12 minutes)
+## use after you change transactions, the client or examples/tickets
 	.venv/bin/python -m tests.soak.soak_tickets $(ARGS)
 
 soak-redis: .venv/dev.stamp ## test the replicated Redis example under 100 single failures on the fault-injecting cluster (13 minutes)
+## use after you change examples/redis_replicas
 	.venv/bin/python -m tests.soak.soak_redis $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)
+## use after you change features/singletons/, features/lease.py or run/
 	.venv/bin/python -m tests.soak.soak_programs $(ARGS)
 
-soak-lead: .venv/dev.stamp ## test the FastAPI example under 200 faults on the fault-injecting cluster (20 minutes)
+soak-lead: .venv/dev.stamp ## test the FastAPI example's twelve workers under 200 faults on the fault-injecting cluster (20 minutes)
+## use after you change Client.lead or run/
 	.venv/bin/python -m tests.soak.soak_lead $(ARGS)
 
 soak-services: .venv/dev.stamp ## test leader Services under random faults on the fault-injecting cluster (MINUTES=10)
+## use after you change features/leader_services/, with MINUTES=30
 	.venv/bin/python -m tests.soak.soak_services --minutes $(MINUTES) $(ARGS)
 
 soak-leases: .venv/dev.stamp ## test Kubernetes Lease failover under 1,000 faults on the fault-injecting cluster (15 minutes)
+## use after you change features/leases/
 	.venv/bin/python -m tests.soak.soak_leases $(ARGS)
 
 bench: .venv/dev.stamp ## measure throughput (compared with etcd), failover, handover, memory and restarts (25 minutes)

@@ -1,6 +1,6 @@
 """The command `python -m benchmarks cluster`, which measures failover times and resource usage on Kubernetes.
 
-The benchmarks need the fault-injecting test cluster (see "Cluster tests" in `CONTRIBUTING.md`). Those that isolate
+The benchmarks need the fault-injecting test cluster (see "Cluster tests" in `tests/README.md`). Those that isolate
 nodes or stop the API server disrupt everything else that runs on that cluster.
 """
 

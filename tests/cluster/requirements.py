@@ -11,7 +11,7 @@ from tests.cluster import cgroups, host, images, programs
 from tests.cluster.layout import BRIDGE, HOME, NODES
 from tests.cluster.shell import PATH
 
-_ELSEWHERE = 'use a virtual machine, or kind (see "Cluster tests" in CONTRIBUTING.md)'
+_ELSEWHERE = 'use a virtual machine, or kind (see "Cluster tests" in tests/README.md)'
 _SOCKET_PATH_MAX = 100
 
 

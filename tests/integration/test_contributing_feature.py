@@ -1,4 +1,4 @@
-"""The example feature of CONTRIBUTING.md needs one folder, and two lines outside it."""
+"""The example feature of docs/design/extending.md needs one folder, and two lines outside it."""
 
 import contextlib
 import os
@@ -18,7 +18,7 @@ from tests.support.waiting import until
 @pytest.fixture
 def agent(tmp_path):
     """Add the example to a copy of the package, and run an agent from that copy. Yield its process and URL."""
-    section = (REPOSITORY / "CONTRIBUTING.md").read_text().partition("## Add a feature")[2]
+    section = (REPOSITORY / "docs/design/extending.md").read_text().partition("## Add a feature")[2]
     code, import_line, entry = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:3]
     package = shutil.copytree(REPOSITORY / "src" / "raftq_k8s", tmp_path / "raftq_k8s")
     (folder := package / "features" / "ticks").mkdir()

@@ -12,7 +12,7 @@ from tests.support.paths import REPOSITORY
 APPLY = "helm upgrade --install raftq deploy/helm/raftq --namespace raftq --wait --values values.yaml"
 """The only command with which the manual installs or changes the Helm release."""
 
-_PAGES = ("*.md", "docs/**/*.md", "deploy/**/*.md", "examples/**/*.md", "simulator/*.md")
+_PAGES = ("*.md", "docs/**/*.md", "deploy/**/*.md", "examples/**/*.md", "simulator/*.md", "tests/*.md")
 _FENCE = re.compile(r"^(?P<indent> *)```(?P<language>\S*)\n(?P<text>.*?)^(?P=indent)```$", re.MULTILINE | re.DOTALL)
 """Blocks of list items are indented."""
 
@@ -57,8 +57,8 @@ def documented_file(name: str) -> dict[str, Any]:
 
 
 NEED_A_CLUSTER = (
-    ("CONTRIBUTING.md", ".ci/kind-up"),
-    ("CONTRIBUTING.md", "make cluster-up"),
+    ("tests/README.md", ".ci/kind-up"),
+    ("tests/README.md", "make cluster-up"),
     ("docs/optional/application.md", ""),
     ("docs/backup.md", "kubectl"),
     ("docs/data.md", "TOKEN="),
@@ -95,7 +95,7 @@ NEED_A_CLUSTER = (
 
 TESTED_ELSEWHERE = {
     ("README.md", ""): "e2e/main_use/test_first_steps.py",
-    ("CONTRIBUTING.md", "mkdir -p build/a-0"): "integration/test_contributing_feature.py",
+    ("docs/design/extending.md", "mkdir -p build/a-0"): "integration/test_contributing_feature.py",
     ("docs/quick-start.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/route-to-leader.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/change-your-application.md", ""): "e2e/main_use/test_first_steps.py",

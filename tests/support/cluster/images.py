@@ -56,7 +56,7 @@ def _build_and_load(folder: Path, tag: str, *arguments: str) -> Image:
     context = kubectl("config", "current-context").strip()
     if not context.startswith("kind-"):
         raise CannotBuild(
-            f"the image {tag} cannot be loaded into the nodes of {context}. Fix: use kind (see CONTRIBUTING.md)"
+            f"the image {tag} cannot be loaded into the nodes of {context}. Fix: use kind (see tests/README.md)"
         )
     name = f"localhost/{tag}"
     run("docker", "build", "--tag", name, *options, folder, timeout_s=timeouts.IMAGE_BUILD_S)

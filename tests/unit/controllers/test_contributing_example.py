@@ -1,4 +1,4 @@
-"""The example controller of CONTRIBUTING.md works as that page says."""
+"""The example controller of docs/design/extending.md works as that page says."""
 
 import asyncio
 import logging
@@ -18,7 +18,8 @@ from tests.support.waiting import until
 def pod_count():
     """Return the example as a module. The test of a real controller imports its module instead."""
     module = ModuleType("pod_count")
-    exec(re.findall(r"```python\n(.*?)```", (REPOSITORY / "CONTRIBUTING.md").read_text(), re.DOTALL)[0], vars(module))
+    page = (REPOSITORY / "docs/design/extending.md").read_text()
+    exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0], vars(module))
     return module
 
 

@@ -1,4 +1,4 @@
-"""The chart's helpers form the layers that CONTRIBUTING.md describes. These tests read the templates without Helm."""
+"""The chart's helpers form the layers of docs/design/source-code.md. These tests read the templates without Helm."""
 
 import re
 from graphlib import TopologicalSorter
