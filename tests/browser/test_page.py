@@ -11,6 +11,7 @@ from aiohttp import ClientSession, web
 from raftq_k8s.api.ui import describe_view
 from raftq_k8s.cli.status import describe_document
 from raftq_k8s.controllers.pods.outages import OutageHistory
+from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import TransferCause
@@ -213,7 +214,7 @@ async def test_singleton_is_seen_through_any_agent(cluster, page):
     key = "0123456789abcdef"
     joined = {"token": None}
     while joined["token"] is None:  # a new cluster first waits for the leases of unknown singletons to expire
-        joined = await ask("join", key=key, pod="jobs-1-a", stops_within_ms=5000, hold_ms=2000)
+        joined = await ask("join", key=key, pod="jobs-1-a", stops_within_ms=LONGEST_LEASE, hold_ms=2000)
     await ask("renew", token=joined["token"], key=key)
     row = page.get_by_role("row").filter(has_text="jobs-1-a")
     await expect(row.locator("td").last.locator(".warn")).to_be_visible()  # there is no standby
