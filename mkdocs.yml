@@ -127,6 +127,9 @@ nav:
           - runbooks/RaftqProgramNotRunning.md
   - Contribute:
       - CONTRIBUTING.md
+      - design/source-code.md
+      - design/extending.md
+      - tests/README.md
       - design/architecture.md
       - design/routing.md
       - design/proxy.md
