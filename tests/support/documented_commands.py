@@ -80,6 +80,7 @@ NEED_A_CLUSTER = (
     ("docs/design/releasing.md", "gh attestation"),
     ("docs/routing.md", "kubectl"),
     ("docs/runbooks/", "kubectl"),
+    ("docs/runbooks/RaftqMetricsAbsent.md", ""),
     ("docs/security.md", "KEY="),
     ("docs/security.md", "TOKEN="),
     ("docs/security.md", "helm"),

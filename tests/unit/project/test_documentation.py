@@ -21,6 +21,7 @@ from tests.support.documented_commands import (
 ROOT = Path(__file__).parents[3]
 PAGES = [
     *sorted(ROOT.glob("*.md")),
+    ROOT / "benchmarks/README.md",
     ROOT / "tests/README.md",
     *(page for part in ("docs", "deploy", "examples", "simulator") for page in sorted((ROOT / part).rglob("*.md"))),
 ]

@@ -14,11 +14,12 @@ from tests.support import processes
 
 ROOT = Path(__file__).parents[3]
 PUBLIC = {"raftq_k8s": raftq_k8s.__all__, "raftq_k8s.client": client.__all__}
+FOR_CONTRIBUTORS = {ROOT / "docs/design/extending.md", *(ROOT / "docs").glob("*.py")}
 TAUGHT = [
     path
     for folder in ("docs", "examples")
     for path in sorted((ROOT / folder).rglob("*"))
-    if path.suffix in (".md", ".py") and path not in (ROOT / "docs").glob("*.py")
+    if path.suffix in (".md", ".py") and path not in FOR_CONTRIBUTORS
 ]
 SOURCES = "\n".join(path.read_text() for path in sorted((ROOT / "src").rglob("*.py")))
 
