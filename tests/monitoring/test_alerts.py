@@ -481,6 +481,13 @@ CASES = [
         *(FLAPPING, "after four changes among agents that report no reasons", "15m"),
         {'raftq_leader_changes_total{pod="0"}': "1x4 2x4 3x4 4x4 5x60"},
     ),
+    quiet(
+        *(FLAPPING, "if scrapes fail while the former leader's series has no staleness marker", "15m"),
+        {
+            'raftq_leader_changes_total{pod="0"}': "5x9",
+            'raftq_leader_changes_total{pod="1"}': "5x9" + " 6x2 stale" * 4 + " 6x40",
+        },
+    ),
     quiet(FLAPPING, "during three rollouts", "39m", THREE_ROLLOUTS),
     quiet(
         *(FLAPPING, "during three rollouts with a preferred leader, if each restart counts as a change too", "30m"),

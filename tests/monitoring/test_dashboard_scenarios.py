@@ -476,6 +476,22 @@ def test_leader_changes_are_counted_across_replaced_pods_and_failed_elections(sh
     shows(series, target(panel("Leader changes")), {OF_RELEASE: 2})
 
 
+@pytest.mark.parametrize(
+    ("fails_at", "recovers_at"), [(12, 13), (22, 23), (11, 35)], ids=["at once", "after 3 minutes", "for 6 minutes"]
+)
+def test_failed_scrapes_of_a_new_leader_are_not_counted_as_leader_changes(shows, fails_at, recovers_at):
+    before = agent(1, "leader", first=10, last=fails_at - 1, term=8)
+    after = agent(1, "leader", first=recovers_at, term=8)
+    series = unmarked(agent(0, "leader", last=9)) | before | after
+    shows(series, target(panel("Leader changes")), {OF_RELEASE: 1})
+    shows(series, target(panel("Releases", "fleet"), "Changes"), {OF_RELEASE: 1})
+
+
+def test_leader_changes_are_counted_after_a_reinstallation_has_lowered_the_term(shows):
+    series = agent(0, "leader", last=4) | agent(1, "leader", first=5, last=29, term=1)
+    shows(series | agent(2, "leader", first=30, term=2), target(panel("Leader changes")), {OF_RELEASE: 2})
+
+
 @pytest.mark.parametrize(("next_leader_at", "changes"), [(10, 1), (11, 2)])
 def test_leader_is_counted_only_if_it_has_the_highest_term_at_one_step(shows, next_leader_at, changes):
     """The pods are scraped at different times, so the next leader can appear while the last sample is still current."""

@@ -38,11 +38,15 @@ def as_pod(query: str, label: str) -> str:
 def leader_changes(period: str) -> str:
     """Return a query that counts the changes of the leader's term.
 
-    `raftq_leader_changes_total` would lose changes in each rollout, because a replaced pod starts a new series. The
-    samples of a former leader do no harm here, because they have a lower term.
+    `raftq_leader_changes_total` would lose changes in each rollout, because a replaced pod starts a new series.
+
+    Without a staleness marker, Prometheus returns a former leader's last sample for 5 minutes. The query takes the
+    highest term of that period, so that a failed scrape of the new leader does not bring the former term back. A
+    reinstallation lowers the term, so the changes in its first 5 minutes count as at most one.
     """
-    terms = f"{any_age('raftq_term')} and {joined('raftq_is_leader == 1')}"
-    return f"changes({per_release('max', terms)}[{period}:15s])"
+    term = per_release("max", f"{any_age('raftq_term')} and {joined('raftq_is_leader == 1')}")
+    # Without `and`, `max_over_time` would keep the former leader's term for another 5 minutes.
+    return f"changes((max_over_time({term}[5m:15s]) and {term})[{period}:15s])"
 
 
 KNOWN_LEADERS = joined(
