@@ -121,6 +121,8 @@ monitoring:
     labels:
       grafana_dashboard: "1"
     # Annotations of the dashboard ConfigMaps, for example `{grafana_folder: Raftq}` to choose the folder in Grafana.
+    # For that example, set `sidecar.dashboards.folderAnnotation` to `grafana_folder` and
+    # `sidecar.dashboards.provider.foldersFromFilesStructure` to true in Grafana's chart.
     annotations: {}
 
 ### Backups ###
@@ -408,7 +410,8 @@ terminationGracePeriodSeconds: null
 # current number of pods, and `replicaCount` applies only to the installation.
 externalScaling: false
 # Ordinal of the first pod of the StatefulSet. In a running raftq cluster, change it by only 1 per upgrade, because each
-# step replaces one member.
+# step replaces one member. Before you raise it, move the leadership away from the first pod with `raftq transfer`.
+# Otherwise, requests fail while that pod is removed.
 ordinalsStart: 0
 
 ### Security ###
@@ -466,7 +469,9 @@ auth:
   # Name of an existing Secret with the key `token`, in which each line is a valid API token. With `auth.adminToken` or
   # `auth.metricsToken`, it also needs the key `admin-token` or `metrics-token`. By default, the agents generate random
   # tokens once and store them in the Secret NAME-auth. To print the API token, run `kubectl get secret NAME-auth -o
-  # go-template='{{base64decode .data.token}}'`.
+  # go-template='{{base64decode .data.token}}'`. Before you change this value in a running raftq cluster, copy the
+  # current tokens into the new Secret, and rotate them only after the rollout (docs/security.md). Otherwise, only some
+  # of the agents accept each token during the rollout.
   secretName: ""
 
 # TLS for the HTTP API on port 7480 (docs/tls.md). The agents load a renewed certificate without a restart.
@@ -503,7 +508,9 @@ peers:
   # Name of an existing Secret with the members' credentials. For the method `secret`, it needs the key `secret` with a
   # long random string. If you specify no Secret, the agents generate a shared secret and store it in the Secret
   # NAME-auth. For the method `tls`, the Secret needs the keys `tls.crt`, `tls.key` and `ca.crt`, and the certificate
-  # must be valid for `*.NAME-headless.NAMESPACE.svc`.
+  # must be valid for `*.NAME-headless.NAMESPACE.svc`. Before you change this value in a running raftq cluster, copy the
+  # current credentials into the new Secret, and rotate them only after the rollout (docs/security.md). Otherwise, the
+  # members reject the first new pod, and the rollout hangs.
   secretName: ""
   # The cert-manager issuer of the members' certificate, for example `{name: my-issuer, kind: Issuer}`. It must provide
   # `ca.crt`, and should not be a SelfSigned issuer. The chart creates the Certificate (by default NAME-tls) even before
@@ -511,9 +518,19 @@ peers:
   issuerRef: {}
 
 serviceAccount:
-  # Create a ServiceAccount for the agents. If false, the pods use the existing ServiceAccount `serviceAccount.name`.
+  # Create a ServiceAccount for the agents. If false, the pods use the existing ServiceAccount `serviceAccount.name`. If
+  # you change this to false, the chart keeps its account while pods use it, and its notes say how to take the account
+  # over. That needs `rbac.create` and the permission to get the account. Without `rbac.create`, first annotate the
+  # account with `helm.sh/resource-policy=keep`. With Argo CD, first annotate it with
+  # `argocd.argoproj.io/sync-options=Prune=false`.
   create: true
-  # Name of the ServiceAccount. Default: NAME if the chart creates the ServiceAccount, and `default` otherwise.
+  # Name of the ServiceAccount. Default: NAME if the chart creates the ServiceAccount, and `default` otherwise. If you
+  # change the name, the previous account and its permissions remain until the first upgrade after the rollout. Change
+  # it back with an upgrade too, because `helm rollback` does not keep them. With Argo CD, the chart cannot see the
+  # running pods, so keep them yourself: (1) Annotate the previous account with
+  # `argocd.argoproj.io/sync-options=Prune=false`. (2) Copy the chart's bindings of that account under new names,
+  # without their labels and annotations. (3) Change the name, and sync. (4) After the rollout, delete the copies and
+  # the previous account.
   name: ""
   # Annotations of the ServiceAccount.
   annotations: {}

@@ -49,10 +49,7 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: {{ $name | quote }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "raftq.serviceAccount" $ | quote }}
-    namespace: {{ $.Release.Namespace | quote }}
+{{ include "raftq.subjects" $ }}
 {{- end }}
 {{- end }}
 {{- end }}

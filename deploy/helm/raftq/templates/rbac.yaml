@@ -68,10 +68,7 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: {{ $name | quote }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "raftq.serviceAccount" . | quote }}
-    namespace: {{ .Release.Namespace | quote }}
+{{ include "raftq.subjects" . }}
 {{- /* The Roles that allow writing EndpointSlices, each with the names of its slices, without the IP family. */}}
 {{- $roles := dict }}
 {{- if .Values.directRoute.enabled }}
@@ -124,10 +121,7 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: {{ $role | quote }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "raftq.serviceAccount" $ | quote }}
-    namespace: {{ $.Release.Namespace | quote }}
+{{ include "raftq.subjects" $ }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -16,4 +16,18 @@ metadata:
 # default.
 automountServiceAccountToken: false
 {{- end }}
+{{- range .Values.running.keptAccounts }}
+---
+# An earlier revision created this ServiceAccount, and pods still use it. Its annotations may give them a cloud identity.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ quote .name }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "raftq.labels" $ | nindent 4 }}
+  annotations:
+    {{- toYaml .annotations | nindent 4 }}
+automountServiceAccountToken: false
+{{- end }}
 {{- end }}

@@ -26,9 +26,6 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: {{ $name | quote }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "raftq.serviceAccount" . | quote }}
-    namespace: {{ .Release.Namespace | quote }}
+{{ include "raftq.subjects" . }}
 {{- end }}
 {{- end }}

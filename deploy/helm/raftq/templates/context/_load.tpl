@@ -24,6 +24,7 @@ other templates expect. That holds even with the values file of an earlier versi
 {{- include "raftq.chooseIngress" . -}}
 {{- /* The checksum must describe the data that Helm applies, even if a template generates it at random. */ -}}
 {{- $_ := set .Values "extraManifests" (include "raftq.renderExtraObjects" .) -}}
+{{- include "raftq.findAccounts" . -}}
 {{- end -}}
 {{- end -}}
 

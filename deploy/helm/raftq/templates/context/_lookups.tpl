@@ -84,3 +84,12 @@ the inner template therefore gives the remedy. The result has `items`, and is em
 {{- define "raftq.listPolicies (if this is forbidden, set networkPolicy.allowExternal to true or false)" -}}
 {{- lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace "" | toJson -}}
 {{- end -}}
+
+{{/* Arguments: context, name of the ServiceAccount. The inner template's name gives the remedy, as above. */}}
+{{- define "raftq.lookUpAccount" -}}
+{{- include "raftq.getAccount (if this is forbidden, ask for the permission to get this ServiceAccount)" . -}}
+{{- end -}}
+
+{{- define "raftq.getAccount (if this is forbidden, ask for the permission to get this ServiceAccount)" -}}
+{{- lookup "v1" "ServiceAccount" (index . 0).Release.Namespace (index . 1) | toJson -}}
+{{- end -}}
