@@ -53,7 +53,7 @@ _OWN_COMMANDS = [
 
 def documented_commands() -> list[str]:
     """Return the arguments of `python -m` for the benchmarks that today's pages and Makefile name."""
-    files = [REPOSITORY / "Makefile", *REPOSITORY.glob("*.md")]
+    files = [REPOSITORY / "Makefile", REPOSITORY / "tests/README.md", *REPOSITORY.glob("*.md")]
     files += [page for folder in ("benchmarks", "docs", "examples") for page in (REPOSITORY / folder).rglob("*.md")]
     found = {each for file in files for each in re.findall(r"python3? -m (benchmarks[^`#\n]*)", file.read_text())}
     without_placeholders = {re.sub(r"BENCHMARK|\$\(ARGS\)", "", command).strip() for command in found}
