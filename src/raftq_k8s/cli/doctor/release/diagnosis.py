@@ -14,6 +14,7 @@ from raftq_k8s.cli.common.installations import agent_variable, label_key_of
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.cli.doctor.release import sidecar
+from raftq_k8s.cli.doctor.release.accounts import check_accounts
 from raftq_k8s.cli.doctor.release.containers import check_container, check_restarts
 from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
@@ -71,6 +72,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     is_running = bool(seen.releases) and not findings
     findings[:0] = (found for each in seen.releases for found in _check_policies(each))
     findings[:0] = _check_services(seen, place)
+    findings[:0] = check_accounts(seen.deleted_accounts, place)
     findings += (found for each in seen.releases for found in _check_proxy(each))
     findings += (found for each in seen.releases for found in sidecar.check_sidecar(each))
     has_cause = any(each.state is Severity.ERROR for each in findings)

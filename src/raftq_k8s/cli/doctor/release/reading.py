@@ -12,10 +12,10 @@ from typing import TypeVar
 import msgspec
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL, installation_of, list_installed
+from raftq_k8s.cli.doctor.release.accounts import ACCOUNTS, find_deleted_accounts
 from raftq_k8s.cli.doctor.release.backups import Backups, is_backup
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
 from raftq_k8s.cli.doctor.release.lost_agent import REVISIONS, LostAgent, find_empty_services, find_former_labels
-from raftq_k8s.cli.doctor.release.monitoring import NAMESPACES, POD_MONITOR, PROMETHEUSES, RULE, Monitoring
 from raftq_k8s.cli.doctor.release.network import Network
 from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
@@ -83,25 +83,11 @@ class ReleaseReader:
             releases=tuple(releases),
             services=services,
             lost_agents=await self._find_lost_agents(services, {owner for owner, _ in sets}),
+            deleted_accounts=await self._find_deleted_accounts() if pods else {},
             helm=helm,
             elsewhere=elsewhere,
             denied=tuple(dict.fromkeys(self._denied)),
         )
-
-    async def read_monitoring(self) -> Monitoring:
-        """Read the PodMonitors and PrometheusRules, and if there are any, what selects them. Raises `KubeError`."""
-        objects = []
-        for kind in (POD_MONITOR, RULE):
-            # Even without the CRD, most accounts get a 403, so an error is no sign that monitoring is in use.
-            with suppress(KubeError):
-                objects += [(kind, each) for each in await list_installed(self._api, kind.resource, self._release)]
-        if not objects:
-            return Monitoring()
-        try:
-            servers = await self._api.in_namespace("").list(PROMETHEUSES)
-        except KubeNotFound:
-            return Monitoring(objects)
-        return Monitoring(objects, servers, (await self._api.get(NAMESPACES, self._api.namespace)).labels)
 
     async def read_backups(self, agents: Iterable[Pod]) -> Backups:
         """Read the CronJobs that back up `agents`, and if there are any, their jobs. Raises `KubeError`."""
@@ -148,6 +134,14 @@ class ReleaseReader:
                 if empty or await self._has_secret(name):
                     found.append(LostAgent(name, empty))
         return tuple(found)
+
+    async def _find_deleted_accounts(self) -> dict[str, list[str]]:
+        """Find the pods whose ServiceAccount is gone. Finds none if the user may not list ServiceAccounts."""
+        try:
+            accounts = await self._api.list(ACCOUNTS)
+            return find_deleted_accounts(accounts, await list_installed(self._api, PODS.raw, self._release))
+        except KubeError:
+            return {}
 
     async def _has_secret(self, statefulset: str) -> bool:
         return bool(await self._api.list(SECRETS.metadata, labels=f"{SIDECAR_LABEL}={statefulset}"))

@@ -116,6 +116,8 @@ class ReleaseSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[Service, ...] = ()
     """All Services in the namespace."""
     lost_agents: tuple[LostAgent, ...] = ()
+    deleted_accounts: Mapping[str, Sequence[str]] = {}
+    """The names of the pods whose ServiceAccount no longer exists, by the name of that account."""
     helm: tuple[HelmRecord, ...] = ()
     """The failed or pending Helm releases in the namespace, including those of charts other than raftq."""
     elsewhere: tuple[str, ...] = ()
