@@ -21,7 +21,7 @@ between processes, but affect neither the contents nor their order.
 
 A large merge patch runs `swap` 50,000 times while heartbeats wait. That is why it searches and writes in one pass, and
 why a rejected command is rolled back instead of being checked first. After changing it, run
-`python -m benchmarks.state writes`.
+`python -m benchmarks.state writes`. After changing `load`, run `python -m benchmarks.state restart`.
 """
 
 from collections.abc import Callable, Iterator
@@ -204,6 +204,28 @@ class CowMap:
             self._length += 1
         return None
 
+    def load(self, items: list[KeyItem]) -> str | None:
+        """Add new keys and commit. This is faster than `swap`, because it writes whole segments and cannot be undone.
+
+        Return a key that now occurs twice, in which case the map must be discarded, or `None`.
+        """
+        records = [b"\xff%b\xfe%b" % (key.encode(), self._pack(key, value, revision)) for key, value, revision in items]
+        addresses: list[str] = []
+        for segment in _split_into_segments(b"".join(records)):
+            addresses += [self._append(segment)] * segment.count(0xFF)
+        buckets = self._buckets
+        for (key, _, _), address in zip(items, addresses, strict=True):
+            code = hash(key)
+            bucket = code & _BUCKET_MASK
+            fingerprint = chr(code >> _BITS & _MASK | _HIGH_BIT)
+            entries = buckets.get(bucket, "")
+            buckets[bucket] = f"{entries}{fingerprint}{address}"
+            if fingerprint in entries and self._count_records(key, bucket, fingerprint) > 1:
+                return key
+        self._length += len(items)
+        self.commit()
+        return None
+
     def commit(self) -> None:
         """Keep the writes since the last commit."""
         for name in self._undo.pages:
@@ -226,6 +248,15 @@ class CowMap:
         segments = tuple(chain.from_iterable(page.segments for page in self._pages.values()))
         return FrozenMap(segments, self._large_values.copy(), self.minimum_revision)
 
+    def _count_records(self, key: str, bucket: int, fingerprint: str) -> int:
+        """Count the key's records in the segments that the index lists for its fingerprint."""
+        segments = {}  # several entries can lead to the same segment
+        for entry in self._buckets[bucket].split(fingerprint)[1:]:
+            page = self._pages[entry[1:3]]
+            position = ord(entry[0]) >> page.joins
+            segments[page.name, position] = page.segments[position]
+        return b"".join(segments.values()).count(b"\xff" + key.encode() + b"\xfe")
+
     def _pack(self, key: str, value: bytes, revision: int) -> bytes:
         """Return `value FE revision` for the key's record. If a record cannot hold the value, store it separately."""
         if not 0 < len(value) <= MAX_PACKED_BYTES or 0xFF in value or 0xFE in value:
@@ -237,21 +268,21 @@ class CowMap:
     def _save(self, page: _Page) -> None:
         self._undo.pages[page.name] = _Page(page.name, page.segments.copy(), page.size_bytes, page.joins)
 
-    def _append(self, record: bytes) -> str:
-        """Add a record after all others, and return its address."""
+    def _append(self, records: bytes) -> str:
+        """Add one or more records after all others, in the same segment, and return their address."""
         page = self._last_page
         if page.name not in self._undo.pages:
             self._save(page)
-        if len(page.segments[-1]) + len(record) <= SEGMENT_BYTES:
-            page.segments[-1] += record
+        if len(page.segments[-1]) + len(records) <= SEGMENT_BYTES:
+            page.segments[-1] += records
         elif len(page.segments) < PAGE_SLOTS:
-            page.segments.append(record)
+            page.segments.append(records)
         else:
-            page = self._last_page = _Page(_page_name(self._pages_created), [record])
+            page = self._last_page = _Page(_page_name(self._pages_created), [records])
             self._pages_created += 1
             self._pages[page.name] = page
             self._undo.pages[page.name] = None
-        page.size_bytes += len(record)
+        page.size_bytes += len(records)
         return chr(len(page.segments) - 1) + page.name
 
     def _shrink(self, page: _Page) -> None:
@@ -262,6 +293,19 @@ class CowMap:
         while (count := len(page.segments)) > 1 and page.size_bytes < count * SEGMENT_BYTES // 3:
             page.segments = [b"".join(page.segments[first : first + 2]) for first in range(0, count, 2)]
             page.joins += 1
+
+
+def _split_into_segments(records: bytes) -> Iterator[bytes]:
+    """Yield as many records at a time as fit a segment, but at least one."""
+    start = 0
+    while len(records) - start > SEGMENT_BYTES:
+        second_record = records.find(0xFF, start + 1)
+        if second_record < 0:
+            break
+        end = max(second_record, records.rfind(0xFF, start, start + SEGMENT_BYTES + 1))
+        yield records[start:end]
+        start = end
+    yield records[start:]
 
 
 def _page_name(number: int) -> str:

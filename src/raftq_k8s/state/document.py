@@ -218,18 +218,21 @@ class Document:
             self.size_bytes = len(text)
 
     def restore_keys(self, items: list[KeyItem]) -> str | None:
-        """Add keys that were read from a snapshot. Return the first key that is refused, or `None`.
+        """Add keys that were read from a snapshot. Return a key that is refused, or `None`.
 
         A key is refused if it already exists, or if the document is not a JSON object. The document must then be
         discarded.
         """
-        for key, value, revision in items:
-            if self._keys is None or self._keys.swap(key, value, revision) is not None:
-                return key
-            self.size_bytes = size_after_change(self.size_bytes, key, None, value)
-        if self._keys is not None:
-            self._keys.commit()
-        return None
+        if not items:
+            return None
+        if self._keys is None:
+            return items[0][0]
+        if self._keys:
+            self.size_bytes += len(b",")
+        keys, values, _ = zip(*items, strict=True)
+        keys_and_commas = msgspec.json.encode(keys)[1:-1]  # much faster than `size_after_change` for each key
+        self.size_bytes += len(keys_and_commas) + len(b":") * len(keys) + sum(map(len, values))
+        return self._keys.load(items)
 
     def _put(self, index: Index, key: str, value: bytes) -> DocumentResult:
         if self._keys is None:

@@ -74,12 +74,55 @@ def test_map_behaves_like_a_dict(
         assert [*read, *reader] == expected
 
 
+@pytest.mark.parametrize("hashes", HASHES)
+@pytest.mark.parametrize(("segment_bytes", "slots"), [(1, 1), (30, 4), (60, 7), (cow_map.SEGMENT_BYTES, 128)])
+def test_load_equals_adding_each_key(
+    hashes: str, segment_bytes: int, slots: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cow_map, "SEGMENT_BYTES", segment_bytes)
+    monkeypatch.setattr(cow_map, "PAGE_SLOTS", slots)
+    monkeypatch.setattr(cow_map, "hash", HASHES[hashes], raising=False)
+    rng = random.Random(1)
+    for _ in range(20):
+        ours, control = CowMap(), CowMap()
+        snapshots: list[tuple[FrozenMap, FrozenMap]] = []
+        for revision in range(5):
+            absent = [key for key in KEYS if control.get(key) is None]
+            new_keys = rng.sample(absent, rng.randint(0, len(absent)))
+            items = [(key, rng.choice(VALUES), rng.getrandbits(40)) for key in new_keys]
+            assert ours.load(items) is None
+            for item in items:
+                control.swap(*item)
+            control.commit()
+            snapshots.append((ours.freeze(), control.freeze()))
+            for key in rng.choices(KEYS, k=60):
+                value = rng.choice((None, None, rng.choice(VALUES)))
+                assert ours.swap(key, value, revision) == control.swap(key, value, revision)
+            finish = rng.choice((CowMap.commit, CowMap.roll_back))
+            finish(ours)
+            finish(control)
+            assert len(ours) == len(control)
+            assert list(map(ours.get, KEYS)) == list(map(control.get, KEYS))
+        for frozen, expected in snapshots:
+            assert list(chain(*frozen.batches())) == list(chain(*expected.batches()))
+        repeated = rng.choice(KEYS)
+        new_keys = [*(key for key in KEYS if control.get(key) is None), repeated]
+        rng.shuffle(new_keys)
+        assert ours.load([(key, rng.choice(VALUES), 1) for key in new_keys]) == repeated
+
+
 def tickets(count: int) -> CowMap:
     keys = CowMap()
     for number in range(count):
         keys.swap(f"ticket/{number}", b'"ord-%08d"' % number, number)
     keys.commit()
     return keys
+
+
+def test_load_fills_segments_as_single_writes_do() -> None:
+    ours, expected = CowMap(), tickets(5000).freeze()
+    ours.load(list(chain(*expected.batches())))
+    assert ours.freeze() == expected
 
 
 def test_write_copies_only_its_segment() -> None:

@@ -26,6 +26,7 @@ from raftq_k8s.state.commands import (
     TransactionApplied,
     encode,
 )
+from raftq_k8s.state.cow_map import MAX_PACKED_BYTES
 from raftq_k8s.state.document import (
     MAX_CHANGE_BYTES,
     MAX_CHANGES,
@@ -489,3 +490,34 @@ def test_history_starts_after_snapshot() -> None:
     assert compacted_at(second.changes, 0) == 1
     second.apply(Index(3), encode(PutKey("b", b"1")))
     assert revisions(second.changes, 1) == [3]
+
+
+AWKWARD_TEXT = st.text('a"\\\n\0\x7fé\xff\u2028\U0001f511', max_size=4) | st.text() | st.just("x" * MAX_PACKED_BYTES)
+
+
+@given(st.lists(st.lists(st.tuples(AWKWARD_TEXT, AWKWARD_TEXT), max_size=5), max_size=4))
+def test_restoring_keys_equals_putting_each_key(frames: list[list[tuple[str, str]]]) -> None:
+    ours, control = StateMachine(), StateMachine()
+    for frame in frames:
+        items, repeated = [], set()
+        for key, text in frame:
+            value = json.dumps(text, ensure_ascii=False).encode()
+            if control.document.get(key):
+                repeated.add(key)
+            applied(control.document, PutKey(key, value))
+            items.append((key, value, control.document.revision))
+        refused = ours.document.restore_keys(items)
+        if repeated:
+            assert refused in repeated
+            return
+        assert refused is None
+        assert ours.document.size_bytes == control.document.size_bytes == len(ours.document.whole()[0])
+        ours.document.restore(control.document.applied_index, Index(control.document.revision), None)
+        assert list(ours.freeze().chunks(ROOM)) == list(control.freeze().chunks(ROOM))
+
+
+def test_document_that_is_not_an_object_refuses_restored_keys() -> None:
+    document = Document()
+    document.restore(Index(1), Index(1), b"[]")
+    assert document.restore_keys([]) is None
+    assert document.restore_keys([("a", b"1", 1)]) == "a"
