@@ -1,4 +1,4 @@
-"""End-to-end tests on the cluster of KUBECONFIG. They run one at a time; CONTRIBUTING.md describes the two tiers.
+"""End-to-end tests on the cluster of KUBECONFIG. They run one at a time; tests/README.md describes the two tiers.
 
 All images are built before the first test. Each module then installs one Helm release in its own namespace, with the
 default values and those in its VALUES, and watches its pods and EndpointSlices from the beginning. If the module sets
@@ -7,11 +7,13 @@ shown two pods with the leader label, two addresses in one of the agents' slices
 leader. Only the bridge may add a second pod to a Service, and it must remove that pod before the next test begins.
 The three readers in `tests/support/slice_readers.py` must have exactly the leader, and must never have lacked an
 endpoint because of the bridge.
+
+The modules in SHARING_MODULES run last, and pass one release on from module to module.
 """
 
 import re
 from collections.abc import Generator, Iterator
-from contextlib import suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -25,6 +27,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.program_reports import Reports
 from tests.support.cluster.raftq_release import Release, namespace, serving
 from tests.support.cluster.recovery import wait_recovered
+from tests.support.cluster.shared_installation import SHARING_MODULES, SharedInstallation, position
 
 
 def _own(items: list[pytest.Item]) -> list[pytest.Item]:
@@ -33,7 +36,9 @@ def _own(items: list[pytest.Item]) -> list[pytest.Item]:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in _own(items):
+    own = set(_own(items))
+    items.sort(key=lambda item: position(item.path.name if item in own else ""))
+    for item in own:
         has_faults = "fault_injector" in item.fixturenames
         if has_faults:
             item.add_marker(pytest.mark.cluster_faults)
@@ -50,7 +55,7 @@ def pytest_runtestloop(session: pytest.Session) -> None:
     if not items or session.config.option.collectonly or session.testsfailed:
         return
     if reason := cluster_access.unusable():
-        pytest.exit(f'{reason}. See "Cluster tests" in CONTRIBUTING.md.', pytest.ExitCode.USAGE_ERROR)
+        pytest.exit(f'{reason}. See "Cluster tests" in tests/README.md.', pytest.ExitCode.USAGE_ERROR)
     report = session.config.get_terminal_writer()
     needed = dict.fromkeys(mark.args for item in items for mark in item.iter_markers("needs_image"))
     try:
@@ -143,8 +148,39 @@ def shop() -> Iterator[str]:
         yield name
 
 
+@pytest.fixture(scope="session")
+def shared_installation(access: Access, image: Image) -> Iterator[SharedInstallation]:
+    @contextmanager
+    def install() -> Iterator[Release]:
+        with namespace("shared") as name, Release(access, name) as release:
+            release.install(image)
+            yield release
+
+    with closing(SharedInstallation(install)) as shared:
+        yield shared
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _begin_module(shared_installation: SharedInstallation, request: pytest.FixtureRequest) -> None:
+    """The previous module cannot decide this: pytest counts a failed teardown only after that module has ended."""
+    shared_installation.begin_module(request.path.name, request.session.testsfailed)
+
+
+@pytest.fixture
+def changes_installation(shared_installation: SharedInstallation) -> None:
+    """Give the next module a new installation, because this test leaves a change behind."""
+    shared_installation.is_changed = True
+
+
 @pytest.fixture(scope="module")
-def installed(access: Access, image: Image, own_namespace: str, request: pytest.FixtureRequest) -> Iterator[Release]:
+def installed(
+    access: Access, image: Image, shared_installation: SharedInstallation, request: pytest.FixtureRequest
+) -> Iterator[Release]:
+    if request.path.name in SHARING_MODULES:
+        assert not {"VALUES", "SERVES_SHOP"} & vars(request.module).keys(), "a shared release has the default values"
+        yield shared_installation.get()
+        return
+    own_namespace = request.getfixturevalue("own_namespace")
     values = getattr(request.module, "VALUES", ())
     if getattr(request.module, "SERVES_SHOP", False):
         values = (*values, *serving(request.getfixturevalue("shop")))

@@ -32,6 +32,7 @@ def test_leader_is_replaced_during_an_api_outage_and_labelled_afterwards(
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("changes_installation")  # kubectl replaces Helm's RoleBinding
 def test_leader_is_replaced_without_rights_and_labelled_afterwards(
     release: Release, writes: AcknowledgedWrites, figures: list[str]
 ) -> None:

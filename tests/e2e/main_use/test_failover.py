@@ -78,6 +78,7 @@ def test_50_cluster_returns_with_all_data_after_all_pods_were_killed(
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("changes_installation")  # after `kubectl scale`, Helm 4 cannot change `replicaCount`
 def test_cluster_returns_with_all_data_after_scaling_to_zero(release: Release, writes: AcknowledgedWrites) -> None:
     before = release.pods
     release.kubectl("scale", "statefulset/raftq", "--replicas=0")

@@ -12,6 +12,8 @@ from tests.support.cluster.cluster_access import Image, helm
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, names
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("changes_installation")
+
 
 def test_upgrade_changes_the_number_and_restarts_no_pod(
     release: Release, writes: AcknowledgedWrites, image: Image
