@@ -65,6 +65,8 @@ _BITS: Final = 15
 """Width of the number in each character of the index."""
 _HIGH_BIT: Final = 1 << _BITS
 _MASK: Final = _HIGH_BIT - 1
+_HASH_MASK: Final = (1 << 2 * _BITS) - 1
+"""Selects the bits of a hash that the index uses. Python computes faster with numbers of up to 30 bits."""
 
 _T = TypeVar("_T")
 
@@ -209,15 +211,14 @@ class CowMap:
 
         Return a key that now occurs twice, in which case the map must be discarded, or `None`.
         """
-        records = [b"\xff%b\xfe%b" % (key.encode(), self._pack(key, value, revision)) for key, value, revision in items]
         addresses: list[str] = []
-        for segment in _split_into_segments(b"".join(records)):
+        for segment in _split_into_segments(self._encode(items)):
             addresses += [self._append(segment)] * segment.count(0xFF)
         buckets = self._buckets
         for (key, _, _), address in zip(items, addresses, strict=True):
-            code = hash(key)
+            code = hash(key) & _HASH_MASK
             bucket = code & _BUCKET_MASK
-            fingerprint = chr(code >> _BITS & _MASK | _HIGH_BIT)
+            fingerprint = chr(code >> _BITS | _HIGH_BIT)
             entries = buckets.get(bucket, "")
             buckets[bucket] = f"{entries}{fingerprint}{address}"
             if fingerprint in entries and self._count_records(key, bucket, fingerprint) > 1:
@@ -256,6 +257,18 @@ class CowMap:
             position = ord(entry[0]) >> page.joins
             segments[page.name, position] = page.segments[position]
         return b"".join(segments.values()).count(b"\xff" + key.encode() + b"\xfe")
+
+    def _encode(self, items: list[KeyItem]) -> bytes:
+        """Return the records of the items. If `_pack` would keep all values in them, encode all in one step."""
+        if not items:
+            return b""
+        keys, values, revisions = zip(*items, strict=True)
+        tails: Iterator[bytes]
+        if all(values) and max(map(len, values)) <= MAX_PACKED_BYTES and b"".join(values).isascii():
+            tails = map(b"\xfe".join, zip(values, msgspec.json.encode(revisions)[1:-1].split(b","), strict=True))
+        else:
+            tails = map(self._pack, keys, values, revisions)
+        return b"\xff" + b"\xff".join(map(b"\xfe".join, zip(map(str.encode, keys), tails, strict=True)))
 
     def _pack(self, key: str, value: bytes, revision: int) -> bytes:
         """Return `value FE revision` for the key's record. If a record cannot hold the value, store it separately."""
