@@ -10,6 +10,7 @@ import msgspec
 from benchmarks.shared.peers import INSTALL, installed_peers
 from benchmarks.shared.progress import say
 from benchmarks.state.etcd import etcd_mib
+from benchmarks.state.restart import compare_restarts
 from benchmarks.state.sizes import MeasuredSize, measure_size
 from benchmarks.state.workload import fitting, ticket_keys
 from benchmarks.state.writes import ComparedFigure, compare_patches, compare_small_writes
@@ -38,11 +39,14 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     writes = parts.add_parser("writes", help="writes and patches beside 0.8.0, from the Git history (5 minutes)")
     writes.add_argument("--keys", type=_key_count, default=500_000, help="keys to patch among (default: %(default)s)")
     writes.add_argument("--rounds", type=int, default=9, help="rounds of patches (default: %(default)s)")
-    for part in sizes, writes:
+    restart = parts.add_parser("restart", help="a restart beside 0.9.0, from the Git history (5 minutes)")
+    restart.add_argument("--keys", type=_key_count, default="full", help="keys to load (default: %(default)s)")
+    restart.add_argument("--rounds", type=int, default=3, help="restarts of each version (default: %(default)s)")
+    for part in sizes, writes, restart:
         part.add_argument("--json", action="store_true", help="print all figures as JSON")
     options = parser.parse_args(words)
-    if options.part == "writes" and options.rounds < 1:
-        writes.error("--rounds must be at least 1")
+    if options.part != "sizes" and options.rounds < 1:
+        parts.choices[options.part].error("--rounds must be at least 1")
     if options.part == "sizes" and not options.no_etcd and "etcd" not in installed_peers():
         sizes.error(f"etcd is not installed; run `{INSTALL['etcd']}`, or pass --no-etcd")
     return options
@@ -87,10 +91,17 @@ async def _writes(options: argparse.Namespace) -> tuple[dict[str, ComparedFigure
     return figures, _table(["", "0.8.0", "Current", "Ratio"], rows)
 
 
+async def _restart(options: argparse.Namespace) -> tuple[dict[str, ComparedFigure], str]:
+    figures = await compare_restarts(options.rounds, options.keys)
+    rows = ([name, f"{one.released:.1f}", f"{one.current:.1f}", f"{one.ratio:.2f}"] for name, one in figures.items())
+    return figures, _table(["", "0.9.0", "Current", "Ratio"], rows)
+
+
 def main(words: Sequence[str] | None = None) -> None:
     options = _parse(words)
+    measure = {"sizes": _sizes, "writes": _writes, "restart": _restart}[options.part]
     try:
-        figures, table = asyncio.run(_sizes(options)) if options.part == "sizes" else asyncio.run(_writes(options))
+        figures, table = asyncio.run(measure(options))
     except (ClientError, ClusterFailed, LoadFailed) as error:
         sys.exit(f"the benchmark failed: {error}")
     except KeyboardInterrupt:

@@ -5,7 +5,7 @@ The two versions take turns, so that both meet the same noise.
 
 import random
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
 from statistics import median
@@ -25,11 +25,16 @@ _PATCH_VALUES = {"changes": 1234, "deletes": None, "adds": 5678, "sets objects":
 
 
 class ComparedFigure(msgspec.Struct):
-    """Medians over the rounds. `ratio` is the median of each round's current figure divided by that of 0.8.0."""
+    """Medians over the rounds. `ratio` is the median of each round's current figure divided by that of the release."""
 
     released: float
     current: float
     ratio: float
+
+    @classmethod
+    def from_rounds(cls, released: Sequence[float], current: Sequence[float]) -> "ComparedFigure":
+        ratio = median(new / old for old, new in zip(released, current, strict=True))
+        return cls(median(released), median(current), round(ratio, 2))
 
 
 class _PairedRounds:
@@ -46,8 +51,7 @@ class _PairedRounds:
     def figures(self) -> Iterator[tuple[str, ComparedFigure]]:
         for name, samples in self._samples.items():
             released, current = (samples[cluster] for cluster in self._clusters)
-            ratio = median(new / old for old, new in zip(released, current, strict=True))
-            yield name, ComparedFigure(median(released), median(current), round(ratio, 2))
+            yield name, ComparedFigure.from_rounds(released, current)
 
 
 @asynccontextmanager
