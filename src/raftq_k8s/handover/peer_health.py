@@ -29,7 +29,7 @@ _FLAGS: Final = {"true": True, "false": False}
 class PeerHealth(NamedTuple):
     application_healthy: bool = True
     may_lead: bool = True
-    """Whether the member is willing to become the leader. False if it has the setting `nofailover` or is draining."""
+    """False if the member has the setting `nofailover`, is draining, or is loading its document."""
     handover_ages_s: tuple[float, ...] = ()
     """Seconds since each recent handover by this member that counts towards the back-off."""
     pod_ready: bool | None = None

@@ -60,7 +60,7 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     caught_up: bool = True
     volume_full: bool = False
     may_lead: bool = True
-    """False if the member has the setting `nofailover` or is draining."""
+    """False if the member has the setting `nofailover`, is draining, or is loading its document."""
     pod: PodHealth | None = READY
     """`None` if the pod's state is unknown. Where readiness does not affect the leadership, every pod is Ready."""
     application_healthy: bool = True

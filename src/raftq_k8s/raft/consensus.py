@@ -430,6 +430,7 @@ class Consensus:
         state = self.state
         state.applied = max(state.applied, index)
         state.log.trim(state.applied, state.config.cached_log_bytes)
+        election.resume_after_loading(state)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...], now: Instant) -> None:
         """Process the entries that storage loaded for `request`. Pass an empty tuple if they have been compacted."""

@@ -17,6 +17,9 @@ yet.
 the election timeout, every candidate would be interrupted by the next one. So vote responses carry the sync time of the
 voter's disk. A candidate waits accordingly, and a node that has granted a vote gives the candidate time to win.
 
+**Loading.** A node that loads a snapshot could serve nothing, so it votes but does not campaign. If its election
+timeout expires meanwhile, it campaigns as soon as it has loaded, unless it has heard from a leader or voted since.
+
 **Split votes.** If two nodes asked for pre-votes at the same time, both would get them, and each would then vote for
 itself. So a node that grants a pre-vote to a node with a lower name abandons its own pre-vote. In slow networks, such
 simultaneous requests are the usual case.
@@ -27,7 +30,7 @@ from raftq_k8s.raft.messages import Entry, EntryKind, TimeoutNow, VoteRequest, V
 from raftq_k8s.raft.progress import Candidate, Follower, Leader, PreCandidate
 from raftq_k8s.raft.quorum import VoteResult, vote_result
 from raftq_k8s.raft.state import RaftState
-from raftq_k8s.raft.types import NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
+from raftq_k8s.raft.types import FOREVER, NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
 
 TURN: Milliseconds = 10.0
 """Delay in milliseconds between the elections of different followers. When the leader is lost, the followers start
@@ -57,11 +60,20 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
     if not isinstance(state.role, Leader) and now >= state.election_at:
         if now < (until := max(state.yield_until, _awaits_votes_until(state, now))):
             state.election_at = until
+        elif state.is_loading:
+            state.become_follower(state.term, None, now)
+            state.election_at = FOREVER
         elif state.eligible and state.may_campaign and other_clusters.open_question(state) is None:
             start_pre_vote(state, now)
         else:
             state.become_follower(state.term, None, now)
             state.reset_election_timer(now)
+
+
+def resume_after_loading(state: RaftState) -> None:
+    """Make the election due, if this node has postponed one while it loaded its snapshot."""
+    if state.election_at == FOREVER:
+        state.election_at = state.now
 
 
 def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:

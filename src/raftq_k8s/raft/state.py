@@ -116,7 +116,7 @@ class RaftState:
         All earlier transfers also count as cancelled.
         """
         self.election_at: Instant = NEVER
-        """When the election timeout expires."""
+        """When the election timeout expires. `FOREVER` while an election waits for this node to load its snapshot."""
         self.yield_until: Instant = NEVER
         """Earliest time at which this node may start its own election. It is set when the node grants a vote or
         pre-vote, to give that candidate time to win.
@@ -354,6 +354,11 @@ class RaftState:
 
     # -------------------------------------------------------------------------------------------- snapshots and storage
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether the state machine has yet to load a snapshot, either after a start or from the leader."""
+        return self.applied < self._apply_after
+
     def snapshot_saved(self, metadata: SnapshotMetadata) -> None:
         """Record that the volume has this snapshot, and decide how much of the log may be compacted.
 
@@ -501,7 +506,7 @@ class RaftState:
         The batch is empty while the state machine loads a snapshot, or while the entries are being loaded from storage.
         """
         first = Index(self.applying + 1)
-        if first > self.commit or self.applied < self._apply_after:
+        if first > self.commit or self.is_loading:
             return ()
         if first >= self.log.first_cached:
             committed = self.log.entries_between(first, min(self.commit, Index(self.applying + MAX_APPLY_BATCH)))

@@ -129,14 +129,15 @@ def vote_refusal_remaining(state: RaftState, request: VoteRequest, now: Instant)
 def may_campaign_now(state: RaftState, message: TimeoutNow, now: Instant) -> bool:
     """Return whether this node may start an election in response to a `TimeoutNow`.
 
-    It must be an eligible voter, and the transfer must be neither outdated nor cancelled. A node that refuses all votes
-    because it has just restarted must not vote for itself either.
+    It must be an eligible voter that has loaded its snapshot, and the transfer must be neither outdated nor cancelled.
+    A node that refuses all votes because it has just restarted must not vote for itself either.
     """
     return (
         message.term >= state.term
         and not (isinstance(state.role, Leader) and message.term == state.term)
         and state.is_voter
         and state.eligible
+        and not state.is_loading
         and lease.restart_refusal_remaining(state, now) == 0
         and not _is_cancelled(state, message.term, message.transfer_id)
     )

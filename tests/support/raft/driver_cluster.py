@@ -61,6 +61,7 @@ class DriverNode:
         self.config, self.bounds = config, bounds
         self.connected = connected
         self.disk_completes = True
+        self.loads_complete = True
         self.history: list[Actions] = []
         self.resolved: dict[Token, ProposalOutcome] = {}
         self.reads: dict[Token, ReadOutcome] = {}
@@ -219,7 +220,7 @@ class DriverCluster:
 
     def _load(self) -> bool:
         for held in self.nodes.values():
-            if held.loads and held.disk_completes:
+            if held.loads and held.disk_completes and held.loads_complete:
                 held.load(self.now)
                 return True
         return False

@@ -276,6 +276,13 @@ async def test_drained_leader_hands_over_without_the_api_and_tells_the_others(le
     assert not leader.controller.peer_health().may_lead
 
 
+async def test_member_may_lead_only_after_it_has_loaded_its_snapshot(leader):
+    leader.changes = {"snapshot_index": 9, "applied_index": 0}
+    assert not leader.controller.peer_health().may_lead
+    leader.changes["applied_index"] = 9
+    assert leader.controller.peer_health().may_lead
+
+
 async def test_drain_does_not_wait_for_a_list_that_hangs(leader):
     is_listing = asyncio.Event()
 

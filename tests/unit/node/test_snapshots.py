@@ -165,19 +165,16 @@ def test_long_log_is_loaded_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_nothing_is_applied_before_the_snapshot_is_restored() -> None:
-    cluster = after_writes(47, "a")
+    cluster = after_writes(47, "a", "b", "c")
     before = cluster["a"].document.whole()
-    cluster["a"].disk_completes = False
+    cluster["a"].loads_complete = False
     cluster.restart("a")
     cluster.advance(5_000)
-    while cluster["a"].writes:
-        cluster["a"].end_a_write(cluster.now)
-        cluster.settle()
     token = cluster.read("a")
-    assert cluster["a"].driver.leadership.role == "leader"
-    assert cluster["a"].driver.status(cluster.now).applied_index == 0
+    status = cluster["a"].driver.status(cluster.now)
+    assert status.commit_index > status.snapshot_index > status.applied_index == 0
     assert token not in cluster["a"].reads
-    cluster["a"].disk_completes = True
+    cluster["a"].loads_complete = True
     cluster.advance(100)
     assert cluster["a"].document.whole() == before
     assert isinstance(cluster["a"].reads[token], int)

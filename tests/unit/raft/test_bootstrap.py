@@ -382,6 +382,7 @@ def started(restored: Restored, now: float = 0.0) -> Consensus:
     )
     identity = Identity(NEW, again.member, again.incarnation, again.generation, BootId("again"))
     core = Consensus(identity, again, RaftConfig(), 1, now)
+    core.applied(write.finalized_snapshot.index)
     while not core.state.leadership.established:
         now = max(now + 1, core.wake_at)
         core.tick(now)

@@ -35,6 +35,7 @@ class Survivor:
         restored = self.disk.open(1 << 20)
         identity = Identity(self.cluster, restored.member, restored.incarnation, restored.generation, BootId("boot"))
         self.core = Consensus(identity, restored, CONFIG, 1, self.now)
+        self.core.applied(restored.snapshot.index)
 
     def advance(self, milliseconds: float) -> bool:
         """Returns whether it leads afterwards."""
