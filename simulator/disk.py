@@ -9,7 +9,7 @@ a start, only the tail of a long log is in memory.
 from collections import deque
 from typing import Protocol, TypeAlias
 
-from raftq_k8s.node.actions import VolumeData, VolumeRead, WriteReceipt
+from raftq_k8s.node.actions import LoadStateChunk, VolumeData, VolumeRead, WriteReceipt
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LoadEntries
 from raftq_k8s.raft.persistence import HardState, Restored, Write
@@ -38,6 +38,9 @@ class SimulatedDisk:
         """Shortest and longest time of a sync."""
         self.tail_bytes = TAIL_BYTES
         self.slowdown = 1.0
+        self.delays_state = False
+        """Whether the state machine's reads of the snapshot wait for `repair`, as if the document were large."""
+        self._delayed_loads: list[LoadStateChunk] = []
         self.full = False
         self.corrupt = False
         self.wipes = 0
@@ -82,7 +85,10 @@ class SimulatedDisk:
         self._enqueue((written, write))
 
     def load(self, load: VolumeRead) -> None:
-        self._enqueue(load)
+        if self.delays_state and isinstance(load, LoadStateChunk):
+            self._delayed_loads.append(load)
+        else:
+            self._enqueue(load)
 
     # ----------------------------------------------------------------------------------------------------------- faults
 
@@ -91,6 +97,7 @@ class SimulatedDisk:
         for _ in range(self._rng.integer_below(len(self._pending) + 1)):
             self._complete(self._pending.popleft())
         self._pending.clear()
+        self._delayed_loads.clear()
         self._syncing = 0
         self._boot = 0
 
@@ -111,6 +118,9 @@ class SimulatedDisk:
         self.slowdown, self.full = 1.0, False
         if self._syncing:
             self._begin_sync()
+        self.delays_state = False
+        while self._delayed_loads:
+            self._enqueue(self._delayed_loads.pop(0))
 
     # ------------------------------------------------------------------------------------------------------------ syncs
 

@@ -66,6 +66,7 @@ FAULT_KINDS = {
     "lossy": "Messages are lost, duplicated and reordered",
     "slow-network": "All messages are delayed",
     "slow-disk": "A member's disk becomes up to 400 times slower",
+    "slow-load": "A process is killed, and its successor needs up to 9 s to load the snapshot",
     "full-disk": "A member's disk writes fail, so its process exits and cannot start until space is available",
     "wipe": "A member's volume is lost, and the member asks to rejoin as a new incarnation",
     "corrupt": "A member's volume is damaged and cannot be opened",
@@ -89,6 +90,7 @@ _FAULTS_PER_MINUTE = {
     "corrupt": 1.0,
     "crash-all": 3.0,
     "freeze": 4.0,
+    "slow-load": 6.0,
     "full-disk": 3.0,
     "observe-term": 6.0,
     "join": 6.0,
@@ -297,7 +299,7 @@ def _fault(kind: str, at: Instant, members: int, spares: int, rng: SimulationRng
             return Fault(kind, at, _duration(rng), amount=rng.uniform(2.0, 60.0))
         case "slow-disk":
             return Fault(kind, at, _duration(rng), node, amount=rng.choice((5.0, 50.0, 400.0)))
-        case "full-disk":
+        case "full-disk" | "slow-load":
             return Fault(kind, at, _duration(rng), node)
         case "transfer":
             return Fault(kind, at, 0.0, node, amount=float(rng.chance(0.3)))

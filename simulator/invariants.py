@@ -40,7 +40,8 @@ class Invariant(StrEnum):
     Fencing tokens only increase. A leader that loses contact with its quorum steps down on time."""
     LIVENESS = "11 liveness"
     """After the faults stop, a leader is established within 10 maximum election timeouts, or keeps making progress with
-    replication until it is established. All members then converge on the same state."""
+    replication until it is established. All members then converge on the same state. No member is elected while it
+    loads a snapshot."""
     QUORUM_CONTACT = "12 quorum contact"
     """If an established leader relies on its quorum until time T, then no leader of a later term was elected before T
     minus one vote refusal period. The application lease depends on this invariant."""

@@ -193,6 +193,8 @@ class ClusterObserver:
         history.leader_last_index = NO_INDEX
         self.logs.check_elected(machine, raft)
         self.memberships.check_elected(machine, raft.term)
+        if raft.snapshot is not None and machine.driver.applied_index < raft.snapshot.index:
+            raise Violation(Invariant.LIVENESS, f"{machine.name} is elected while it still loads its snapshot")
         self._leading.append(machine)
 
     def _record_leader(self, term: Term, name: MemberId) -> None:

@@ -15,6 +15,9 @@ from simulator.workload import marked_commands
 LOSS_DETECTION_TIME: Milliseconds = 1000.0
 """A leader may still count on a voter that was lost within this time. It is longer than any vote refusal period."""
 
+QUICK_RESTART = 10.0
+"""Milliseconds for which the fault `slow-load` keeps a process down."""
+
 
 class FoundViolation(msgspec.Struct, frozen=True):
     """A broken invariant, and the step that broke it."""
@@ -147,6 +150,11 @@ class Simulation:
                 self._events.after(fault.duration, self._set_slowdown, 1.0)
             case "slow-disk":
                 node.disk.slowdown = fault.amount
+                self._events.after(fault.duration, node.disk.repair)
+            case "slow-load":
+                node.crash(silently=False)
+                node.disk.delays_state = True
+                self._events.after(QUICK_RESTART, node.start)
                 self._events.after(fault.duration, node.disk.repair)
             case "full-disk":
                 node.disk.full = True

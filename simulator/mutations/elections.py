@@ -95,6 +95,35 @@ def _never_campaign(state: RaftState, now: Instant) -> None:
     state.election_at = now + 1000.0
 
 
+_campaign_if_due = election.campaign_if_due
+
+
+@mutation(
+    "campaign-while-loading",
+    Invariant.LIVENESS,
+    "a member campaigns while it loads its snapshot",
+    election.campaign_if_due,
+    faults=("slow-load",),
+    frequency=4.0,
+)
+def _campaign_while_loading(state: RaftState, now: Instant) -> None:
+    _campaign_if_due(state, now)
+    if state.election_at == FOREVER and state.may_campaign:
+        election.start_pre_vote(state, now)
+
+
+@mutation(
+    "no-campaign-after-loading",
+    Invariant.LIVENESS,
+    "a member forgets the election that it postponed while it loaded its snapshot",
+    election.resume_after_loading,
+    faults=("slow-load",),
+    frequency=4.0,
+)
+def _forget_postponed_election(state: RaftState) -> None:
+    pass
+
+
 # --------------------------------------------------------------------------------------------------------------- leases
 
 register(
