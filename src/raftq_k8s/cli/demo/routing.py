@@ -26,7 +26,7 @@ from raftq_k8s.cli.demo.workload import Ledger, write_continuously
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 
 KUBERNETES_FAILOVER_S = 1.2
-"""Median seconds from a kill until a real Service routes only to the new leader (`kill` in docs/benchmarks.md)."""
+"""Median seconds from a kill until a real Service routes only to the new leader (`kill` in benchmarks/README.md)."""
 
 _CLIENT_PAUSE_S = 0.05
 _SCRAPE_INTERVAL_S = 0.25
