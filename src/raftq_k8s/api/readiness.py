@@ -3,11 +3,11 @@
 A member is ready once it has caught up with a leader since its start. It stays ready if it later loses the leader or
 the quorum, and it does not have to be the leader.
 
-A member that finds no leader becomes ready after 60 seconds, so that a rollout can repair a lost quorum. It stays
-unready, however, if another pod is the leader. In that case a quorum exists that this member cannot join, perhaps
-because of its new version, and the rollout should stop at this pod. Only the Kubernetes API can show whether another
-pod leads, so the member also stays unready until the API has responded. No pod has the leader label during a leader
-change, so a leader counts as present until it is missing from 3 consecutive pod lists.
+A member that finds no leader becomes ready after 60 seconds, so that a rollout can repair a lost quorum. It must have
+loaded its document, however, and it stays unready if another pod is the leader. In that case a quorum exists that this
+member cannot join, perhaps because of its new version, and the rollout should stop at this pod. Only the Kubernetes API
+can show whether another pod leads, so the member also stays unready until the API has responded. No pod has the leader
+label during a leader change, so a leader counts as present until it is missing from 3 consecutive pod lists.
 
 A member without a leader also stays unready while some peers belong to another cluster, because it is unclear which
 cluster is the right one (see `raft.other_clusters`). A member that is already serving stays ready and logs an error.
@@ -26,6 +26,7 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 from raftq_k8s.util.control_loop import ControlLoop
 
 READY_WITHOUT_LEADER_MS: Milliseconds = 60_000.0
+_LOADING = "this member is still loading its document"
 _REPORT_AFTER_MS: Milliseconds = 10_000.0
 """Milliseconds that this member waits for a leader before it logs a warning. The warning lists the unreachable voters.
 """
@@ -87,7 +88,7 @@ class Readiness:
         if status.cluster is None or status.leaderless_ms < _REPORT_AFTER_MS:
             self._loop.resolved("this member has found a leader")
             return
-        self._loop.report(f"no leader: {_describe_connections(status)}")
+        self._loop.report(f"no leader: {_LOADING if status.is_loading else _describe_connections(status)}")
         is_early = status.leaderless_ms < READY_WITHOUT_LEADER_MS - _LISTS * _CHECK_INTERVAL_S * 1000
         if self._list_ready_leaders is None or status.caught_up or is_early:
             return
@@ -131,6 +132,8 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
         return "this member does not belong to a cluster yet"
     if status.caught_up:
         return None
+    if status.is_loading:
+        return _LOADING
     if status.leader is not None:
         return (
             f"catching up with the leader {status.leader}: this member has applied the Raft log up to index "

@@ -134,11 +134,9 @@ class HandoverController:
         now, pod = self._clock(), self._own_pod()
         self._check_listeners()
         self._record_history()
-        status = self._node.status()
-        is_loading = status.applied_index < status.snapshot_index
         return PeerHealth(
             application_healthy=self._health_check is None or self._health_check.is_healthy,
-            may_lead=self._may_lead and not self._is_drained and not is_loading,
+            may_lead=self._may_lead and not self._is_drained and not self._node.status().is_loading,
             handover_ages_s=tuple(now - at for at in self._history.handovers),
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,

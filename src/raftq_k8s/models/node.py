@@ -105,6 +105,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     The value returns to 0 after a minute without a slow write.
     """
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether this member still loads its document from a snapshot. It cannot become the leader meanwhile."""
+        return self.applied_index < self.snapshot_index
+
 
 class TransferCause(StrEnum):
     """Why a leader transferred its leadership. The values are stored, and appear in the HTTP API."""

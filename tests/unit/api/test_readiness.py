@@ -45,6 +45,18 @@ async def test_member_without_leader_is_ready_after_a_minute(
     snapshot(readiness.unready_reason())
 
 
+async def test_member_without_leader_is_ready_only_with_its_document(
+    raftq: FakeRaftq, readiness: Readiness, caplog: pytest.LogCaptureFixture
+) -> None:
+    raftq.set_status(snapshot_index=9, applied_index=0)
+    await readiness.check()
+    reason = readiness.unready_reason()
+    assert reason is not None
+    assert reason in caplog.text
+    raftq.set_status(applied_index=9)
+    assert readiness.unready_reason() is None
+
+
 async def test_missing_voters_are_named(
     raftq: FakeRaftq, readiness: Readiness, caplog: pytest.LogCaptureFixture, snapshot: Callable[..., None]
 ) -> None:
