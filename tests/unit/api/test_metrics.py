@@ -241,7 +241,7 @@ async def test_promtool_finds_nothing_to_improve(http: ClientSession, api: HttpA
 
 
 @pytest.mark.parametrize("http_tls", [None])
-async def test_page_of_five_members_has_at_most_26_kilobytes_plus_6_for_controllers_and_1_5_for_verdicts(
+async def test_page_of_five_members_fits_its_budget(
     http: ClientSession, api: HttpApi, raftq: FakeRaftq, parts: AgentParts
 ) -> None:
     busy = ReconcileMetrics(count=100_000, errors=100, seconds=1000 / 3)

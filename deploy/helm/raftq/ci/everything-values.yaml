@@ -1,4 +1,4 @@
-# Sets every value to something other than its default.
+# Sets most values to something other than their defaults.
 fullnameOverride: election
 image:
   repository: registry.example/raftq
