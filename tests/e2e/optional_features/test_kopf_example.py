@@ -23,9 +23,9 @@ def operator(access: Access, release: Release, extra_image: Image) -> Iterator[K
         yield operator
 
 
-def holder_and_standby(release: Release) -> tuple[str, str]:
+def holder_and_standby(release: Release, operator: KopfOperator) -> tuple[str, str]:
     def both() -> tuple[str, str] | None:
-        election = release.listed("elections")[OPERATOR]
+        election = release.listed("elections", operator.namespace)[OPERATOR]
         return (election["holder"], election["waiting"][0]) if election["holder"] and election["waiting"] else None
 
     return eventually(both, "a holder and a standby")
@@ -33,14 +33,14 @@ def holder_and_standby(release: Release) -> tuple[str, str]:
 
 def turns_once_settled(release: Release, operator: KopfOperator) -> list[str]:
     """Wait for a new standby and five further calls of the timer. Return the pods in the order of their turns."""
-    holder_and_standby(release)
+    holder_and_standby(release, operator)
     for _ in range(5):
         operator.wait_call()
     return [pod for pod, _ in groupby(call.pod for call in operator.calls)]
 
 
 def test_only_the_holder_runs_kopf_and_needs_no_further_permission(release: Release, operator: KopfOperator) -> None:
-    holder, standby = holder_and_standby(release)
+    holder, standby = holder_and_standby(release, operator)
     assert turns_once_settled(release, operator) == [holder]
     assert "kopf." not in operator.kubectl("logs", standby)
     log = operator.kubectl("logs", holder)
@@ -51,7 +51,7 @@ def test_only_the_holder_runs_kopf_and_needs_no_further_permission(release: Rele
 def test_standby_takes_over_from_a_killed_container_without_overlap(
     release: Release, operator: KopfOperator, faults: Faults, figures: list[str]
 ) -> None:
-    holder, standby = holder_and_standby(release)
+    holder, standby = holder_and_standby(release, operator)
     kill, start = faults.killer(operator.namespace, [holder]), time.time()
     kill()
     call = operator.wait_call(start, other_than=holder)
@@ -62,7 +62,7 @@ def test_standby_takes_over_from_a_killed_container_without_overlap(
 def test_standby_takes_over_from_a_deleted_pod_without_overlap(
     release: Release, operator: KopfOperator, figures: list[str]
 ) -> None:
-    holder, standby = holder_and_standby(release)
+    holder, standby = holder_and_standby(release, operator)
     start = time.time()
     operator.delete_gracefully(holder)
     call = operator.wait_call(start, other_than=holder)

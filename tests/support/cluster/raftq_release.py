@@ -222,14 +222,18 @@ class Release:
     def kubectl(self, *words: str, feed: str | None = None) -> str:
         return kubectl("--namespace", self.namespace, *words, feed=feed)
 
-    def listed(self, kind: str) -> dict[str, Object]:
-        """Return the leader's `services`, `elections` or `leases` by name. Waits for a leader that answers."""
+    def listed(self, kind: str, namespace: str | None = None) -> dict[str, Object]:
+        """Return the leader's `services`, `elections` or `leases` by name. Waits for a leader that answers.
+
+        Pass `namespace` if other tests use the same name, because an election outlasts its namespace.
+        """
 
         def answer() -> Any:
             leader = self.leading()
             return leader and self.json(self.place(self.pods[leader.name]), f"/v1/{kind}")
 
-        return {each["name"]: each for each in eventually(answer, f"the leader's list of {kind}")[kind]}
+        found = eventually(answer, f"the leader's list of {kind}")[kind]
+        return {each["name"]: each for each in found if namespace is None or each["namespace"] == namespace}
 
     def get(self, kind: str, name: str) -> Object:
         found: Object = json.loads(self.kubectl("get", kind, name, "--output", "json"))
@@ -511,11 +515,12 @@ class Release:
     # Failure output
 
     def evidence(self) -> str:
+        every_container = ("--all-containers", "--prefix", "--ignore-errors")
         wanted = [
             ("get", "pods,endpointslices,pvc", "--output", "wide", "--show-labels"),
             ("get", "events", "--sort-by=.lastTimestamp"),
-            *(("logs", name, "--tail=100", "--timestamps") for name in self.members),
-            *(("logs", name, "--tail=30", "--previous") for name in self.members),
+            *(("logs", name, "--tail=100", "--timestamps", *every_container) for name in self.members),
+            *(("logs", name, "--tail=30", "--previous", *every_container) for name in self.members),
         ]
         found = []
         for words in wanted:
