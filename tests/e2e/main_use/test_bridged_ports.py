@@ -58,7 +58,11 @@ def visited(release: Release, *services: str) -> Iterator[dict[str, int]]:
         yield failures
         release.wait_settled()
         time.sleep(2)  # kube-proxy applies the last change
-    failures |= {name: len(each.failed_at) for name, each in visitors.items()}
+    for name, each in visitors.items():
+        for attempt in each.attempts:
+            if attempt.failure:
+                print(f"{attempt.started_at:.3f} {name}: {attempt.failure}")
+        failures[name] = len(each.failed_at)
 
 
 def test_no_request_fails_while_the_successor_cannot_reach_the_api(

@@ -105,6 +105,7 @@ class Attempt(NamedTuple):
     started_at: float
     pod: str | None
     """The pod that answered, or `None` if the request failed."""
+    failure: str = ""
 
 
 class Visitors:
@@ -155,10 +156,11 @@ class Visitors:
         started_at = time.monotonic()
         try:
             answer = self._access.ask(self._place, "GET", "/", timeout_s=self.TIMEOUT_S)
-            pod = answer.json()["pod"] if answer.status == 200 else None
-        except Unanswered:
-            pod = None
-        return Attempt(started_at, pod)
+        except Unanswered as error:
+            return Attempt(started_at, None, f"{error} after {time.monotonic() - started_at:.2f} s")
+        if answer.status != 200:
+            return Attempt(started_at, None, f"status {answer.status}")
+        return Attempt(started_at, answer.json()["pod"])
 
 
 class PatientVisitors(Visitors):
