@@ -119,6 +119,11 @@ def make(mistake: Mistake, release: Release, image: Image, pods: tuple[str, ...]
             responders(release)
 
 
+def is_an_agent_starting(release: Release) -> bool:
+    statuses = (each for pod in MEMBERS for each in release.get("pod", pod)["status"].get("containerStatuses", ()))
+    return any(each["name"] == "agent" and "running" in each["state"] and not each["ready"] for each in statuses)
+
+
 def advised_deletions(release: Release) -> list[str]:
     """Return the `kubectl delete` commands in the text that `raftq doctor` prints."""
     command = [sys.executable, "-m", "raftq_k8s.cli.main", "--namespace", release.namespace, "doctor"]
@@ -156,6 +161,8 @@ def correct(release: Release, image: Image) -> str:
 def test_first_installation_can_be_corrected(access: Access, image: Image, figures: list[str], name: str) -> None:
     with empty_release(access) as release:
         make(MISTAKES[name], release, image, MEMBERS)
+        # To protect the quorum, the chart may reject an upgrade while only two of the three agents are ready.
+        eventually(lambda: not is_an_agent_starting(release), "the running agents to become ready", every_s=1)
         figures.append(f"a wrong {name} in a first installation {correct(release, image)}")
         release.assert_routes_were_correct()
 

@@ -75,7 +75,7 @@ rollout would stop one of them. Arguments: context, pods.
 {{- end -}}
 {{- end -}}
 {{- if and $stopped (eq $ready (add1 (div (len $pods) 2))) -}}
-{{- fail (printf "the agent in the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set `type: OnDelete` under `updateStrategy`, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped (index . 0).Release.Namespace) -}}
+{{- fail (printf "the agent in the pod %s is not ready, and if this upgrade changes the pods, it would restart %s without waiting for %[1]s, so the members would lose their quorum. Wait for %[1]s, or repair it (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set `type: OnDelete` under `updateStrategy`, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 
