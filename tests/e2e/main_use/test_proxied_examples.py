@@ -133,11 +133,14 @@ def test_service_of_the_released_redis_example_still_works_after_an_upgrade(
         transfer(release)
         clients.wait_on_leader()
 
-        def ping(host: str) -> str:
-            return release.kubectl("exec", MEMBERS[0], "--container", "redis", "--", "redis-cli", "-h", host, "ping")
+        def in_pod(*command: str) -> str:
+            return release.kubectl("exec", MEMBERS[0], "--container", "redis", "--", *command)
 
-        assert ping(BY_LABEL) == "PONG\n"
+        assert in_pod("redis-cli", "-h", BY_LABEL, "ping") == "PONG\n"
         alias = (REDIS / "service.yaml").read_text().replace(".raftq.svc.", f".{name}.svc.")
         release.kubectl("apply", "--filename", "-", feed=alias)
+        # DNS caches the replaced Service's address, and redis-cli waits for minutes if it connects there.
+        address = release.services[BY_LABEL].address
+        eventually(lambda: address in in_pod("getent", "ahostsv4", "redis").split(), "the alias in DNS", every_s=1)
         transfer(release)
         clients.wait_on_leader()
