@@ -81,6 +81,24 @@ def source_addresses(count: int) -> Iterator[list[str]]:
         _ip(f"address delete {each}/24 dev {BRIDGE}" for each in addresses)
 
 
+@contextmanager
+def forgetting_unanswered_connections() -> Iterator[None]:
+    """Make the nodes forget an unanswered connection after 1 second instead of 2 minutes.
+
+    Until then, a new connection from the same port to the same Service goes to the same pod address, even if kube-proxy
+    has removed that address (kubernetes/kubernetes#101607).
+    """
+    setting = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_syn_sent"
+    usual = {node: sh("cat", setting, node=node) for node in NODES.values()}
+    try:
+        for node in usual:
+            sh("tee", setting, node=node, input="1")
+        yield
+    finally:
+        for node, seconds in usual.items():
+            sh("tee", setting, node=node, input=seconds)
+
+
 def assign_next(node: Node, address: str) -> None:
     """Give a free address to the node's next pod. The CNI plugin would reuse an address only after 252 other pods."""
     latest = node.assigned_addresses / "last_reserved_ip.0"

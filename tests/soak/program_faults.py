@@ -258,16 +258,20 @@ def reuse_addresses(scene: Scene, targets: Sequence[Target]) -> Names:
 
     Then start the agents again, and replace one standby of each singleton. The new pod finds the agents through their
     Service, so it would run beside a wrapper that had joined the second release.
+
+    This tests the addresses that wrappers remember. It keeps the Service itself from leading to the second release,
+    because a wrapper would follow it there (see "Run several raftq installations" in docs/optional/wrapper.md).
     """
     first, second = scene.release, scene.second
     assert second is not None
     former = {pod.node: pod.address for pod in first.pods.values() if pod.node and pod.address}
     try:
-        second.release.scale(0)
-        first.scale(0)
-        scene.wait("all agents to stop", lambda: not first.pods and not second.release.pods, timeouts.RECOVERY_S)
-        second.start_at(former)
-        scene.wait("the second release", second.release.settled, timeouts.RECOVERY_S)
+        with scene.faults.forgetting_unanswered_connections():
+            second.release.scale(0)
+            first.scale(0)
+            scene.wait("all agents to stop", lambda: not first.pods and not second.release.pods, timeouts.RECOVERY_S)
+            second.start_at(former)
+            scene.wait("the second release", second.release.settled, timeouts.RECOVERY_S)
         scene.sleep(LEASE_S + 2)
         second.count_reuses(set(former.values()))
     finally:

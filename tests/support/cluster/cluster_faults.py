@@ -96,6 +96,9 @@ class Faults:
         """UDP sockets in the networks of all nodes, at this port of their addresses."""
         return [network.udp_socket(node, port) for node in NODES.values()]
 
+    def forgetting_unanswered_connections(self) -> AbstractContextManager[None]:
+        return network.forgetting_unanswered_connections()
+
     def assign_next(self, node: str, address: str) -> None:
         """Give a free address to the next pod on this node."""
         network.assign_next(NODES[node], address)
