@@ -40,7 +40,7 @@ jobs:
   full-with-faults:
     if: vars.SELF_HOSTED_RUNNER != ''
     runs-on: self-hosted # zizmor: ignore[self-hosted-runner] this job never runs code from a pull request
-    timeout-minutes: 420
+    timeout-minutes: 660
     permissions:
       contents: read
     steps:
