@@ -47,6 +47,13 @@ class ListeningPods:
 
     async def transfers(self):
         """Return the former leader, the new leader, the cause and the closed port of each transfer."""
-        failovers = (await self.cluster.request(PODS[0], "/v1/cluster"))["failovers"]
+
+        async def complete_view():
+            """Only the former leader knows the cause, and a view omits a report that takes more than a second."""
+            view = await self.cluster.request(PODS[0], "/v1/cluster")
+            return None if any(member["problem"] for member in view["members"]) else view
+
+        failovers = (await until(complete_view, "a view with all reports", every_s=0.05))["failovers"]
+        print(*failovers, sep="\n")
         transfers = (each for each in failovers if each["reason"] == "transfer")
         return [(each["from"], each["to"], each["cause"], each["closed_port"]) for each in transfers]
