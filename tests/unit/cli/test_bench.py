@@ -1,6 +1,7 @@
 """Tests of the load generator, arguments and exit codes of `raftq bench`. Performance itself is not tested."""
 
 import asyncio
+import contextlib
 import json
 import re
 import socket
@@ -29,7 +30,11 @@ class SmallServer:
         self._server.close()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while head := (await reader.readuntil(b"\r\n\r\n") if not reader.at_eof() else b""):
+        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+            await self._answer_requests(reader, writer)
+
+    async def _answer_requests(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while head := await reader.readuntil(b"\r\n\r\n"):
             line, *lines = head.decode().split("\r\n")
             headers = dict(each.split(": ", 1) for each in lines if each)
             body = await reader.readexactly(int(headers.get("Content-Length", "0")))
@@ -37,7 +42,6 @@ class SmallServer:
             writer.write(b"HTTP/1.1 " + self._status + b"\r\nContent-Length: 2\r\n\r\n")
             await writer.drain()
             writer.write(b"{}")  # a response may arrive in several chunks
-        writer.close()
 
 
 async def test_fill_sends_every_request_once():
