@@ -59,9 +59,8 @@ async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_r
 
         async def current_view():
             """On a busy machine, a view can lack the leader's report, or the label that has just moved."""
-            view = await cluster.request(first, "/v1/cluster")
-            is_complete = not any(member["problem"] for member in view["members"])
-            return view if is_complete and view["leader_endpoints"] == [second] else None
+            view = await applications.complete_view(first)
+            return view if view and view["leader_endpoints"] == [second] else None
 
         problems = (await until(current_view, "a view with all reports", every_s=0.05))["routing_problems"]
         assert [problem["code"] for problem in problems] == ["leader-application-unhealthy"]

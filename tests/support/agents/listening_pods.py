@@ -45,15 +45,16 @@ class ListeningPods:
         await until(have_found, "the agents to find the listeners", every_s=0.02)
         return await self.cluster.wait_routed()
 
+    async def complete_view(self, pod):
+        """Return a pod's view of the cluster, or `None` if a member's report is missing, as on a busy machine."""
+        view = await self.cluster.request(pod, "/v1/cluster")
+        return None if any(member["problem"] for member in view["members"]) else view
+
     async def transfers(self):
         """Return the former leader, the new leader, the cause and the closed port of each transfer."""
-
-        async def complete_view():
-            """Only the former leader knows the cause, and a view omits a report that takes more than a second."""
-            view = await self.cluster.request(PODS[0], "/v1/cluster")
-            return None if any(member["problem"] for member in view["members"]) else view
-
-        failovers = (await until(complete_view, "a view with all reports", every_s=0.05))["failovers"]
+        # Only the former leader knows the cause.
+        view = await until(lambda: self.complete_view(PODS[0]), "a view with all reports", every_s=0.05)
+        failovers = view["failovers"]
         print(*failovers, sep="\n")
         transfers = (each for each in failovers if each["reason"] == "transfer")
         return [(each["from"], each["to"], each["cause"], each["closed_port"]) for each in transfers]
