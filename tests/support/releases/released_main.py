@@ -30,6 +30,7 @@ RELEASED = (
     "fc18cc4e",
     "a568595f",
     "78002907",
+    "c26f0544",
 )
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
