@@ -29,6 +29,7 @@ from raftq_k8s.storage.contents import read_contents, restored_state
 from raftq_k8s.storage.disk_space import RESERVE_BYTES, DiskReserve, is_disk_full, is_failed_sync
 from raftq_k8s.storage.integrity import BatchNumber, DurablePosition, WatermarkFile
 from raftq_k8s.storage.migrations import DataLost, migrate
+from raftq_k8s.storage.operation_timer import OperationTimer
 from raftq_k8s.storage.permissions import check_access, share_with_group
 from raftq_k8s.storage.schema import DamagedRecord, LogBase, Statement, VolumeOwner
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeLocked, VolumeUnusable, check_compaction
@@ -51,12 +52,15 @@ class Database:
     If a method raises an exception, the caller must close the database without using it further.
     """
 
-    def __init__(self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
+    def __init__(
+        self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES, timer: OperationTimer | None = None
+    ) -> None:
         """Lock the volume, and initialize or migrate it if necessary.
 
-        Call `restore` before any write. Raises `VolumeUnusable`.
+        Each transaction and checkpoint restarts `timer`. Call `restore` before any write. Raises `VolumeUnusable`.
         """
         self._directory = directory
+        self._timer = timer or OperationTimer()
         self._reserve = DiskReserve(directory, reserve_bytes)
         self.is_full = False
         """Whether the disk is full: a write found no space, or emergency space could not be reserved."""
@@ -160,8 +164,15 @@ class Database:
 
         Writes are acknowledged before this call, so the watermark may lag behind them.
         """
-        watermark = DurablePosition(self._batch, self._log.last_index, self._log.checksum)
-        self._with_reserve(lambda: self._watermark.advance(watermark))
+        self._with_reserve(self._write_watermark)
+
+    def probe(self) -> None:
+        """Write the watermark again and sync it. Raises `OSError`, after which the database is still usable."""
+        self._write_watermark()
+        self._watermark.sync()
+
+    def _write_watermark(self) -> None:
+        self._watermark.advance(DurablePosition(self._batch, self._log.last_index, self._log.checksum))
 
     def load(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
         try:
@@ -201,6 +212,7 @@ class Database:
         if unneeded <= 0:
             self._has_unneeded_pages = False
             return
+        self._timer.start()
         try:
             schema.free_unused_pages(self._connection, min(max_pages, unneeded))
         except sqlite3.Error as error:
@@ -324,6 +336,7 @@ class Database:
 
         There is no retry after a failed sync, or if the reserve file is already gone.
         """
+        self._timer.start()
         try:
             work()
         except (sqlite3.Error, OSError) as error:
@@ -334,6 +347,7 @@ class Database:
                 self._connection.execute("ROLLBACK")
             if not self._reserve.release() or is_failed_sync(error):
                 raise
+            self._timer.start()
             work()
 
     def _execute(self, statements: Sequence[Statement]) -> None:

@@ -6,7 +6,10 @@ Each read is small, so that no write waits long behind it. `database.py` describ
 verified.
 """
 
+import logging
+import math
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
@@ -20,6 +23,7 @@ from raftq_k8s.raft.persistence import Restored, Write
 from raftq_k8s.raft.types import Index, MemberId
 from raftq_k8s.storage.database import Database
 from raftq_k8s.storage.disk_space import IDLE_S, RESERVE_BYTES, GarbagePace, is_disk_full
+from raftq_k8s.storage.operation_timer import OperationTimer
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskFull, DiskSpace, VolumeUnusable, WriteFailed
 
 MAX_BATCH_WRITES = 256
@@ -38,6 +42,11 @@ reserve file.
 
 SPACE_CHECK_BYTES = 1 << 18
 """Number of bytes that may be written before the free disk space is measured again."""
+
+PROBE_INTERVAL_S = 5.0
+"""Seconds without a write after which an agent's volume syncs one sector, so that a stalled disk is noticed."""
+
+log = logging.getLogger(__name__)
 
 
 class _PendingWrite(msgspec.Struct, frozen=True):
@@ -74,17 +83,26 @@ class SqliteVolume:
     Do not call `open` and `close` concurrently. The other methods are thread-safe.
     """
 
-    def __init__(self, directory: Path | str, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
+    def __init__(
+        self,
+        directory: Path | str,
+        member: MemberId,
+        reserve_bytes: int = RESERVE_BYTES,
+        *,
+        probe_interval_s: float = math.inf,
+    ) -> None:
         """Create a volume for `member` in `directory`, without opening it.
 
         The volume sets aside `reserve_bytes` of disk space, so that the member can still vote and compact its log when
         the disk is full. If `reserve_bytes` is 0, the first write that finds no space fails, and so do all later
-        writes.
+        writes. After each `probe_interval_s` seconds without a write, the volume tests its disk with one sync.
         """
         self.location = str(directory)
         self._directory = Path(directory)
         self._member = member
         self._reserve_bytes = reserve_bytes
+        self._probe_interval_s = probe_interval_s
+        self._timer = OperationTimer()
         self._space = DiskSpace()
         self._unmeasured_bytes = 0
         """Number of bytes written since the free disk space was last measured."""
@@ -96,6 +114,11 @@ class SqliteVolume:
         """
         self._queue: _Queue | None = None
         self._thread: threading.Thread | None = None
+
+    @property
+    def disk_wait_s(self) -> float:
+        """Seconds for which the current storage operation has run, or for which the probes have failed."""
+        return self._timer.wait_s
 
     def open(self) -> Restored:
         if self._thread is not None:
@@ -155,7 +178,7 @@ class SqliteVolume:
 
     def _run_thread(self, queue: _Queue, opened: SimpleQueue[Restored | Exception]) -> None:
         try:
-            database = Database(self._directory, self._member, self._reserve_bytes)
+            database = Database(self._directory, self._member, self._reserve_bytes, self._timer)
         except Exception as error:  # `open` raises it in the calling thread
             opened.put(error)
             return
@@ -172,14 +195,24 @@ class SqliteVolume:
             self._commit_batches(database, queue)
         finally:
             database.close()
+            self._timer.stop()
 
     def _commit_batches(self, database: Database, queue: _Queue) -> None:
         failure: Exception | None = None
         closing = False
         pace = GarbagePace()
+        probe_at = time.monotonic() + self._probe_interval_s
         while not closing:
-            batch = _next_batch(queue, self._wait_timeout_s(database) if failure is None else None)
+            if failure is None and time.monotonic() >= probe_at:
+                self._probe(database)
+                probe_at = time.monotonic() + self._probe_interval_s
+            self._timer.stop()
+            maintenance_s = self._wait_timeout_s(database)
+            probe_s = max(0.0, probe_at - time.monotonic())
+            batch = _next_batch(queue, min(maintenance_s, probe_s) if failure is None else math.inf)
             closing = batch.closing
+            if batch.is_idle and probe_s < maintenance_s:
+                continue
             writes = [pending.write for pending in batch.writes]
             failure = failure or self._attempt(lambda: database.commit(writes))  # noqa: B023  (called immediately)
             for pending in batch.writes:
@@ -193,19 +226,30 @@ class SqliteVolume:
                     batch.read.future.set_exception(failure)
             if batch.writes:
                 failure = failure or self._attempt(database.advance_watermark)
+                self._timer.record_success()
+                probe_at = time.monotonic() + self._probe_interval_s
             if not closing:
                 failure = failure or self._attempt(lambda: self._maintain(database, pace, batch))  # noqa: B023
 
-    def _wait_timeout_s(self, database: Database) -> float | None:
+    def _probe(self, database: Database) -> None:
+        """Test the disk. A failure loses nothing, so the volume stays in use. A full disk has at least responded."""
+        failure = self._attempt(database.probe)
+        if failure is None or isinstance(failure, DiskFull):
+            self._timer.record_success()
+        elif not self._timer.is_failing:
+            self._timer.record_failure()
+            log.warning("a test write to volume %s failed (%s); check the disk", self._directory, failure.__cause__)
+
+    def _wait_timeout_s(self, database: Database) -> float:
         """Return how long the storage thread may wait for work, in seconds.
 
         After that time, it deletes obsolete rows or checks the disk space.
 
-        Return `None` if it may wait indefinitely.
+        Return infinity if it may wait indefinitely.
         """
         if database.has_garbage:
             return IDLE_S
-        return SPACE_CHECK_S if self._space.free_bytes < PLENTY_BYTES else None
+        return SPACE_CHECK_S if self._space.free_bytes < PLENTY_BYTES else math.inf
 
     def _maintain(self, database: Database, pace: GarbagePace, batch: _WorkBatch) -> None:
         """Do any database maintenance that is due. This runs after each batch of work and after each idle period.
@@ -232,6 +276,7 @@ class SqliteVolume:
             self._space_changed(space)
 
     def _execute_read(self, database: Database, asked: _PendingLoad) -> Exception | None:
+        self._timer.start()
         try:
             found = asked.read(database)
         except Exception as error:  # the volume cannot be trusted from now on
@@ -246,9 +291,10 @@ class SqliteVolume:
         return None
 
     def _attempt(self, work: Callable[[], None]) -> WriteFailed | None:
+        self._timer.start()
         try:
             work()
-        except Exception as error:  # fails all waiting and later writes
+        except Exception as error:  # it must not end the storage thread
             failure = _failure(self._directory, error)
             failure.__cause__ = error
             return failure
@@ -267,7 +313,7 @@ def _failure(directory: Path, error: Exception) -> WriteFailed:
     )
 
 
-def _next_batch(queue: _Queue, timeout_s: float | None) -> _WorkBatch:
+def _next_batch(queue: _Queue, timeout_s: float) -> _WorkBatch:
     """Wait for work, and return the queued writes that will be committed together.
 
     The batch ends at the next queued read, at a request to close, or when it reaches its size limits. It is empty if
@@ -275,7 +321,7 @@ def _next_batch(queue: _Queue, timeout_s: float | None) -> _WorkBatch:
     """
     batch = _WorkBatch([])
     try:
-        item = queue.get(timeout=timeout_s)
+        item = queue.get(timeout=timeout_s if timeout_s < math.inf else None)
     except Empty:
         return batch
     while isinstance(item, _PendingWrite):

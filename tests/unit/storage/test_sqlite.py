@@ -1,5 +1,6 @@
 """The storage thread: group commit, deletion of garbage between commits, and the first failed write."""
 
+import math
 import sqlite3
 import threading
 from collections.abc import Callable, Sequence
@@ -202,19 +203,19 @@ def test_thread_wakes_up_only_while_there_is_garbage(
 ) -> None:
     """After a failure it only waits for requests."""
 
-    def recorded(queue: Any, timeout_s: float | None) -> Any:
+    def recorded(queue: Any, timeout_s: float) -> Any:
         waits.put(timeout_s)
         return next_batch(queue, timeout_s)
 
     def fail(store: Database, writes: Sequence[Write]) -> None:
         raise sqlite3.OperationalError("disk I/O error")
 
-    waits: SimpleQueue[float | None] = SimpleQueue()
+    waits: SimpleQueue[float] = SimpleQueue()
     next_batch = sqlite._next_batch
     monkeypatch.setattr(sqlite, "_next_batch", recorded)
     with closing(SqliteVolume(volume_with_garbage, MEMBER)) as volume:
         volume.open()
-        while (waited := waits.get(timeout=10)) is not None:
+        while (waited := waits.get(timeout=10)) < math.inf:
             assert waited == sqlite.IDLE_S
         volume.write(Write(received_chunk=chunk(60, 0, b"z").received_chunk)).result(timeout=10)
         volume.write(Write(received_chunk=chunk(60, 0, b"z").received_chunk)).result(timeout=10)
@@ -225,12 +226,14 @@ def test_thread_wakes_up_only_while_there_is_garbage(
             volume.write(log(61, 61)).result(timeout=10)
     seen = [waits.get(timeout=10) for _ in range(waits.qsize())]
     assert sqlite.IDLE_S in seen
-    assert seen[-1] is None
+    assert seen[-1] == math.inf
 
 
-@pytest.mark.parametrize(("free_bytes", "timeout_s"), [(PLENTY_BYTES - 1, sqlite.SPACE_CHECK_S), (PLENTY_BYTES, None)])
+@pytest.mark.parametrize(
+    ("free_bytes", "timeout_s"), [(PLENTY_BYTES - 1, sqlite.SPACE_CHECK_S), (PLENTY_BYTES, math.inf)]
+)
 def test_free_space_is_measured_periodically_unless_there_is_plenty(
-    tmp_path: Path, free_bytes: int, timeout_s: float | None
+    tmp_path: Path, free_bytes: int, timeout_s: float
 ) -> None:
     volume = SqliteVolume(tmp_path, MEMBER)
     volume._space = DiskSpace(free_bytes=free_bytes)
