@@ -1,6 +1,7 @@
 """What members store and send has the format that was released under its number."""
 
 import json
+import sys
 
 import pytest
 
@@ -16,7 +17,10 @@ from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, PodReference, Serv
 from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse
 from raftq_k8s.transport import frames
+from tests.support import processes
+from tests.support.prerequisites import HISTORY
 from tests.support.releases.recorded_formats import FIELDS, FOLDER, FORMATS, SIDES, proof, sample
+from tests.support.releases.released_main import environment_of
 
 
 @pytest.mark.parametrize("name", FORMATS)
@@ -49,6 +53,23 @@ def test_failovers_of_format_3_are_read_with_the_cause_that_it_added():
 def test_failovers_of_format_4_are_read_without_a_closed_port():
     last = failover_log.decode((FOLDER / "failovers-4.txt").read_bytes()).failovers[-1]
     assert (last.cause, last.closed_port) == ("pod-not-selected", None)
+
+
+def test_failovers_of_format_5_are_read_with_their_closed_port():
+    assert failover_log.decode((FOLDER / "failovers-5.txt").read_bytes()).failovers[-1].closed_port == 8080
+
+
+@HISTORY.mark
+def test_previous_release_reads_the_failovers_of_format_6_whole():
+    stored = (FOLDER / "failovers-6.txt").read_text()
+    program = (
+        "import sys; from raftq_k8s.agent.failover_log import decode, encode; from raftq_k8s.release import VERSION;"
+        "print(VERSION, encode(decode(sys.argv[1].encode())).decode())"
+    )
+    command = [sys.executable, "-c", program, stored]
+    done = processes.run(command, env=environment_of("c26f0544"), capture_output=True, text=True, check=True)
+    assert "disk-stalled" in stored
+    assert done.stdout == f"0.10.0 {stored}"
 
 
 def kubernetes_objects(number):

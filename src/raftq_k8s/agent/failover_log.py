@@ -9,8 +9,8 @@ because after a power failure the other members still have the history. Its name
 member refuses to start if a file with that prefix is unreadable.
 
 Format 2 adds the optional field `cause` to each failover of format 1. Format 3 adds the cause `api-unreachable`,
-format 4 the cause `pod-not-selected`, and format 5 the optional field `closed_port`. A reader of any format can read
-the others.
+format 4 the cause `pod-not-selected`, format 5 the optional field `closed_port`, and format 6 the cause `disk-stalled`.
+A reader of any format can read the others.
 """
 
 import asyncio

@@ -58,6 +58,15 @@ class ReachedPeers(Protocol):
     def reached_at(self, host: str) -> str | None: ...
 
 
+class LastReached(NamedTuple):
+    """`ReachedPeers` for one member that may be disconnected. The caller must check who has answered."""
+
+    ip: str | None
+
+    def reached_at(self, host: str) -> str | None:
+        return self.ip
+
+
 class Credentials(NamedTuple):
     """The `Authorization` header of a request to a member."""
 

@@ -1,7 +1,8 @@
 """Decides whether this member is ready. A ready pod receives requests, and lets a rollout proceed to the next pod.
 
 A member is ready once it has caught up with a leader since its start. It stays ready if it later loses the leader or
-the quorum, and it does not have to be the leader.
+the quorum, and it does not have to be the leader. A follower with a stalled disk is unready (see
+`handover.disk_stall`).
 
 A member that finds no leader becomes ready after 60 seconds, so that a rollout can repair a lost quorum. It must have
 loaded its document, however, and it stays unready if another pod is the leader. In that case a quorum exists that this
@@ -19,6 +20,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
+from raftq_k8s.handover.disk_stall import DiskStall
+from raftq_k8s.handover.disk_watch import STALLED_DISK
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus
@@ -43,13 +46,16 @@ ListReadyLeaders: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
 
 
 class Readiness:
-    def __init__(self, raftq: Raftq, list_ready_leaders: ListReadyLeaders | None = None) -> None:
+    def __init__(
+        self, raftq: Raftq, list_ready_leaders: ListReadyLeaders | None = None, disk_stall: DiskStall | None = None
+    ) -> None:
         """Create the readiness check.
 
         `list_ready_leaders` queries Kubernetes for Ready pods with the leader label. Without it, the check assumes that
         no other pod is the leader.
         """
         self._raftq = raftq
+        self._disk_stall = disk_stall or DiskStall()
         self._list_ready_leaders = list_ready_leaders
         self._lists: deque[tuple[str, ...]] = deque([()] if list_ready_leaders is None else [], _LISTS)
         """The most recent results of `list_ready_leaders`, newest first."""
@@ -66,6 +72,8 @@ class Readiness:
             )
         if self._raftq.failure.done():
             return "this member has stopped working after an error: see the agent's log for the cause"
+        if self._disk_stall.is_unready:
+            return STALLED_DISK
         ready_leaders = next((each for each in self._lists if each), ()) if self._lists else None
         return unready_reason(self._raftq.status(), ready_leaders)
 

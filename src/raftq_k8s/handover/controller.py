@@ -26,6 +26,7 @@ from raftq_k8s.handover.decision import (
     holder_to_return_to,
     rests_on_closed_port,
 )
+from raftq_k8s.handover.disk_stall import DiskStall
 from raftq_k8s.handover.health_history import FullVolumeHistory, ReadinessHistory
 from raftq_k8s.handover.listeners import Listeners, counting_ports, open_ports
 from raftq_k8s.handover.peer_health import PeerHealth
@@ -77,6 +78,7 @@ class HandoverController:
         successors: Successors,
         health_check: HealthCheck | None = None,
         preference: PreferenceWatch | None = None,
+        disk_stall: DiskStall | None = None,
         may_lead: bool = True,
         label_holder: Callable[[], MemberId | None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
@@ -91,6 +93,7 @@ class HandoverController:
         self._health_check = health_check
         self._listener_watch = successors.listener_watch
         self._preference = preference
+        self._disk_stall = disk_stall or DiskStall()
         self._may_lead = may_lead
         self._label_holder = label_holder
         self._clock = clock
@@ -134,14 +137,17 @@ class HandoverController:
         now, pod = self._clock(), self._own_pod()
         self._check_listeners()
         self._record_history()
+        status = self._node.status()
         return PeerHealth(
             application_healthy=self._health_check is None or self._health_check.is_healthy,
-            may_lead=self._may_lead and not self._is_drained and not self._node.status().is_loading,
+            may_lead=self._may_lead and not (self._is_drained or status.is_loading or status.is_disk_stalled),
             handover_ages_s=tuple(now - at for at in self._history.handovers),
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
             listeners=self._successors.own_listeners,
+            disk_wait_s=status.disk_wait_ms / 1000,
+            incarnation=status.incarnation if status.connected and status.waiting_for is None else None,
         )
 
     async def transfer_on_request(self, target: MemberId | None, timeout_s: float) -> MemberId:
@@ -151,6 +157,8 @@ class HandoverController:
         """
         if target is None:
             target = await self._successors.choose(TransferCause.REQUESTED)
+        else:
+            await self._successors.check_disk(target)
         return await self._transfers.attempt(target, TransferCause.REQUESTED, timeout_s)
 
     def drain(self) -> None:
@@ -173,7 +181,7 @@ class HandoverController:
                 self._loop.dequeue()
                 await self.reconcile()
                 retry_s = self._retry_at - self._clock()
-                wait_s = retry_s if retry_s > 0 else _POLL_S  # no event announces a full volume
+                wait_s = retry_s if retry_s > 0 else _POLL_S  # no event announces a full or stalled volume
                 await self._loop.wait(wait_s if self._node.leadership().role == "leader" else None)
 
     async def reconcile(self) -> None:
@@ -282,12 +290,15 @@ class HandoverController:
         ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
         failing_for_s = 0.0 if self._health_check is None else self._health_check.unhealthy_for_s
         closed_for_s = 0.0 if self._listener_watch is None else self._listener_watch.closed_for_s(self.closed_port)
+        status = self._node.status()
         return LeaderHealth(
             pod=self._successors.pod(self._member),
             application_failed=self._health_check is not None and self._health_check.has_failed,
             closed_ports=self._closed_ports(),
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
-            volume_full=self._node.status().volume_full,
+            disk_stalled=status.is_disk_stalled,
+            steps_aside=self._disk_stall.steps_aside,
+            volume_full=status.volume_full,
             handed_back_by=self._full_volume.handed_back_by(self._clock()),
             preferred=None if self._preference is None else self._preference.due,
             drained=self._is_drained,
@@ -305,7 +316,8 @@ class HandoverController:
             return None
         ages_s = [age_s for report in (self.peer_health(), *answers.values()) for age_s in report.handover_ages_s]
         leader = self._leader_health()
-        peers = self._successors.peers(answers, prefers_ready=leader.volume_full or leader.pod == UNSELECTED)
+        prefers_ready = leader.disk_stalled or leader.volume_full or leader.pod == UNSELECTED
+        peers = self._successors.peers(answers, prefers_ready=prefers_ready)
         return decide_handover(leader, peers, ages_s)
 
     async def _hand_over(self, handover: HandOver) -> None:

@@ -9,8 +9,8 @@ Rules:
  1. *Cause.* The leader is *broken* if its pod is not Ready or does not match the selector, or if its application has
     closed a routed port (see `listeners.py`) or failed the health check for too long. It also hands over if it has lost
     the Kubernetes API: it then cannot set the label, and Kubernetes will soon mark the pods of a node without the API
-    as not Ready. Lesser causes are a full volume and a preferred member. A pause blocks all of these. A drained leader
-    always hands over.
+    as not Ready. Lesser causes are a stalled disk, a full volume and a preferred member. A pause blocks all of these. A
+    drained leader always hands over.
  2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays. A
     leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
     member again soon because of a full volume. For closed ports, the successor must be able to serve, and must
@@ -32,6 +32,8 @@ Rules:
  6. *Back to the holder.* If the previous leader still holds the label and is fit, a broken leader hands over to it at
     once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`). No
     other member affects this decision, so the leader does not wait for their answers.
+ 7. *Stalled disk.* The leader cannot vote for its successor. Unless it is broken or drained, it therefore stays until
+    `disk_stall.py` lets it step aside. It then needs no back-off, because each stall has already taken 10 seconds.
 
 The tests `test_model.py` and `test_promise.py` in `tests/unit/handover/` run these rules against simulated pods.
 """
@@ -76,6 +78,9 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     closed_ports: frozenset[int] = frozenset()
     """See `Listeners.crashed_ports`."""
     has_lost_api: bool = False
+    disk_stalled: bool = False
+    steps_aside: bool = False
+    """Whether the others can replace this leader although its disk has stalled (see `disk_stall.py`)."""
     volume_full: bool = False
     handed_back_by: frozenset[MemberId] = frozenset()
     """The members that have recently taken over because of this full volume, and have lost the leadership again."""
@@ -162,6 +167,7 @@ def find_causes(leader: LeaderHealth) -> list[TransferCause]:
         TransferCause.POD_NOT_SELECTED: leader.pod == UNSELECTED,
         TransferCause.APPLICATION_UNHEALTHY: leader.application_failed or leader.has_crashed,
         TransferCause.POD_NOT_READY: leader.pod == PodHealth(ready=False) and not leader.application_failed,
+        TransferCause.DISK_STALLED: leader.disk_stalled,
         TransferCause.DISK_FULL: leader.volume_full,
         TransferCause.PREFERENCE: leader.preferred is not None,
     }
@@ -193,6 +199,8 @@ def _decide_for(
 ) -> HandOver | KeepLeadership:
     if leader.paused and not leader.drained:
         return KeepLeadership(StayReason.PAUSED)
+    if _lacks_votes(cause, leader):
+        return KeepLeadership(StayReason.NO_SUCCESSOR)
     if (holder := holder_to_return_to(leader, peers)) is not None:
         return HandOver(holder, cause, adds_back_off=False)
     if cause is TransferCause.POD_NOT_READY:
@@ -245,6 +253,11 @@ def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
     return max(0.0, wait_s - previous_age_s)
 
 
+def _lacks_votes(cause: TransferCause, leader: LeaderHealth) -> bool:
+    must_try = cause is not TransferCause.DISK_STALLED and (leader.is_broken or leader.drained)
+    return leader.disk_stalled and not leader.steps_aside and not must_try
+
+
 def _can_replace_listener(peer: Peer, leader: LeaderHealth) -> bool:
     return peer.can_serve and bool(leader.closed_ports & peer.open_ports)
 
@@ -268,7 +281,7 @@ def _needs_serving_successor(cause: TransferCause, leader: LeaderHealth, peers: 
 
 
 def _needs_back_off(cause: TransferCause, leader: LeaderHealth, successor: Peer) -> bool:
-    if cause is TransferCause.SHUTDOWN:
+    if cause in (TransferCause.SHUTDOWN, TransferCause.DISK_STALLED):
         return False
     if cause in (TransferCause.API_UNREACHABLE, TransferCause.POD_NOT_SELECTED):
         return successor.volume_full  # before 0.5.0, a member with a full volume hands back at once

@@ -18,6 +18,8 @@ HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
 POD_READY_HEADER: Final = "X-Raftq-Pod-Ready"
 REACHES_API_HEADER: Final = "X-Raftq-Reaches-Api"
 READY_AS_FOLLOWER_HEADER: Final = "X-Raftq-Ready-As-Follower"
+DISK_WAIT_HEADER: Final = "X-Raftq-Disk-Wait"
+INCARNATION_HEADER: Final = "X-Raftq-Incarnation"
 LISTENERS_HEADERS: Final = ("X-Raftq-Open-Ports", "X-Raftq-Lost-Ports", "X-Raftq-Follower-Ports")
 """One header for each field of `Listeners`, with comma-separated ports."""
 CHECK_API_PARAMETER: Final = "check_api"
@@ -29,7 +31,7 @@ _FLAGS: Final = {"true": True, "false": False}
 class PeerHealth(NamedTuple):
     application_healthy: bool = True
     may_lead: bool = True
-    """False if the member has the setting `nofailover`, is draining, or is loading its document."""
+    """False if the member has the setting `nofailover`, is draining, is loading its document, or has a stalled disk."""
     handover_ages_s: tuple[float, ...] = ()
     """Seconds since each recent handover by this member that counts towards the back-off."""
     pod_ready: bool | None = None
@@ -40,6 +42,10 @@ class PeerHealth(NamedTuple):
     """See `ReadinessHistory.ready_as_follower`."""
     listeners: Listeners = Listeners()
     """Empty if the member does not check its ports, like all agents before 0.6.0."""
+    disk_wait_s: float = 0.0
+    """See `NodeStatus.disk_wait_ms`."""
+    incarnation: str | None = None
+    """The volume with which the member can vote. `None` if it is cut off from all voters, and before 0.11.0."""
 
     def headers(self) -> dict[str, str]:
         values = {
@@ -48,6 +54,8 @@ class PeerHealth(NamedTuple):
             POD_READY_HEADER: self.pod_ready,
             REACHES_API_HEADER: self.reaches_api,
             READY_AS_FOLLOWER_HEADER: self.ready_as_follower,
+            DISK_WAIT_HEADER: f"{self.disk_wait_s:.1f}",
+            INCARNATION_HEADER: self.incarnation,
         }
         for name, ports in zip(LISTENERS_HEADERS, self.listeners, strict=True):
             values[name] = ",".join(map(str, sorted(ports))) or None
@@ -68,4 +76,6 @@ class PeerHealth(NamedTuple):
             reaches_api=_FLAGS.get(headers.get(REACHES_API_HEADER, "")),
             ready_as_follower=headers.get(READY_AS_FOLLOWER_HEADER) == "true",
             listeners=Listeners(*ports),
+            disk_wait_s=float(headers.get(DISK_WAIT_HEADER, 0)),
+            incarnation=headers.get(INCARNATION_HEADER),
         )

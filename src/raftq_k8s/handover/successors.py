@@ -8,6 +8,7 @@ import contextlib
 import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Final, Protocol, TypeAlias
 
 import msgspec
@@ -25,6 +26,7 @@ from raftq_k8s.handover.transfer_target import (
     resigned_members,
 )
 from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.models.node import DISK_STALLED_S
 from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import TransferCause
@@ -66,6 +68,28 @@ class PodWatch(Protocol):
     async def refresh(self) -> None: ...
 
     async def test_contact(self) -> None: ...
+
+
+async def collect_answers(
+    queries: Mapping[MemberId, Callable[[], Awaitable[PeerHealth | None]]], is_enough: Callable[[Answers], bool]
+) -> Answers:
+    """Run the queries concurrently. The result omits the members that do not answer.
+
+    The remaining queries are cancelled as soon as `is_enough` accepts the answers so far.
+    """
+    answers: dict[MemberId, PeerHealth] = {}
+
+    async def collect(name: MemberId) -> None:
+        if (answer := await queries[name]()) is not None:
+            answers[name] = answer
+
+    async with asyncio.TaskGroup() as tasks:
+        pending = {tasks.create_task(collect(name)) for name in queries}
+        while pending and not is_enough(answers):
+            _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        for task in pending:
+            task.cancel()
+    return answers
 
 
 class Successors:
@@ -119,6 +143,12 @@ class Successors:
         self.record_attempt(successor.name)
         return successor.name
 
+    async def check_disk(self, target: MemberId) -> None:
+        """Raise `InvalidTransferTarget` if `target` reports a stalled disk. It would raise its term and fall silent."""
+        answers = await self.ask(SHORT_WAIT_S, is_enough=lambda answers: target in answers)
+        if target in answers and answers[target].disk_wait_s >= DISK_STALLED_S:
+            raise InvalidTransferTarget(f"cannot transfer leadership to {target}, because its disk has stalled")
+
     def record_attempt(self, successor: MemberId) -> None:
         self._attempts[successor] = self._node.leadership().term, self._clock()
 
@@ -130,27 +160,13 @@ class Successors:
     async def ask(
         self, timeout_s: float, *, check_api: bool = False, is_enough: Callable[[Answers], bool] = lambda answers: False
     ) -> Answers:
-        """Query the health of all connected members. The result omits those that do not answer.
-
-        The remaining queries are cancelled as soon as `is_enough` accepts the answers so far.
-        """
-        answers: dict[MemberId, PeerHealth] = {}
-
-        async def query(name: MemberId, address: str) -> None:
-            if (answer := await self._ask(address, timeout_s, check_api=check_api)) is not None:
-                answers[name] = answer
-
-        async with asyncio.TaskGroup() as tasks:
-            pending = {
-                tasks.create_task(query(each.name, each.http_address))
-                for each in self._node.members.statuses()
-                if each.name != self._member and each.connected and each.http_address is not None
-            }
-            while pending and not is_enough(answers):
-                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            for task in pending:
-                task.cancel()
-        return answers
+        """Query the health of all connected members, as `collect_answers` describes."""
+        queries = {
+            each.name: partial(self._ask, each.http_address, timeout_s, check_api=check_api)
+            for each in self._node.members.statuses()
+            if each.name != self._member and each.connected and each.http_address is not None
+        }
+        return await collect_answers(queries, is_enough)
 
     def peers(self, answers: Answers, *, prefers_ready: bool = False) -> list[Peer]:
         """Combine the members' answers with the current state of Raft and of the pods.
@@ -172,6 +188,7 @@ class Successors:
             return msgspec.structs.replace(
                 peer,
                 may_lead=answer.may_lead,
+                disk_wait_s=answer.disk_wait_s,
                 pod=readiness.health(peer.name)
                 if readiness and heeds_readiness
                 else self.pod(peer.name, answer.pod_ready),

@@ -8,12 +8,13 @@ successor needs depends on the cause of the transfer:
 - If the leader's pod is not Ready, or the leader has lost the API, the successor must be able to serve.
 - After a failed health check, and if the leader's pod does not match the selector, the successor needs neither a Ready
   pod nor the API. Some applications are Ready only while they lead, and some clients find the leader without a Service.
-- If the leader's volume is full, the successor needs room on its own. A preferred leader must be fit.
+- If the leader's volume is full, the successor needs room on its own. A preferred leader must be fit, and so must
+  the successor of a leader whose disk has stalled.
 
 The acceptable members are compared by these criteria, and the first difference decides:
 
  1. Prefer a member that can serve, or comes closest. One that has just failed to take over ranks below an unready
-    one.
+    one, and one that is waiting for its disk ranks last.
  2. Prefer a member with room on its volume.
  3. Avoid a member that has failed to take over, and above all the one that failed last.
  4. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
@@ -29,6 +30,7 @@ from typing import Final
 
 import msgspec
 
+from raftq_k8s.models.node import DISK_BUSY_S
 from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
 from raftq_k8s.raft.types import MemberId
 
@@ -60,7 +62,8 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     caught_up: bool = True
     volume_full: bool = False
     may_lead: bool = True
-    """False if the member has the setting `nofailover`, is draining, or is loading its document."""
+    """See `PeerHealth.may_lead`."""
+    disk_wait_s: float = 0.0
     pod: PodHealth | None = READY
     """`None` if the pod's state is unknown. Where readiness does not affect the leadership, every pod is Ready."""
     application_healthy: bool = True
@@ -138,7 +141,7 @@ def _is_acceptable(peer: Peer, cause: TransferCause) -> bool:
             return peer.can_serve and peer.reaches_api is True
         case TransferCause.DISK_FULL:  # the application may be failing everywhere because the leader refuses writes
             return peer.may_lead and peer.caught_up and not peer.volume_full and peer.pod != UNSELECTED
-        case TransferCause.PREFERENCE:
+        case TransferCause.PREFERENCE | TransferCause.DISK_STALLED:
             return peer.is_fit
 
 
@@ -158,6 +161,7 @@ def _rank(peer: Peer, cause: TransferCause) -> tuple[object, ...]:
     priority, in_zone = peer.preference
     is_application_at_fault = cause in (TransferCause.POD_NOT_READY, TransferCause.APPLICATION_UNHEALTHY)
     return (
+        peer.disk_wait_s >= DISK_BUSY_S,
         *_serving_defects(peer),
         peer.since_attempt_s < _JUST_FAILED_S,
         *_routing_defects(peer),

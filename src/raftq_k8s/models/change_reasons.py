@@ -27,6 +27,7 @@ CHANGE_REASONS: Final[Mapping[str, ChangeReason]] = {
     TransferCause.POD_NOT_SELECTED: ChangeReason("handover: pod labels changed", is_fault=True),
     TransferCause.APPLICATION_UNHEALTHY: ChangeReason("handover: application failed", is_fault=True),
     TransferCause.DISK_FULL: ChangeReason("handover: disk full", is_fault=True),
+    TransferCause.DISK_STALLED: ChangeReason("handover: disk stalled", is_fault=True),
     TransferCause.API_UNREACHABLE: ChangeReason("handover: no Kubernetes API", is_fault=True),
 }
 """The keys are the values of `Failover.reason` and `Failover.cause`, which are also those of the metrics' `reason`."""

@@ -8,6 +8,11 @@ import msgspec
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Milliseconds, Term
 from raftq_k8s.util.renamed import deprecated_aliases
 
+DISK_BUSY_S: Final = 2.0
+"""Seconds of waiting for one storage operation after which a member reports the wait, and ranks last as a successor."""
+DISK_STALLED_S: Final = 10.0
+"""Seconds of waiting after which a disk has stalled. One operation, such as a checkpoint, can need two syncs."""
+
 
 class RaftRole(IntEnum):
     """The role of a node in the public API. Pre-candidates and learners report `FOLLOWER`."""
@@ -102,8 +107,17 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """
     slow_sync_ms: Milliseconds = 0.0
     """Duration of the last slow disk write, in milliseconds. 0 unless the disk is slow enough to delay Raft elections.
-    The value returns to 0 after a minute without a slow write.
+    The value returns to 0 after a minute without a slow write. It is at least `disk_wait_ms`.
     """
+    disk_wait_ms: Milliseconds = 0.0
+    """Milliseconds for which the current storage operation has been waiting for the disk, or for which the disk's
+    probes have been failing. 0 below 2 seconds. From 10 seconds, the disk counts as stalled.
+    """
+
+    @property
+    def is_disk_stalled(self) -> bool:
+        """Whether this member has waited for its disk for at least 10 seconds."""
+        return self.disk_wait_ms >= 1000 * DISK_STALLED_S
 
     @property
     def is_loading(self) -> bool:
@@ -122,6 +136,7 @@ class TransferCause(StrEnum):
     DISK_FULL = "disk-full"
     API_UNREACHABLE = "api-unreachable"
     POD_NOT_SELECTED = "pod-not-selected"
+    DISK_STALLED = "disk-stalled"
 
     @property
     def description(self) -> str:
@@ -137,6 +152,7 @@ _CAUSES: Final = {
     TransferCause.DISK_FULL: "the leader's disk was full",
     TransferCause.API_UNREACHABLE: "the leader could not reach the Kubernetes API",
     TransferCause.POD_NOT_SELECTED: "the leader's pod no longer matched the selector",
+    TransferCause.DISK_STALLED: "the leader's disk had stalled",
 }
 
 
@@ -164,8 +180,8 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`,
-    `disk-full`, `api-unreachable` or `pod-not-selected`. `None` if this was not a transfer. Only the previous leader
-    knows the cause, so the value is also `None` unless that member contributed to this history.
+    `disk-full`, `disk-stalled`, `api-unreachable` or `pod-not-selected`. `None` if this was not a transfer. Only the
+    previous leader knows the cause, so the value is also `None` unless that member contributed to this history.
     """
     closed_port: int | None = None
     """The application's port that had lost its listener, if that is why the cause is `application-unhealthy`."""

@@ -2,23 +2,28 @@
 
 Kubernetes learns late whether an application works, through probes. An agent learns late that it has lost the API,
 through its watch, and Kubernetes marks its pod even later. A Raft election ignores all of that. Only an agent's own
-check of the application's port has no delay.
+check of the application's port has no delay. An idle agent notices a hung disk only at its next probe.
 """
 
 import math
+import random
 from collections import deque
 from dataclasses import dataclass, field
 
 from hypothesis import strategies as st
 
 from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
+from raftq_k8s.handover.disk_stall import DiskStall
 from raftq_k8s.handover.health_history import ApiContact, FullVolumeHistory, ReadinessHistory
 from raftq_k8s.handover.listeners import LEADER_INTERVAL_S, ListenerHistory, Listeners, counting_ports
+from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor, resigned_members
+from raftq_k8s.models.node import DISK_BUSY_S, DISK_STALLED_S
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover, TransferCause
+from raftq_k8s.storage.sqlite import PROBE_INTERVAL_S
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
-CONFIRMED_BY_A_LIST = {"pod-not-ready", "pod-not-selected", "disk-full", "preference"}
+CONFIRMED_BY_A_LIST = {"pod-not-ready", "pod-not-selected", "disk-full", "disk-stalled", "preference"}
 PORT, TOLERANCE_S = 8080, 0.05
 
 
@@ -51,7 +56,12 @@ class SimulatedPod:
     api_lost_at: float = math.inf
     listens: bool | None = None
     """Whether the application's routed port has a listener. `None` if the agent does not check any port."""
+    disk_hung_at: float = math.inf
+    operation_s: int = 1
+    """The duration of each storage operation, on a disk that works."""
     # The agent's memory
+    disk_wait_s: float = 0
+    stall: DiskStall = field(default_factory=DiskStall)
     started_at: float = 0
     seems_ready: bool | None = False
     seems_selected: bool = True
@@ -71,7 +81,7 @@ class SimulatedPod:
 
     @property
     def may_lead(self):
-        return not (self.nofailover or self.drained)
+        return not (self.nofailover or self.drained) and self.disk_wait_s < DISK_STALLED_S
 
 
 @dataclass
@@ -83,6 +93,7 @@ class Cluster:
     def __post_init__(self):
         self.now = 0
         self.paused = False
+        self.has_disk_faults = False
         self.api_is_frozen = False
         """Connections to a frozen API server stay open, so only the periodic list notices it."""
         self.handovers, self.attempts = [], {}
@@ -100,6 +111,8 @@ class Cluster:
         """
         for _ in range(seconds):
             self.now += 1
+            if self.has_disk_faults:
+                self._watch_disks()
             for pod in self.pods:
                 self._probe(pod, works(pod, self.now - pod.role_changed_at))
                 self._watch(pod)
@@ -142,11 +155,37 @@ class Cluster:
         pod.contact, pod.history, pod.full_volume = ApiContact(), ReadinessHistory(self.now), FullVolumeHistory()
         pod.ports = ListenerHistory(self.now, TOLERANCE_S)
 
+    def hang_disks(self, *hung):
+        """Let the disks of exactly these pods hang from now on."""
+        self.has_disk_faults = True
+        for pod in self.pods:
+            pod.disk_hung_at = min(pod.disk_hung_at, self.now) if pod in hung else math.inf
+
+    def _watch_disks(self):
+        for pod in self.pods:
+            if pod.disk_hung_at < math.inf:
+                pod.disk_wait_s = max(0, self.now - pod.disk_hung_at - min(pod.phase_s, PROBE_INTERVAL_S))
+            else:
+                pod.disk_wait_s = (self.now + pod.phase_s) % pod.operation_s
+        voters = {pod.name: pod.name for pod in self.pods}
+        for pod in self.pods:
+            others = (each for each in self.pods if each is not pod and not each.silent)
+            answers = {each.name: PeerHealth(disk_wait_s=each.disk_wait_s, incarnation=each.name) for each in others}
+            pod.stall.observe(self.now, pod.disk_wait_s, voters, answers, leads=pod.leads)
+            if pod.stall.steps_aside:
+                assert pod.disk_hung_at < math.inf, "stepped aside although its disk works"
+                assert self._majority_seems_to_write(), "stepped aside without a majority that can write"
+
+    def _majority_seems_to_write(self):
+        """No rule can know of a disk that has only just hung."""
+        writing = [pod for pod in self.pods if self.now - pod.disk_hung_at < PROBE_INTERVAL_S + DISK_BUSY_S]
+        return 2 * len(writing) > len(self.pods)
+
     def _probe(self, pod, works):
         if not pod.has_api:  # the kubelet cannot report
             pod.ready &= self.now - pod.api_lost_at < NODE_MARKED_S or not any(each.has_api for each in self.pods)
         elif (self.now + pod.phase_s) % self.period_s == 0:
-            works &= not pod.drained
+            works &= not (pod.drained or pod.stall.is_unready)
             pod.failures = 0 if works else pod.failures + 1
             pod.ready = works or (pod.ready and pod.failures < self.failure_threshold)
         if pod.ready:
@@ -203,6 +242,7 @@ class Cluster:
             caught_up=not pod.lagging,
             volume_full=pod.volume_full,
             may_lead=pod.may_lead or pod.silent,
+            disk_wait_s=0 if pod.silent else pod.disk_wait_s,
             pod=UNSELECTED if self.leader.has_api and not pod.selected else health,
             application_healthy=pod.unhealthy_since == math.inf and not has_crashed,
             open_ports=listeners.open,
@@ -228,6 +268,8 @@ class Cluster:
             closed_ports=closed_ports,
             has_lost_api=pod.contact.is_lost(self.now),
             volume_full=pod.volume_full,
+            disk_stalled=pod.disk_wait_s >= DISK_STALLED_S,
+            steps_aside=pod.stall.steps_aside,
             handed_back_by=pod.full_volume.handed_back_by(self.now),
             preferred=self.preferred and self.preferred.name,
             drained=pod.drained,
@@ -292,3 +334,24 @@ def clusters(draw, longest_period_s=10):
 
 def healthy(pod, age_s):
     return True
+
+
+def settled_cluster(seed, members):
+    """Return a cluster with the chart's readiness probe, whose pods have been healthy for a while."""
+    rng = random.Random(seed)
+    cluster = Cluster([SimulatedPod(f"raftq-{n}", rng.randrange(6)) for n in range(members)], 2, 3)
+    cluster.run(20, healthy)
+    return cluster
+
+
+def play_disk_faults(seed, members):
+    """Hang and repair random disks, and check the outcome of each fault that lasts."""
+    rng, cluster = random.Random(seed), settled_cluster(seed, members)
+    for seconds in rng.choices([1, 4, 9, 12, 30, 30], k=12):
+        hung = rng.sample(cluster.pods, rng.randint(0, members))
+        cluster.hang_disks(*hung)
+        cluster.run(seconds, healthy)
+        if seconds == 30:
+            assert cluster.labelled.ready, "left the Service without an endpoint"
+        if seconds == 30 and 2 * len(hung) < members:
+            assert {pod for pod in cluster.pods if not pod.ready} == set(hung), "looks healthy with a hung disk"

@@ -240,7 +240,7 @@ def notes() -> Iterator[str]:
 
 
 def failovers() -> Iterator[str]:
-    """What a member remembers of changes of leader. Readers accept any cause, so a new one does not belong here."""
+    """What a member remembers of changes of leader."""
     causes = (
         *("requested", "shutdown", "pod-not-ready", "application-unhealthy"),
         *("preference", "disk-full", "api-unreachable", "pod-not-selected"),
@@ -248,7 +248,8 @@ def failovers() -> Iterator[str]:
     seen = Failover(1_700_000_000.5, None, "m-0", 1, "first", 12.0), Failover(1.7e9, "m-0", "m-1", 2, "silent", 290.5)
     transfers = (Failover(1.7e9, "m-1", "m-0", term, "transfer", 4.0, cause) for term, cause in enumerate(causes, 3))
     crash = Failover(1.7e9, "m-0", "m-1", 11, "transfer", 4.0, "application-unhealthy", closed_port=8080)
-    yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers, crash))).decode()
+    stall = Failover(1.7e9, "m-1", "m-0", 12, "transfer", 4.0, "disk-stalled")
+    yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers, crash, stall))).decode()
 
 
 def programs() -> Iterator[str]:
@@ -328,7 +329,7 @@ FORMATS = {
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,
-    "failovers-5.txt": failovers,
+    "failovers-6.txt": failovers,
     "programs-1.txt": programs,
     "kubernetes-3.txt": kubernetes,
 }

@@ -25,6 +25,27 @@ def decide(*peers, handovers=(), **leader):
     return decide_handover(LeaderHealth(**{"pod": UNREADY, **leader}), peers, handovers)
 
 
+def test_stalled_leader_that_may_step_aside_needs_no_back_off():
+    decision = decide(A, pod=READY, disk_stalled=True, steps_aside=True, handovers=[1.0])
+    assert decision == HandOver("raftq-1", "disk-stalled", adds_back_off=False)
+
+
+@pytest.mark.parametrize("facts", [{}, {"preferred": "raftq-1"}, {"volume_full": True}])
+def test_stalled_leader_that_serves_stays_without_a_majority(facts):
+    assert decide(A, pod=READY, disk_stalled=True, **facts) == KeepLeadership("no-successor")
+
+
+@pytest.mark.parametrize(("facts", "cause"), [({}, "pod-not-ready"), ({"pod": READY, "drained": True}, "shutdown")])
+def test_stalled_leader_with_no_traffic_to_lose_hands_over_without_a_known_majority(facts, cause):
+    assert decide(A, disk_stalled=True, **facts).cause == cause
+
+
+def test_stalled_leader_stays_during_a_pause_and_without_a_ready_follower():
+    stalled = {"pod": READY, "disk_stalled": True, "steps_aside": True}
+    assert decide(A, paused=True, **stalled) == KeepLeadership("paused")
+    assert decide(Peer(name="raftq-1", pod=UNREADY), **stalled) == KeepLeadership("no-successor")
+
+
 def test_unready_winner_hands_over_to_the_label_holder_despite_start_up_and_back_off():
     just_started = {"unready_for_s": math.inf, "member_for_s": 0.0, "leader_for_s": 0.0, "handovers": [1.0]}
     holder = Peer(name="raftq-2", pod=READY, since_leading_s=1.0)

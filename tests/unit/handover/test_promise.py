@@ -244,6 +244,7 @@ def test_model_varies_every_input_of_the_decision(monkeypatch):
     monkeypatch.setattr(handover_model, "decide_handover", record)
     for seed in range(15):
         Scenario(seed).play()
+        handover_model.play_disk_faults(seed, members=3)
     assert [name for name, values in seen.items() if len(values) < 2] == []
 
 

@@ -30,6 +30,7 @@ WORST_LAST = [
     Peer(name="raftq-31", pod=UNSELECTED),
     Peer(name="raftq-2", pod=PodHealth(True, terminating=True)),
     Peer(name="raftq-0", caught_up=False),
+    Peer(name="raftq-12", disk_wait_s=2.0, preference=(9, True)),
 ]
 PLANNED = {"shutdown", "requested"}
 
@@ -44,6 +45,7 @@ def test_first_difference_decides_at_a_shutdown(count):
     ("facts", "causes"),
     [
         ({}, set(TransferCause)),
+        ({"disk_wait_s": 9.0}, set(TransferCause)),
         ({"reaches_api": None}, set(TransferCause) - {"api-unreachable"}),
         ({"reaches_api": False}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
         ({"pod": PodHealth(False)}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
@@ -51,7 +53,7 @@ def test_first_difference_decides_at_a_shutdown(count):
         ({"pod": PodHealth(True, terminating=True)}, {*PLANNED, "disk-full"}),
         ({"pod": UNSELECTED}, PLANNED),
         ({"application_healthy": False}, {*PLANNED, "disk-full"}),
-        ({"volume_full": True}, set(TransferCause) - {"disk-full", "preference"}),
+        ({"volume_full": True}, set(TransferCause) - {"disk-full", "disk-stalled", "preference"}),
         ({"caught_up": False}, PLANNED),
         ({"may_lead": False}, set()),
     ],
