@@ -143,7 +143,7 @@ def _open_tokens(name: str, setting: str, path: Path | None, clock: Callable[[],
     if path is None:
         return ()
     tokens = ReloadingFile(
-        name, [path], lambda: _read_digests(path), check_interval_s=TOKEN_CHECK_INTERVAL_S, clock=clock
+        name, [path], lambda: _read_digests(path), check_interval_s=TOKEN_CHECK_INTERVAL_S, clock=clock, may_hang=True
     )
     try:
         tokens.get()

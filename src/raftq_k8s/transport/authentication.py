@@ -249,7 +249,7 @@ class SharedSecret:
 
         Raises `UnusableFile` if the file is unreadable or empty, or if a secret is too short.
         """
-        self._secrets = ReloadingFile("shared secret", [path], lambda: _read_secrets(path))
+        self._secrets = ReloadingFile("shared secret", [path], lambda: _read_secrets(path), may_hang=True)
         self._secrets.get()
 
     def prove(self, side: bytes, challenges: bytes) -> bytes:

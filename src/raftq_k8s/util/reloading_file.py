@@ -2,14 +2,19 @@
 
 import logging
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from threading import Thread
 from typing import Generic, TypeAlias, TypeVar
 
 log = logging.getLogger(__name__)
 
 _Versions: TypeAlias = tuple[tuple[int, int, int, int] | None, ...]
 _T = TypeVar("_T")
+
+_STAT_TIMEOUT_S = 0.2
+"""Seconds for which a hung volume may block the caller, once. This is below every profile's election timeout."""
 
 
 class UnusableFile(Exception):
@@ -30,11 +35,13 @@ class ReloadingFile(Generic[_T]):
         *,
         check_interval_s: float = 0.0,
         clock: Callable[[], float] = time.monotonic,
+        may_hang: bool = False,
     ) -> None:
         """Create a value that is loaded from the files `paths` when it is first used.
 
         `description` identifies the value in log messages, for example "member certificate". The files are checked for
-        changes at most once per `check_interval_s`.
+        changes at most once per `check_interval_s`. Set `may_hang` for files that can be on the agent's volume. Their
+        loaded value then stays in use while that volume does not respond.
 
         `load` reads the files and returns the value. It may raise `OSError`, `ValueError` or `UnusableFile`. The
         message of a `ValueError` is prefixed with the file names.
@@ -44,6 +51,10 @@ class ReloadingFile(Generic[_T]):
         self._load = load
         self._check_interval_s = check_interval_s
         self._clock = clock
+        self._may_hang = may_hang
+        self._stat_thread: Thread | None = None
+        self._results: deque[_Versions] = deque(maxlen=1)
+        """The thread's latest result. The next check uses a late one, so a slow volume only delays a reload."""
         self._next_check = float("-inf")
         self._versions: _Versions | None = None
         """The inode, timestamps and size of each file when it was last loaded. `None` forces a reload."""
@@ -86,8 +97,8 @@ class ReloadingFile(Generic[_T]):
         if now < self._next_check:
             return
         self._next_check = now + self._check_interval_s
-        versions = tuple(map(_version, self._paths))  # before loading: a later change is then seen at the next check
-        if versions == self._versions and not self._try_again:
+        versions = self._read_versions()  # before loading: a later change is then seen at the next check
+        if versions is None or (versions == self._versions and not self._try_again):
             return
         self._try_again = False
         try:
@@ -104,6 +115,17 @@ class ReloadingFile(Generic[_T]):
                 log.info("loaded the new %s", self._description)
             self._value, self._error = (value,), None
         self._versions = versions
+
+    def _read_versions(self) -> _Versions | None:
+        """Return the files' versions, or `None` while even `stat` hangs, as it can on a network file system."""
+        versions = map(_version, self._paths)
+        if not self._may_hang or self._value is None:
+            return tuple(versions)
+        if self._stat_thread is None or not self._stat_thread.is_alive():
+            self._stat_thread = Thread(target=lambda: self._results.append(tuple(versions)), name="stat", daemon=True)
+            self._stat_thread.start()
+            self._stat_thread.join(_STAT_TIMEOUT_S)
+        return self._results.pop() if self._results else None
 
     def _names(self) -> str:
         return ", ".join(map(str, self._paths))

@@ -1,12 +1,16 @@
 """Files that are replaced while the process runs."""
 
 import logging
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from raftq_k8s.util import reloading_file
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from tests.support import timeouts
+from tests.support.waiting import eventually
 
 
 class Clock:
@@ -167,3 +171,24 @@ def test_failed_read_is_repeated_but_invalid_content_is_not(tmp_path: Path) -> N
             file.get()
     file.invalidate()
     assert file.get() == "value"
+
+
+def test_value_stays_in_use_until_a_hung_volume_returns(load: CountedLoad, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = ReloadingFile("token", [load.path], load, may_hang=True)
+    file.get()
+    load.path.write_text("second")
+    has_returned = threading.Event()
+    version = reloading_file._version
+    calls = []
+
+    def hung_version(path: Path) -> object:
+        calls.append(path)
+        has_returned.wait(timeouts.CONDITION_S)
+        has_returned.set()
+        return version(path)
+
+    monkeypatch.setattr(reloading_file, "_version", hung_version)
+    assert [file.get_last_valid() for _ in range(3)] == ["first"] * 3
+    assert len(calls) <= 1
+    has_returned.set()
+    eventually(lambda: file.get_last_valid() == "second")
