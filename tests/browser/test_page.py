@@ -164,6 +164,15 @@ async def test_document_has_the_size_and_the_warning_of_the_command_line(cluster
     assert await page.get_by_role("alert").filter(has_text="507").count() == is_nearly_full
 
 
+async def test_stalled_disks_are_named_in_the_summary_and_on_their_cards(cluster, page):
+    healthy, *others = msgspec.json.decode((await cluster.agents[0].get("/v1/cluster")).body)["members"]
+    stalled = [member | {"disk_stalled_s": 45.0} for member in others]
+    await pretend_cluster(page, cluster.agents[0], members=[healthy, *stalled], tolerates=-1)
+    names = [member["name"] for member in stalled]
+    await expect(page.locator(".fact", has_text="Failure tolerance")).to_contain_text(", ".join(names))
+    await expect(page.locator(".card", has_text="Stalled disk").locator("h3")).to_have_text(names)
+
+
 async def test_routing_problem_of_a_later_release_is_text(cluster, page):
     markup = "<img src=x onerror=alert(1)>"
     await pretend_cluster(page, cluster.agents[0], routing_problems=[{"code": "new", "message": markup}])

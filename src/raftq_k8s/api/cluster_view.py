@@ -112,7 +112,8 @@ def summarize(
     """
     own = answers[asked]
     current = {name: answer for name, answer in answers.items() if name not in problems}
-    newest = max((answer.status for answer in current.values()), key=lambda status: (status.term, status.leader or ""))
+    stalled = {name for name, answer in current.items() if answer.status.is_disk_stalled}
+    newest = max((answer.status for answer in current.values()), key=_rank_by_term)
     leader = newest.leader
     # Prefer the leader's report, because the leader has the most accurate information about the other members.
     leading = current.get(leader) if leader is not None else None
@@ -122,7 +123,7 @@ def summarize(
     failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
     leader_for_s = None if led_since is None else max(0.0, now_s - led_since)
-    voters = [member.connected for member in best.members if member.kind == "voter"]
+    voters = [member.connected and member.name not in stalled for member in best.members if member.kind == "voter"]
     holders = (name for name, answer in current.items() if answer.status.label and answer.status.label.held)
     leader_health = best.status.health if best.status.member == leader else HealthReport()
     if _is_replacing_predecessor(leader_health.direct_route, leader_for_s):
@@ -160,6 +161,11 @@ def summarize(
         ports=leader_health.ports,
         document=_latest_document_size(current.values()),
     )
+
+
+def _rank_by_term(status: StatusReport) -> tuple[bool, int, str]:
+    """Return a sort key that puts the newest report last. A term that a candidate cannot store deposes no leader."""
+    return status.leader is not None or not status.is_disk_stalled, status.term, status.leader or ""
 
 
 def _is_replacing_predecessor(route: DirectRouteReport | None, leader_for_s: float | None) -> bool:
@@ -235,6 +241,7 @@ def _summarize_member(
         answered_s_ago=round(now - answer.at, 1) if answer else None,
         pod_ready=health.pod_ready,
         application_healthy=health.application_healthy,
+        disk_stalled_s=round(status.disk_wait_ms / 1000, 1) if status.is_disk_stalled and problem is None else None,
     )
 
 

@@ -3,7 +3,7 @@
 Any member can report on the whole cluster, because it queries the other members (see `api/cluster_view.py`).
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated
 
@@ -31,7 +31,6 @@ from raftq_k8s.cli.history import format_duration
 from raftq_k8s.client import Client
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.models.document_size import DocumentSize
-from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 from raftq_k8s.verdict.facts import ClusterView, MemberView
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
@@ -90,7 +89,10 @@ def _essentials(view: ClusterView) -> tuple[object, ...]:
 
     Piped output is printed again only if one of these fields changes.
     """
-    members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
+    members = tuple(
+        (each.name, each.role, each.pod_ready, each.application_healthy, each.disk_stalled_s is None)
+        for each in view.members
+    )
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
     is_nearly_full = view.document is not None and view.document.is_nearly_full
     return raft, members, view.routing_problems, view.label_holder, view.leader_endpoints, view.ports, is_nearly_full
@@ -125,9 +127,10 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
         yield Text(f"paused{reason} (to end the pause, run {selected().raftq('resume')})", style="yellow")
     if view.waiting_for is not None:
         yield Text(f"{view.asked}: {selected().fill_in(view.waiting_for)}", style="yellow")
-    slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}
-    if slow:
-        yield Text(f"slow disks: {describe_slow_disks(slow)}", style="yellow")
+    if stalled := describe_stalled_disks(view):
+        yield Text(f"stalled disks: {stalled}", style="red")
+    if slow := describe_slow_disks(view):
+        yield Text(f"slow disks: {slow}", style="yellow")
     if view.members:
         yield Text()
         yield _member_table(view)
@@ -150,9 +153,15 @@ def _routing_problems(view: ClusterView) -> RenderableType:
     return grid
 
 
-def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
-    """List the duration of each member's latest slow disk write, as in `a write on raftq-0 took 80 ms`."""
-    return ", ".join(f"a write on {name} took {format_milliseconds(taken)}" for name, taken in sync_times_ms.items())
+def describe_stalled_disks(view: ClusterView) -> str:
+    """List the members whose disks have stalled, as in `raftq-0 for 45 s`."""
+    return ", ".join(f"{name} for {format_seconds(seconds)}" for name, seconds in view.stalled_disks.items())
+
+
+def describe_slow_disks(view: ClusterView) -> str:
+    """List the latest slow write on each disk that has not stalled, as in `a write on raftq-0 took 80 ms`."""
+    slow = (each for each in view.members if each.slow_sync_ms and each.disk_stalled_s is None)
+    return ", ".join(f"a write on {each.name} took {format_milliseconds(each.slow_sync_ms)}" for each in slow)
 
 
 def describe_document(size: DocumentSize) -> str:
@@ -218,7 +227,7 @@ def _member_table(view: ClusterView) -> RenderableType:
         return any(_COLUMNS[heading](member) != "-" for member in view.members)
 
     def style(member: MemberView) -> str:
-        if member.role == "leader" and view.routing_problems:
+        if member.name in view.stalled_disks or (member.role == "leader" and view.routing_problems):
             return "red"
         return _SYMBOLS.get(member.role, ("", "yellow" if member.is_unhealthy else ""))[1]
 

@@ -130,7 +130,7 @@ function Summary({ view }) {
           : `for ${duration(view.leaderless_s)}`}
       </p>
     </div>
-    <${Tolerance} tolerates=${view.tolerates} voters=${view.voters} />
+    <${Tolerance} view=${view} />
     <div class="fact">
       <h2>${last ? "Last election took" : "Leader changes"}</h2>
       <strong>${isOutdated ? "unknown" : last ? duration(last.duration_ms / 1000) : "none"}</strong>
@@ -152,7 +152,10 @@ function DocumentSize({ size, usage }) {
   </div>`;
 }
 
-function Tolerance({ tolerates, voters }) {
+function Tolerance({ view }) {
+  const { tolerates, voters, members } = view;
+  const stalled = members.filter((member) => member.disk_stalled_s).map((member) => member.name);
+  const disks = `stalled ${stalled.length > 1 ? "disks" : "disk"} on ${stalled.join(", ")}`;
   const [tone, text, hint] =
     tolerates < 0
       ? ["bad", "no quorum", "too few voters are connected"]
@@ -162,7 +165,7 @@ function Tolerance({ tolerates, voters }) {
   return html`<div class="fact">
     <h2>Failure tolerance</h2>
     <strong class=${tone}>${text}</strong>
-    <p>${hint}</p>
+    <p>${stalled.length > 0 ? disks : hint}</p>
   </div>`;
 }
 
@@ -241,7 +244,9 @@ function warnings(member, view) {
     member.problem && `Cannot query its HTTP API: ${member.problem}${lastAnswer}`,
     member.waiting_for,
     member.volume_full && "Its volume is full or nearly full",
-    member.slow_sync_ms > 0 && `Slow disk: a recent write took ${milliseconds(member.slow_sync_ms)}`,
+    member.disk_stalled_s
+      ? `Stalled disk: no write has succeeded for ${duration(member.disk_stalled_s)}`
+      : member.slow_sync_ms > 0 && `Slow disk: a recent write took ${milliseconds(member.slow_sync_ms)}`,
     member.version && describeRelease(member) !== release && `Version mismatch: ${view.asked} runs ${release}`,
     member.label && ![wanted, "pending"].includes(member.label) && `Its role label should be "${wanted}"`,
   ].filter(Boolean);

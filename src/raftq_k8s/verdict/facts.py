@@ -162,6 +162,8 @@ class MemberView(msgspec.Struct, frozen=True):
     """Whether the member's application counts as healthy, as in `health.application_healthy` of `/v1/status`. `None`
     if it is unknown, as it normally is without the setting `application_health_check`.
     """
+    disk_stalled_s: float | None = None
+    """Seconds for which the member has been waiting for its disk. `None` below 10 seconds, or if it is unknown."""
 
     @property
     def is_unhealthy(self) -> bool:
@@ -193,9 +195,9 @@ class ClusterView(msgspec.Struct, frozen=True):
     voters: int
     """Number of voting members."""
     tolerates: int
-    """Number of additional voters that can fail while the cluster keeps its quorum. The value is -1 if too few voters
-    are connected for a quorum. If the leader is unavailable, the connections of the responding member are counted, so
-    the other members may still have a quorum.
+    """Number of additional voters that can fail while the cluster keeps its quorum. A voter counts if it is
+    connected and its disk has not stalled. The value is -1 if too few voters count for a quorum. If the leader is
+    unavailable, the connections of the responding member are used, so the other members may still have a quorum.
     """
     paused: str | None
     """Reason given when automatic membership changes and transfers were paused. `None` if they are not paused."""
@@ -231,6 +233,11 @@ class ClusterView(msgspec.Struct, frozen=True):
         """`last_failover`, unless there has been a later election."""
         last = self.last_failover
         return None if last is None or any(each.term > last.term for each in self.failovers) else last
+
+    @property
+    def stalled_disks(self) -> dict[MemberId, float]:
+        """The members whose disks have stalled, each with the seconds for which it has been waiting."""
+        return {each.name: each.disk_stalled_s for each in self.members if each.disk_stalled_s is not None}
 
     def has_problem(self, code: str) -> bool:
         """Return whether `routing_problems` has a problem of this kind."""

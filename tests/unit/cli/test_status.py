@@ -125,6 +125,21 @@ def test_slow_disks_are_named():
     assert re.search("raftq-0.*300 ms", picture(own=slow))
 
 
+@pytest.mark.parametrize(("wait_ms", "tolerated"), [(9_000.0, "1 failure"), (10_000.0, "0 failures")])
+def test_member_with_a_stalled_disk_does_not_count(wait_ms, tolerated):
+    assert tolerated in title(picture(own={"raftq-0": status("raftq-0", disk_wait_ms=wait_ms)}))
+
+
+def test_stalled_disks_of_a_majority_are_named(snapshot):
+    stalled = {"disk_wait_ms": 45_000.0, "slow_sync_ms": 45_000.0}
+    snapshot(title(picture(own={"raftq-0": status("raftq-0", **stalled)}, **stalled)))
+
+
+def test_candidate_with_a_stalled_disk_does_not_hide_the_leader():
+    candidate = status("raftq-0", role=RaftRole.CANDIDATE, term=13, leader=None, disk_wait_ms=45_000.0)
+    assert "leader raftq-1" in title(picture(own={"raftq-0": candidate}))
+
+
 def test_size_of_the_document_is_shown():
     assert re.search(r"25%.*16\.0 MiB.*64\.0 MiB.*1,200", picture(document=DocumentSize(16 << 20, 64 << 20, 1200)))
 

@@ -1,4 +1,4 @@
-"""Checks of the Raft cluster over HTTP: leader, voters, clocks, disks, writes, stalls, labels and versions."""
+"""Checks of the Raft cluster over HTTP: leader, elections, voters, clocks, disks, writes, stalls, labels, versions."""
 
 import asyncio
 import math
@@ -16,13 +16,13 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
-from raftq_k8s.cli.status import describe_document, describe_slow_disks
+from raftq_k8s.cli.status import describe_document, describe_slow_disks, describe_stalled_disks
 from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.config.resolve import PROFILES
-from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.models.change_reasons import CHANGE_REASONS, describe_change
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
@@ -42,9 +42,14 @@ _RECENT_STALL_S = 300.0
 """Seconds for which a stall is reported. The alert RaftqEventLoopStalls looks back equally far."""
 _RECENT_REFUSAL_S = 300.0
 """Seconds for which a write that was refused for its token is reported."""
+_SECOND_LOOK_S = PROFILES["steady"].minimum_election / 1000
+_RECENT_ELECTION_S = 300.0
+_MANY_ELECTIONS = 4
+"""Number of recent unplanned elections that causes a warning. RaftqFrequentLeaderChanges has the same threshold."""
 _STARTUP_S = 60.0
 """Seconds after an agent's start in which stalls are not reported, because the pod's other containers start too."""
 _READ_LOGS = "read the agents' logs"
+REPAIR_VOLUME = "repair the volume before you restart or upgrade a healthy pod; see docs/runbooks/RaftqSlowDisk.md"
 
 
 class MemberTiming(NamedTuple):
@@ -54,10 +59,14 @@ class MemberTiming(NamedTuple):
     """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
     stalled_s_ago: float | None = math.inf
     """Seconds since the latest stall, or infinity if none followed the start. `None` if an agent only counts them."""
-    has_fast_timeouts: bool = False
-    """Whether the member has the election timeout of the profile `fast`."""
+    election_timeout_s: float | None = None
+    """The member's minimum election timeout, or `None` if its metrics are unreadable."""
     refused_s_ago: float = math.inf
     """Seconds since a write was refused for its token. Infinity if none was, or if the agent is older than 0.10.0."""
+
+    @property
+    def has_fast_timeouts(self) -> bool:
+        return self.election_timeout_s == PROFILES["fast"].minimum_election / 1000
 
     @property
     def has_stalled_recently(self) -> bool | None:
@@ -113,7 +122,13 @@ def _advise_on_failure(error: ClientError, remote: "RemoteCluster | None") -> st
 async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext) -> list[Finding]:
     reports = await asyncio.gather(*(fetch_timing(client, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
-    return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
+    timings = {member.name: report for member, report in named if report is not None}
+    findings = list(check_members(cluster, timings, place))
+    if _find_lagging(cluster) and not any(_check_replication(cluster, timings)):
+        await asyncio.sleep(_SECOND_LOOK_S)  # a member that stores nothing still responds once after each reconnection
+        if isinstance(later := await fetch_view(client), ClusterView):
+            findings += _check_replication(later, timings)
+    return findings
 
 
 async def check_api_certificate(client: Client) -> list[Finding]:
@@ -155,9 +170,9 @@ def read_timing(status: StatusReport, metrics: str, clock_ahead_s: float, date_s
         has_stalled = bool(values.get("raftq_event_loop_stalls_total"))
     else:
         has_stalled = date_s - status.stalled_s_ago > values.get("process_start_time_seconds", -math.inf) + _STARTUP_S
-    is_fast = values.get("raftq_minimum_election_timeout_seconds") == PROFILES["fast"].minimum_election / 1000
+    timeout_s = values.get("raftq_minimum_election_timeout_seconds")
     refused_s_ago = values.get("raftq_unauthorized_write_age_seconds", math.inf)
-    return MemberTiming(clock_ahead_s, status.stalled_s_ago if has_stalled else math.inf, is_fast, refused_s_ago)
+    return MemberTiming(clock_ahead_s, status.stalled_s_ago if has_stalled else math.inf, timeout_s, refused_s_ago)
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
@@ -179,6 +194,7 @@ def check_members(
     """
     members = cluster.members
     yield _check_leader(cluster, reports)
+    yield from _check_elections(cluster, reports)
     yield _check_voters(cluster, place)
     for member in members:
         if member.other_clusters:
@@ -192,6 +208,7 @@ def check_members(
     ]:
         advice = "check these members for a slow disk or a throttled CPU; if the lag does not shrink, read their logs"
         yield Finding.warning("lag", f"these members lag behind the leader: {', '.join(slow)}", advice)
+    yield from _check_replication(cluster, reports)
     if unreachable := [member.name for member in present if member.name not in reports]:
         yield Finding.skipped(
             "http",
@@ -206,12 +223,14 @@ def check_members(
             "while too few voters have free space to form a quorum"
         )
         yield Finding.error("volumes", f"the volume is full or nearly full on {', '.join(full)}", advice)
-    if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
+    if stalled_disks := describe_stalled_disks(cluster):
+        yield Finding.error("disks", f"stalled disks: {stalled_disks}; {_describe_tolerance(cluster)}", REPAIR_VOLUME)
+    if slow_disks := describe_slow_disks(cluster):
         advice = (
             "use a faster StorageClass, or find out what else uses these disks; slow disks delay writes and Raft "
             "elections"
         )
-        yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
+        yield Finding.warning("disks", f"slow disks: {slow_disks}", advice)
     yield from _check_document(cluster.document)
     yield from _check_refused_writes(reports)
     yield from _check_stalls(reports)
@@ -278,20 +297,69 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     return Finding.error("leader", found, advice)
 
 
+def _check_elections(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
+    """Warn of repeated elections. A handover has the reason `transfer` whatever its cause, so it does not count."""
+    faults = {reason for reason, meaning in CHANGE_REASONS.items() if meaning.is_fault}
+    recent = (each for each in cluster.failovers if cluster.at - each.at < _RECENT_ELECTION_S)
+    unplanned = [each for each in recent if each.reason in faults and each.cause is None]
+    if len(unplanned) < _MANY_ELECTIONS:
+        return
+    reasons = ", ".join(dict.fromkeys(map(describe_change, unplanned)))
+    found = f"{len(unplanned)} unplanned elections in the last {format_seconds(_RECENT_ELECTION_S)}: {reasons}"
+    advice = (
+        "check the network between the members for packet loss and congestion, and the agents for restarts (see "
+        "docs/runbooks/RaftqFrequentLeaderChanges.md)"
+    )
+    if any(each.has_fast_timeouts for each in reports.values()):
+        advice += "; on a slow, lossy or distant link, switch to the steady profile"
+    yield Finding.warning("elections", found, advice)
+
+
+def _find_lagging(cluster: ClusterView) -> list[MemberView]:
+    """Return the connected members that lack log entries although their disks work."""
+    behind = (each for each in cluster.members if each.role != "away" and each.lag)
+    return [each for each in behind if not (each.slow_sync_ms or each.volume_full)]
+
+
+def _check_replication(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
+    """Warn of lagging members that have been silent for an election timeout.
+
+    If the network drops large packets, each small handshake succeeds, and heartbeats then wait behind the entries.
+    """
+    timeouts_s = filter(None, (each.election_timeout_s for each in reports.values()))
+    timeout_ms = 1000 * max(timeouts_s, default=0) or PROFILES["steady"].minimum_election
+    if silent := [each.name for each in _find_lagging(cluster) if (each.last_seen_ms or 0) > timeout_ms]:
+        advice = (
+            "if this lasts, the network may drop large packets: check that the MTU of the pod network fits the path "
+            "between the nodes; otherwise, read these members' logs"
+        )
+        found = f"these members are connected, but store no new log entries: {', '.join(silent)}"
+        yield Finding.warning("replication", found, advice)
+
+
+def _describe_tolerance(cluster: ClusterView) -> str:
+    if (spare := cluster.tolerates) < 0:
+        return "the cluster appears to have no quorum, which it needs for writes"
+    return f"the cluster tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
+
+
 def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     away = [member.name for member in cluster.members if (member.kind, member.role) == ("voter", "away")]
-    spare, voters = cluster.tolerates, cluster.voters
+    voters = cluster.voters
     if away:
-        tolerance = f"the cluster tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
         advice = "check that these voters are running, and that the other members can reach them"
-        if spare < 0:
-            tolerance = "the cluster appears to have no quorum, which it needs for writes"
-        else:  # removing a member requires a quorum
+        # A leader's hung disk counts only as slow for its first 10 seconds, and in agents before 0.11.0.
+        if cluster.stalled_disks or any(each.role == "leader" and each.slow_sync_ms for each in cluster.members):
+            advice = (
+                "a member that waits for its disk cannot accept a restarted voter, so see the check disks first; "
+                f"then {advice}"
+            )
+        elif cluster.tolerates >= 0:  # removing a member requires a quorum
             remove = place.raftq(f"members remove {away[0]}")
             advice += f"; if {away[0]} and its volume are permanently lost, remove the member with: {remove}"
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
-        return Finding.error("voters", f"{found}; {tolerance}", advice)
-    if voters > 1 and spare == 0:
+        return Finding.error("voters", f"{found}; {_describe_tolerance(cluster)}", advice)
+    if voters == 2:
         return Finding.warning(
             "voters",
             f"a cluster of {voters} voters cannot tolerate any failure",

@@ -33,6 +33,7 @@ from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.cluster import (
     HTTP_TIMEOUT_S,
+    REPAIR_VOLUME,
     check_api_certificate,
     check_cluster,
     fetch_timing,
@@ -49,6 +50,7 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
+from raftq_k8s.cli.doctor.hung_volume import does_reading_hang, does_writing_hang
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.backups import BACKUP, check_backups
@@ -122,15 +124,16 @@ def doctor(
     also covers your Services. The findings follow, worst first, each problem with
     its remedy. The command changes nothing.
 
-    The command checks the leader, the voters, clocks, the leader label, event
-    loop stalls, the document's size, writes that were refused for their token,
-    routing to the leader, singletons, leader Services and Kubernetes Leases. In an
-    agent's pod, it also checks the agent's settings, volume, DNS, peers,
-    certificates and RBAC permissions. With a kubeconfig, it also explains why pods
-    do not start, and checks the backup jobs, your Ingresses and HTTPRoutes, the
-    proxy's CPU and connection limits, and whether a Prometheus selects the
-    PodMonitor and the PrometheusRule. The exit code is 1 if traffic reaches no
-    Ready leader, or any check reports an error.
+    The command checks the leader, repeated elections, the voters, replication, slow
+    and stalled disks, clocks, the leader label, event loop stalls, the document's
+    size, writes that were refused for their token, routing to the leader,
+    singletons, leader Services and Kubernetes Leases. In an agent's pod, it also
+    checks the agent's settings, volume, DNS, peers, certificates and RBAC
+    permissions. With a kubeconfig, it also explains why pods do not start, and
+    checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's CPU and
+    connection limits, and whether a Prometheus selects the PodMonitor and the
+    PrometheusRule. The exit code is 1 if traffic reaches no Ready leader, or any
+    check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -180,6 +183,10 @@ async def _examine_once(
     local = None if planned is None else _local_tls(planned)
     if planned is not None:
         servers = _servers_to_ask(servers, planned.config)
+        is_hung = await does_writing_hang(Path(planned.config.data))
+        checks.append(("volume", _check_volume(planned, is_hung=is_hung)))
+        if is_hung and await does_reading_hang(token_file):  # the chart keeps the token on the volume
+            token_file = None
     if release is not None and servers:  # an agent that shuts down or starts may have an outdated view
         servers = sorted(servers, key=lambda url: any(f"//{pod}:" in url for pod in release.replaced_pods))
     known = () if release is None else release.pod_findings
@@ -258,7 +265,6 @@ async def _check_monitoring(remote: "RemoteCluster | None") -> list[Finding]:
 
 def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> Iterator[_Check]:
     members = [each.name for each in view.members] if isinstance(view, ClusterView) and view.cluster else []
-    yield "volume", asyncio.to_thread(check_volume, Path(planned.config.data))
     yield "cpu", _check_cpu(planned, view, client)
 
     async def with_pod_ips(check: Callable[..., Awaitable[list[Finding]]]) -> list[Finding]:
@@ -269,6 +275,14 @@ def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, cl
     yield "certificates", check_certificates(planned)
     has_bridge = isinstance(view, ClusterView) and view.label is not None and view.label.bridge
     yield "kubernetes", check_kubernetes(planned, members, has_bridge=has_bridge)
+
+
+async def _check_volume(planned: ResolvedConfig, *, is_hung: bool) -> list[Finding]:
+    folder = Path(planned.config.data)
+    if is_hung:
+        found = f"the volume of {planned.name} hangs: a test write in {folder} did not finish"
+        return [Finding.error("volume", found, REPAIR_VOLUME)]
+    return await asyncio.to_thread(check_volume, folder)
 
 
 async def _check_cpu(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> list[Finding]:

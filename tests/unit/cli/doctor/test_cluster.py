@@ -2,6 +2,7 @@
 
 import re
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -221,3 +222,68 @@ async def test_failed_request_names_only_the_options_that_can_help(monkeypatch, 
 def test_held_label_is_named_and_still_an_error(known):
     leader = next(check_members(cluster(leader=None, label_holder="raftq-2", **known), reports()))
     assert (leader.check, leader.state, "raftq-2" in leader.found) == ("leader", Severity.ERROR, True)
+
+
+STALLED = {"disk_stalled_s": 45.0, "slow_sync_ms": 45_000.0}
+SILENT = {"lag": 1, "last_seen_ms": 700.0}
+
+
+def problems(seen, timeout_s=0.4):
+    findings = check_members(seen, reports(election_timeout_s=timeout_s))
+    return [each for each in findings if each.state is not Severity.OK]
+
+
+def test_stalled_disk_is_one_error_that_names_its_member():
+    [finding] = problems(cluster(by_member={1: STALLED | SILENT}, tolerates=0))
+    assert (finding.check, finding.state) == ("disks", Severity.ERROR)
+    assert re.findall(r"raftq-\d", finding.found) == ["raftq-1"]
+
+
+@pytest.mark.parametrize(
+    ("disks", "is_offered"),
+    [({}, True), ({0: STALLED}, False), ({1: STALLED}, False), ({0: {"slow_sync_ms": 3000.0}}, False)],
+    ids=["working disks", "stalled leader", "stalled follower", "leader that has begun to wait"],
+)
+def test_removal_is_not_offered_if_a_disk_may_keep_the_voter_away(disks, is_offered):
+    found = problems(cluster(5, by_member=disks | {2: AWAY}, tolerates=0))
+    assert any("members remove" in each.advice for each in found) == is_offered
+
+
+@pytest.mark.parametrize(
+    ("member", "timeout_s", "is_named"),
+    [
+        pytest.param(SILENT, 0.4, True, id="silent"),
+        pytest.param(SILENT, 1.0, False, id="within a longer timeout"),
+        pytest.param(SILENT, None, False, id="unknown timeout"),
+        pytest.param(SILENT | {"last_seen_ms": 20.0}, 0.4, False, id="catching up"),
+        pytest.param(SILENT | {"lag": 0}, 0.4, False, id="nothing to store"),
+        pytest.param(SILENT | {"volume_full": True}, 0.4, False, id="full disk"),
+        pytest.param(SILENT | AWAY, 0.4, False, id="disconnected"),
+    ],
+)
+def test_mtu_is_named_for_a_connected_member_that_stores_nothing(member, timeout_s, is_named):
+    found = problems(cluster(by_member={2: member}), timeout_s)
+    assert any("raftq-2" in each.found and "MTU" in each.advice for each in found) == is_named
+
+
+async def test_member_that_stores_nothing_is_found_just_after_it_has_reconnected(monkeypatch):
+    monkeypatch.setattr(checks, "_SECOND_LOOK_S", 0)
+    monkeypatch.setattr(checks, "fetch_timing", AsyncMock(return_value=MemberTiming(0.0, election_timeout_s=0.4)))
+    monkeypatch.setattr(checks, "fetch_view", AsyncMock(return_value=cluster(by_member={2: SILENT})))
+    findings = await checks.check_cluster(cluster(by_member={2: {"lag": 1}}), None, checks.NO_KUBECONFIG)
+    assert states(findings)["replication"] is Severity.WARNING
+
+
+@pytest.mark.parametrize(
+    ("reasons", "cause", "age_s", "is_reported"),
+    [
+        pytest.param(["silent", "quorum-lost", "deposed", "connection-lost"], None, 20, True, id="repeated"),
+        pytest.param(["silent"] * 9, None, 400, False, id="long ago"),
+        pytest.param(["first", *["connection-lost"] * 3, *["transfer"] * 9], None, 20, False, id="a few crashes"),
+        pytest.param(["connection-lost"] * 9, "shutdown", 20, False, id="rollouts"),
+    ],
+)
+def test_only_repeated_recent_unplanned_elections_are_a_warning(reasons, cause, age_s, is_reported):
+    changes = [Failover(0.0, "raftq-1", "raftq-0", term, each, 500.0, cause) for term, each in enumerate(reasons)]
+    found = problems(cluster(at=age_s, failovers=tuple(changes)))
+    assert states(found) == ({"elections": Severity.WARNING} if is_reported else {})
