@@ -657,14 +657,17 @@ groups:
       severity: critical
   - alert: RaftqSlowDisk
     annotations:
-      description: The 99th percentile of the disk write latency is {{ $value | humanizeDuration }}, which is more
-        than 10% of the minimum election timeout. Slow disks delay client writes and Raft elections.
+      description: '{{ if $labels.pod }}The disk of {{ $labels.pod }} has stalled for {{ $value | humanizeDuration
+        }}, so this member cannot store writes or vote.{{ else }}The 99th percentile of the disk write latency is
+        {{ $value | humanizeDuration }}, which is more than 10% of the minimum election timeout. Slow disks delay
+        client writes and Raft elections.{{ end }}'
       runbook_url: docs/runbooks/RaftqSlowDisk.md
       summary: Disk writes of raftq cluster {{ $labels.namespace }}/raftq are slow
     expr: |
       (
         histogram_quantile(0.99, sum by (namespace, cluster, le) (rate(raftq_persist_seconds_bucket{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[5m])))
           > 0.1 * min by (namespace, cluster) ((raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_minimum_election_timeout_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150))
+        or max by (namespace, cluster, pod) ((raftq_slow_sync_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_slow_sync_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"})) or timestamp(raftq_slow_sync_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod=""})) > time() - 150)) >= 10
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")

@@ -510,6 +510,8 @@ CASES = [
             'raftq_minimum_election_timeout_seconds{pod="0"}': "0.25x60",
         },
     ),
+    fires("RaftqSlowDisk", "when a write never finishes", "11m", {'raftq_slow_sync_seconds{pod="0"}': "0+15x60"}),
+    quiet("RaftqSlowDisk", "after a short stall", "15m", {'raftq_slow_sync_seconds{pod="0"}': "0+15x8 120x4 0x50"}),
     quiet(
         *("RaftqSlowDisk", "with a longer election timeout", "15m"),
         {

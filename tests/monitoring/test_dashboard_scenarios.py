@@ -127,6 +127,18 @@ def test_unready_leader_is_shown_in_the_table(shows, column, shown):
     shows(UNREADY_LEADER, target(panel("Pods"), column), as_values(by_pod(*shown), panel("Pods"), column))
 
 
+@pytest.mark.parametrize(
+    ("waits_s", "disks", "tolerance"),
+    [((0, 3), ("ok", "slow"), 1), ((0, 45), ("ok", "stalled"), 0), ((45, 45), ("stalled", "stalled"), 0)],
+)
+def test_stalled_disk_is_shown_and_counts_as_a_failure(shows, waits_s, disks, tolerance):
+    series = agent(0, "leader", raftq_slow_sync_seconds=waits_s[0], raftq_tolerable_failures=1)
+    series |= agent(1, "follower", raftq_slow_sync_seconds=waits_s[1])
+    shows(series, target(panel("Pods"), "Disk"), as_values(by_pod(*disks), panel("Pods"), "Disk"))
+    shows(series, target(panel("Failure tolerance")), {"": tolerance})
+    shows(series, target(panel("Releases", "fleet"), "Tolerance"), {OF_RELEASE: tolerance})
+
+
 def test_leader_endpoints_are_those_that_the_leader_sees(shows):
     outdated_follower = agent(1, "follower", raftq_leader_endpoints=0)
     shows(UNREADY_LEADER, target(panel("Ready leaders")), {"": 0})
@@ -146,6 +158,7 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
         (RULES | alert("firing"), "no metrics"),
         (cluster(*THREE) | alert("firing"), "critical alert"),
         (ONLY_A_FOLLOWER, "leader not scraped"),
+        (cluster(*THREE) | agent(2, "follower", raftq_slow_sync_seconds=45), "disk stalled"),
         (cluster(*THREE) | agent(2, "follower", raftq_condition=Condition.NO_KUBERNETES_API), "no Kubernetes API"),
         (cluster(*THREE, "follower") | voters(5, connected=3), "member down"),
     ],

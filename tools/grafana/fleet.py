@@ -9,7 +9,9 @@ from tools.grafana.queries import (
     BY_RELEASE,
     LEADER_TERMS,
     RELEASES,
+    STALLED_DISKS,
     UNLESS_MOVING,
+    failure_tolerance,
     first_of,
     leader_changes,
     per_release,
@@ -35,7 +37,7 @@ def fleet() -> list[Section]:
         with_label(with_label(unknown, "pod", "-"), "version", "-"),
         on=f"namespace, {RELEASE}",
     )
-    tolerance = f"{per_release('min', 'raftq_tolerable_failures')} or {unknown}"
+    tolerance = failure_tolerance(per_release("min", "raftq_tolerable_failures"), per_release("count", STALLED_DISKS))
     firing = per_release("count", 'ALERTS{alertname=~"Raftq.+",alertstate="firing"}')
     alerts = f"{firing} or {per_release('group', RULES_INSTALLED)} * 0 or {unknown}"
     best_agents = f"topk {BY_RELEASE} (1, {with_release(f'{AGENT_RANK} {UNLESS_MOVING}')})"
@@ -50,7 +52,7 @@ def fleet() -> list[Section]:
         Column("Alerts", 75, query=alerts, states={-1: ("no rules", NEUTRAL)}, colours={1: WARNING}),
         Column("Ready leaders", 115, query=endpoints, states=dash | {0: ("0", BAD)}),
         Column("Agents up", 90, query=agents, states={0: ("0", BAD)}),
-        Column("Tolerance", 90, query=tolerance, states=dash | {0: ("0", WARNING)}),
+        Column("Tolerance", 90, query=f"{tolerance} or {unknown}", states=dash | {0: ("0", WARNING)}),
         Column("Changes", 80, query=f"{leader_changes('1d')} and {RELEASES}"),
         Column("Term", 60, query=term, states=dash),
         Column("Version", 75, label="version"),

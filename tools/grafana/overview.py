@@ -8,6 +8,7 @@ from grafana_foundation_sdk.models import common, dashboard
 
 from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.models.node import DISK_STALLED_S
 from raftq_k8s.node.status import TransferCause
 from tools.grafana.features import feature_rows
 from tools.grafana.panels import (
@@ -36,7 +37,9 @@ from tools.grafana.queries import (
     POD_ROLES,
     ROLES,
     SETTLED_BEST_AGENT,
+    STALLED_DISKS,
     as_pod,
+    failure_tolerance,
     first_of,
     leader_changes,
     with_label,
@@ -149,6 +152,8 @@ def _pods() -> Table:
     started = "max by (pod) (process_start_time_seconds)"
     uptime = f"max by (pod, version) ({BUILDS}) * on (pod) group_left () (time() - {started})"
     restarts = f"changes({started}[1h:15s]) and on (pod) ({MEMBERS_UP})"
+    slow_sync = "max by (pod) (raftq_slow_sync_seconds)"
+    disk = f"({slow_sync} > bool 0) + ({slow_sync} >= bool {DISK_STALLED_S:g})"
     # Readiness has a column of its own.
     roles = {**ROLES, 13: ROLES[11], **dict.fromkeys((3, 1), ("follower", "text"))}
     columns = [
@@ -159,19 +164,21 @@ def _pods() -> Table:
         ),
         Column(
             "Application",
-            110,
+            100,
             query="min by (pod) (raftq_application_healthy)",
             states={1: ("healthy", GOOD), 0: ("unhealthy", BAD)},
         ),
-        Column("Term", 60, query="max by (pod) (raftq_term)"),
-        Column("Restarts (1 h)", 115, query=restarts, colours={3: WARNING}),
+        Column("Disk", 65, query=disk, states={0: ("ok", GOOD), 1: ("slow", WARNING), 2: ("stalled", BAD)}),
+        Column("Term", 55, query="max by (pod) (raftq_term)"),
+        Column("Restarts (1 h)", 110, query=restarts, colours={3: WARNING}),
         Column("Uptime", 85, query=uptime, unit="s"),
-        Column("Version", 80, label="version"),
+        Column("Version", 70, label="version"),
     ]
     description = (
         "The Raft role of each pod, its readiness in Kubernetes, and the result of `applicationHealthCheck` if that is "
         "set. A member is down if Prometheus cannot scrape it. The restarts, uptime and version are those of the "
-        "agent, and a replaced pod counts as a restart."
+        "agent, and a replaced pod counts as a restart. A disk can stay slow or stalled here for a minute after it "
+        "has recovered."
     )
     return table("Pods", description, columns).no_value("No metrics: Prometheus scrapes no agent").span(16).height(6)
 
@@ -236,8 +243,9 @@ def _members() -> Panels:
     )
     tolerance = number(
         "Failure tolerance",
-        "The number of additional voters that can fail without loss of the quorum. Only a leader reports it.",
-        {"failures": "min(raftq_tolerable_failures)"},
+        "The number of additional voters that can fail without loss of the quorum. Only a leader reports it. "
+        "Each stalled disk counts as a failure.",
+        {"failures": failure_tolerance("min(raftq_tolerable_failures)", f"count({STALLED_DISKS})")},
     )
     has_leader = "min(raftq_leaderless_seconds) == 0"
     # The agents' own count comes last, because it starts again whenever an agent restarts.

@@ -4,6 +4,7 @@ Each agent reports only what it has observed, and any agent may be down. Most qu
 the best to the worst. None of them derives a healthy value from a missing series.
 """
 
+from raftq_k8s.models.node import DISK_STALLED_S
 from raftq_k8s.verdict.facts import MOVING_S
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
 from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_age, joined, with_release
@@ -106,6 +107,18 @@ ROLES: States = {
     1: ("follower", NEUTRAL),
     0: ("down", BAD),
 }
+
+STALLED_DISKS = f"raftq_slow_sync_seconds >= {DISK_STALLED_S:g}"
+"""The agents whose disks have stalled. The metric can keep its value for a minute after the disk has returned."""
+
+
+def failure_tolerance(connected: str, stalled: str) -> str:
+    """Subtract the count of `STALLED_DISKS` from `raftq_tolerable_failures`, which counts only connections.
+
+    The result is too low if a stalled member is a learner, or is also disconnected.
+    """
+    return f"clamp_min({connected} - {stalled}, 0) or {connected}"
+
 
 SEEN = "last_over_time(raftq_term[$__range])"
 """The agents that were scraped in the time range."""

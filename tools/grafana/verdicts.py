@@ -13,6 +13,7 @@ from tools.grafana.queries import (
     BEST_AGENT,
     KNOWN_LEADERS,
     SEEN,
+    STALLED_DISKS,
     UNLESS_MOVING,
     first_of,
     per_release,
@@ -74,6 +75,7 @@ STATES: States = {
     _LEADER_NOT_SCRAPED: ("leader not scraped", WARNING),
     Condition.LABEL_MISPLACED: ("label misplaced", WARNING),
     Condition.NO_KUBERNETES_API: ("no Kubernetes API", WARNING),
+    Condition.DISK_STALLED: ("disk stalled", WARNING),
     Condition.NO_FAILURE_TOLERANCE: ("no failure tolerance", WARNING),
     Condition.MEMBER_DOWN: ("member down", WARNING),
     Condition.LEADER_UNHEALTHY: ("leader unhealthy", WARNING),
@@ -105,6 +107,7 @@ _PROBLEMS = "\nor ".join(
         f"({_AGENT_STATES})\nand ignoring (leader) topk {_BY_CLUSTER} (1, {AGENT_RANK})",
         # An agent that has lost the Kubernetes API is rarely the best-informed one.
         with_label(f"raftq_condition == {Condition.NO_KUBERNETES_API}", "source", "any"),
+        with_label(_state(Condition.DISK_STALLED, STALLED_DISKS), "source", "disk"),
         _state(Condition.MEMBER_DOWN, f"count {_BY_CLUSTER} (raftq_term) < max {_BY_CLUSTER} ({_VOTERS})"),
         _state(_CRITICAL_ALERT, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),
     ]

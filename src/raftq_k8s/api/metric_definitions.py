@@ -147,7 +147,7 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_slow_sync_seconds",
         "gauge",
-        "Duration of the last slow disk write; 0 unless the disk is slow enough to delay Raft elections",
+        "Duration of the pending or last slow disk write; 0 unless the disk is slow enough to delay Raft elections",
     ),
     # Replicated document
     MetricInfo("raftq_document_bytes", "gauge", "Size of the replicated document's JSON"),

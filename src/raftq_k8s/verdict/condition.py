@@ -31,6 +31,7 @@ class Condition(IntEnum):
     DIRECT_PORT_MISSING = 50
     LABEL_MISPLACED = 55
     NO_KUBERNETES_API = 60
+    DISK_STALLED = 65
     NO_FAILURE_TOLERANCE = 70
     MEMBER_DOWN = 80
     LEADER_UNHEALTHY = 90
@@ -59,6 +60,8 @@ def find_condition(view: ClusterView, *, has_lost_api: bool) -> Condition:
             return Condition.LABEL_MISPLACED
     if has_lost_api:
         return Condition.NO_KUBERNETES_API
+    if view.stalled_disks:
+        return Condition.DISK_STALLED
     if view.asked != view.leader:
         return Condition.HEALTHY
     if view.tolerates <= 0:

@@ -338,6 +338,11 @@ async def test_problems_are_counted_by_kind(http: ClientSession, api: HttpApi) -
         assert f'raftq_http_problems_total{{kind="{kind}"}} {count}.0' in page
 
 
+async def test_stalled_disk_is_the_condition_of_its_agent(http: ClientSession, raftq: FakeRaftq) -> None:
+    raftq.set_status(disk_wait_ms=45_000.0)
+    assert (await scrape(http))["raftq_condition"] == 65
+
+
 async def test_only_the_leader_tells_how_many_failures_are_tolerable(http: ClientSession, raftq: FakeRaftq) -> None:
     assert "raftq_tolerable_failures" in await scrape(http)
     raftq.set_status(role=RaftRole.FOLLOWER)
