@@ -290,15 +290,14 @@ class HandoverController:
         ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
         failing_for_s = 0.0 if self._health_check is None else self._health_check.unhealthy_for_s
         closed_for_s = 0.0 if self._listener_watch is None else self._listener_watch.closed_for_s(self.closed_port)
-        status = self._node.status()
         return LeaderHealth(
             pod=self._successors.pod(self._member),
             application_failed=self._health_check is not None and self._health_check.has_failed,
             closed_ports=self._closed_ports(),
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
-            disk_stalled=status.is_disk_stalled,
+            disk_stalled=self._disk_stall.is_stalled,
             steps_aside=self._disk_stall.steps_aside,
-            volume_full=status.volume_full,
+            volume_full=self._node.status().volume_full,
             handed_back_by=self._full_volume.handed_back_by(self._clock()),
             preferred=None if self._preference is None else self._preference.due,
             drained=self._is_drained,

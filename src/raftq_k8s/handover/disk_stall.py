@@ -37,6 +37,7 @@ def has_majority(
 class DiskStall:
     def __init__(self) -> None:
         self._majority_since = math.inf
+        self.is_stalled = False
         self.steps_aside = False
         self.is_unready = False
 
@@ -54,7 +55,7 @@ class DiskStall:
             self._majority_since = min(self._majority_since, now)
         else:
             self._majority_since = math.inf
-        is_stalled = wait_s >= DISK_STALLED_S
+        self.is_stalled = wait_s >= DISK_STALLED_S
         is_steady = now - self._majority_since >= STEADY_S
-        self.steps_aside = is_stalled and is_steady and has_majority(voters, answers, DISK_BUSY_S)
-        self.is_unready = is_stalled and not leads and (self.is_unready or self.steps_aside)
+        self.steps_aside = self.is_stalled and is_steady and has_majority(voters, answers, DISK_BUSY_S)
+        self.is_unready = self.is_stalled and not leads and (self.is_unready or self.steps_aside)

@@ -268,7 +268,7 @@ class Cluster:
             closed_ports=closed_ports,
             has_lost_api=pod.contact.is_lost(self.now),
             volume_full=pod.volume_full,
-            disk_stalled=pod.disk_wait_s >= DISK_STALLED_S,
+            disk_stalled=pod.stall.is_stalled,
             steps_aside=pod.stall.steps_aside,
             handed_back_by=pod.full_volume.handed_back_by(self.now),
             preferred=self.preferred and self.preferred.name,
