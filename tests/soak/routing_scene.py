@@ -309,12 +309,9 @@ class RoutingScene:
             self.observer.full.discard(pod)
 
     def _request_eviction(self, pod: str) -> bool:
-        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
-        answer = self.release.access.api(
-            "POST", f"/api/v1/namespaces/{self.release.namespace}/pods/{pod}/eviction", eviction
-        )
-        assert answer.status in (HTTPStatus.CREATED, HTTPStatus.TOO_MANY_REQUESTS), answer
-        return answer.status == HTTPStatus.CREATED
+        status = self.release.evict(pod)
+        assert status in (HTTPStatus.CREATED, HTTPStatus.TOO_MANY_REQUESTS), status
+        return status == HTTPStatus.CREATED
 
     def _cut_from_api(self, name: str, side: str) -> None:
         self.observer.without_api.add(name)

@@ -240,14 +240,8 @@ def test_member_with_a_wiped_volume_joins_again(release: Release, writes: Acknow
 
 def test_leader_can_be_evicted_but_no_second_pod(release: Release, writes: AcknowledgedWrites) -> None:
     leader = release.wait_settled()
-
-    def evict(name: str) -> int:
-        path = f"/api/v1/namespaces/{release.namespace}/pods/{name}/eviction"
-        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
-        return release.access.api("POST", path, eviction).status
-
-    eventually(lambda: evict(leader.name) == 201, "the budget to count all pods as ready")
-    assert evict(others(leader)[0]) == 429
+    eventually(lambda: release.evict(leader.name) == 201, "the budget to count all pods as ready")
+    assert release.evict(others(leader)[0]) == 429
 
 
 def test_killed_leader_can_lead_again(release: Release, writes: AcknowledgedWrites, faults: Faults) -> None:

@@ -203,6 +203,11 @@ class Release:
         self.kubectl("rollout", "restart", f"statefulset/{NAME}")
         self.wait_rolled_out()
 
+    def evict(self, pod: str) -> int:
+        """Request an eviction as a drain does, and return the HTTP status."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        return self.access.api("POST", f"/api/v1/namespaces/{self.namespace}/pods/{pod}/eviction", eviction).status
+
     def wait_rolled_out(self) -> None:
         """Wait until every pod is ready and has the latest template."""
         words = ("rollout", "status", f"statefulset/{NAME}", f"--timeout={timeouts.RECOVERY_S:g}s")

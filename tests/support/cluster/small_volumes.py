@@ -1,6 +1,6 @@
-"""PersistentVolumes that a test can fill, for the fault-injecting cluster, whose nodes see this machine's folders.
+"""PersistentVolumes that a test can fill or freeze, for the fault-injecting cluster, whose nodes see this machine.
 
-The cluster's own volumes share this machine's disk. Each of these volumes is a tmpfs with a size limit instead.
+The cluster's own volumes share this machine's disk. Each of these volumes is a small file system of its own instead.
 """
 
 import errno
@@ -43,13 +43,23 @@ class SmallVolumes:
         """Undo `fill`."""
         (self._folder(release, pod) / _FILLER).unlink(missing_ok=True)
 
+    @contextmanager
+    def frozen(self, release: Release, *pods: str) -> Iterator[None]:
+        """Make every write to the volumes of these pods hang during the block. The volumes must be `freezable`."""
+        with ExitStack() as undo:
+            for folder in [self._folder(release, pod) for pod in pods]:
+                assert folder.is_mount(), f"{folder} is not mounted, so freezing it would freeze this machine's disk"
+                undo.callback(run, "fsfreeze", "--unfreeze", folder)
+                run("fsfreeze", "--freeze", folder)
+            yield
+
     def _folder(self, release: Release, pod: str) -> Path:
         claim = release.access.get(f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims/data-{pod}")
         return self._folders[claim["spec"]["volumeName"]]
 
 
 @contextmanager
-def small_volumes(count: int) -> Iterator[SmallVolumes]:
+def small_volumes(count: int, *, freezable: bool = False) -> Iterator[SmallVolumes]:
     """Create volumes, and remove them and their mounts at the end. Delete the pods that use them before then."""
     storage_class = f"e2e-small-{secrets.token_hex(3)}"
     with tempfile.TemporaryDirectory(prefix=f"{storage_class}-") as parent, ExitStack() as undo:
@@ -57,12 +67,21 @@ def small_volumes(count: int) -> Iterator[SmallVolumes]:
         for folder in folders:
             folder.mkdir()
             undo.callback(_unmount, folder)  # before the mount, in case Ctrl-C comes right after it
-            run("mount", "-t", "tmpfs", "-o", f"size={_SIZE_MIB}m,mode=755", storage_class, folder)
+            if freezable:
+                _mount_image(folder)
+            else:
+                run("mount", "-t", "tmpfs", "-o", f"size={_SIZE_MIB}m,mode=755", storage_class, folder)
         names = [folder.name for folder in folders]
         undo.callback(kubectl, "delete", "persistentvolume", *names, "--wait=false", "--ignore-not-found")
         volumes = {"apiVersion": "v1", "kind": "List", "items": [_volume(storage_class, each) for each in folders]}
         kubectl("create", "--filename", "-", feed=json.dumps(volumes))
         yield SmallVolumes(storage_class, folders)
+
+
+def _mount_image(folder: Path) -> None:
+    image = folder.with_suffix(".ext4")
+    run("mkfs.ext4", "-q", image, f"{_SIZE_MIB}M")
+    run("mount", "-o", "loop", image, folder)
 
 
 def _unmount(folder: Path) -> None:

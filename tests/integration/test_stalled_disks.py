@@ -1,0 +1,186 @@
+"""Three real agents whose disks hang, fail or are slow."""
+
+import asyncio
+import errno
+import json
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from raftq_k8s.client.http import NoResponse
+from raftq_k8s.handover.disk_stall import STEADY_S
+from raftq_k8s.models.node import DISK_STALLED_S
+from tests.support.agents.agent_process import has, put, status_of
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.agents.stalled_disks import StalledDisks
+from tests.support.prerequisites import C_COMPILER, HISTORY
+from tests.support.releases.released_main import run_by
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, C_COMPILER.mark]
+
+PAST_THE_RULE_S = DISK_STALLED_S + STEADY_S
+"""A member that steps aside has done so when it has waited for this long."""
+
+
+@asynccontextmanager
+async def agents(folder, releases=(None, None, None)):
+    """Yield the disks and three agents, of which the first one leads."""
+    cluster = PatientCluster(folder, arguments=("--profile", "steady"))
+    for agent, release in zip(cluster.agents, releases, strict=True):
+        run_by(agent, release)
+    disks = StalledDisks(folder, cluster.agents)
+
+    async def first_leads():
+        return (await transfer(await cluster.leader(), to=cluster.agents[0].name)).status == 200
+
+    async with cluster:
+        try:
+            await cluster.all_ready()
+            await cluster.until(first_leads, "the first agent to lead")
+            await write_everywhere("before", *cluster.agents)
+            yield disks, *cluster.agents
+            cluster.check()
+        finally:
+            print(cluster.logs(30))
+
+
+async def transfer(leader, **body):
+    return await leader.request("POST", "/v1/transfer", json.dumps(body).encode(), timeout_s=20.0)
+
+
+async def write_everywhere(key, *members):
+    async def is_written():
+        with suppress(NoResponse):
+            return (await put(members[0], key, 1)).status in (200, 201)
+
+    await until(is_written, "a write", every_s=0.2)
+    for member in members:
+        await until(lambda member=member: has(member, key, 1), f"the write on {member.name}", every_s=0.1)
+
+
+async def is_unready(agent):
+    return (await agent.get("/readyz")).status == 503
+
+
+async def wait_unready(agent):
+    await until(lambda: is_unready(agent), f"{agent.name} to be unready", every_s=0.3)
+
+
+async def wait_stalled(*members, for_s=PAST_THE_RULE_S):
+    async def have_waited():
+        return all([(await status_of(member)).disk_wait_ms >= 1000 * for_s for member in members])
+
+    await until(have_waited, "the stall", every_s=0.5)
+
+
+async def causes(agent):
+    return [each["cause"] for each in json.loads((await agent.get("/v1/history")).body)["failovers"]]
+
+
+async def leadership(*members):
+    return {(status.leader, status.term) for status in await asyncio.gather(*map(status_of, members))}
+
+
+async def test_idle_leader_hands_over_and_is_unready_until_its_disk_returns(tmp_path):
+    async with agents(tmp_path) as (disks, leader, first, second):
+        disks.hang(leader)
+        await wait_unready(leader)
+        await write_everywhere("during", first, second)
+        assert "disk-stalled" in await causes(leader)
+        disks.repair(leader)
+        await until(leader.ready, "the former leader to be ready", every_s=0.2)
+        await write_everywhere("after", leader, first, second)
+
+
+async def test_writes_resume_beside_a_follower_that_the_hung_leader_cannot_accept(tmp_path):
+    async with agents(tmp_path) as (disks, leader, restarted, other):
+        disks.hang(leader)
+        await write_everywhere("during", other)
+        await restarted.stop()
+        restarted.start()
+        await wait_unready(leader)
+        await write_everywhere("after", other, restarted)
+        assert await has(restarted, "during", 1)
+        assert "disk-stalled" in await causes(leader)
+
+
+async def test_idle_follower_is_no_successor_and_stays_unready_through_a_second_failure(tmp_path):
+    async with agents(tmp_path) as (disks, leader, hung, healthy):
+        disks.hang(hung)
+        await wait_unready(hung)
+        assert (await transfer(leader, to=hung.name)).status == 409
+        assert json.loads((await transfer(leader)).body)["leader"] == healthy.name
+        await leader.kill()
+        await wait_stalled(hung, for_s=(await status_of(hung)).disk_wait_ms / 1000 + 3)
+        assert await is_unready(hung)
+
+
+async def test_common_stall_keeps_the_leader_and_every_member_ready(tmp_path):
+    async with agents(tmp_path) as (disks, *members):
+        before = await leadership(*members)
+        disks.hang(*members)
+        await wait_stalled(*members)
+        assert (await transfer(members[0])).status == 409
+        assert not any([await is_unready(member) for member in members])
+        disks.repair(*members)
+        await write_everywhere("after", *members)
+        assert await leadership(*members) == before
+
+
+@pytest.mark.long
+async def test_idle_follower_whose_syncs_fail_keeps_running_unready(tmp_path):
+    async with agents(tmp_path) as (disks, leader, failing, _):
+        disks.fail(errno.EIO, failing)
+        await wait_unready(failing)
+        disks.repair(failing)
+        await until(failing.ready, "the follower to be ready", every_s=0.2)
+        await write_everywhere("after", leader, failing)
+
+
+@pytest.mark.long
+async def test_hung_leader_stays_beside_a_follower_that_has_lost_its_volume(tmp_path):
+    async with agents(tmp_path) as (disks, leader, emptied, other):
+        before = await leadership(leader, other)
+        disks.hang(leader)
+        await emptied.kill()
+        for file in emptied.data.iterdir():
+            file.unlink()
+        emptied.start()
+        await wait_stalled(leader, for_s=2 * PAST_THE_RULE_S)
+        assert await leadership(leader, other) == before
+
+
+@pytest.mark.long
+async def test_leader_with_syncs_of_3_seconds_stays_through_checkpoints_and_a_snapshot(tmp_path):
+    async with agents(tmp_path) as (disks, leader, *_):
+        before = await leadership(leader)
+        disks.slow_down(3.0, leader)
+        for number in range(100):
+            assert (await put(leader, f"k{number % 10}", "x" * 400_000)).status in (200, 201)
+
+        async def has_snapshot():
+            status = await status_of(leader)
+            assert not status.is_disk_stalled
+            return status.snapshot_age_ms is not None
+
+        await until(has_snapshot, "a snapshot", within_s=270, every_s=0.5)
+        assert await leadership(leader) == before
+
+
+@HISTORY.mark
+async def test_members_of_0_10_0_cause_no_handover_in_a_common_stall(tmp_path):
+    async with agents(tmp_path, (None, "c26f0544", "c26f0544")) as (disks, *members):
+        before = await leadership(*members)
+        disks.hang(*members)
+        await wait_stalled(members[0])
+        assert await leadership(*members) == before
+
+
+@HISTORY.mark
+@pytest.mark.long
+async def test_leader_of_0_10_0_skips_a_stalled_successor(tmp_path):
+    async with agents(tmp_path, ("c26f0544", None, None)) as (disks, leader, hung, healthy):
+        disks.hang(hung)
+        await wait_stalled(hung, for_s=DISK_STALLED_S)
+        assert json.loads((await transfer(leader)).body)["leader"] == healthy.name
