@@ -60,9 +60,10 @@ class RaftConfig(msgspec.Struct, frozen=True):
     messages."""
     max_uncommitted_bytes: int = 1 << 26
     """Limit in bytes on the leader's uncommitted entries. Above this limit, proposals are rejected."""
-    max_inflight_bytes: int = 1 << 22
+    max_inflight_bytes: int = 1 << 19
     """Limit in bytes on the entries that a peer has not acknowledged yet. At this limit, the leader stops sending
-    entries to that peer.
+    entries to that peer. Heartbeats wait behind these bytes, so the link must carry them well within an election
+    timeout.
     """
     max_chunk_bytes: int = 1 << 16
     """Maximum size in bytes of one chunk of a snapshot that is sent to a peer."""

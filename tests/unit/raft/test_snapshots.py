@@ -795,6 +795,17 @@ def test_41_inflight_bytes_are_bounded() -> None:
     assert cluster["b"].state.commit == cluster["a"].state.log.last_index
 
 
+def test_burst_delays_heartbeats_by_less_than_an_election_timeout_at_100_mbit() -> None:
+    bytes_per_ms = 12_500
+    config = RaftConfig()
+    cluster = led_by("a", config)
+    for _ in range(40):
+        cluster.propose("a", bytes(100_000))
+    sent = [m for m in cluster.take(lambda m: m.source == "a") if isinstance(m, AppendEntries)]
+    size = sum(len(entry.command) for append in sent for entry in append.entries)
+    assert 0 < size / bytes_per_ms < config.minimum_election_timeout
+
+
 def test_41_applied_entries_are_evicted_under_load() -> None:
     core = Cluster("a", settings=RaftConfig(cached_log_bytes=0)).elect("a")
     at_once = []
