@@ -24,11 +24,16 @@ PAST_THE_RULE_S = DISK_STALLED_S + STEADY_S
 
 
 @asynccontextmanager
-async def agents(folder, releases=(None, None, None)):
-    """Yield the disks and three agents, of which the first one leads."""
+async def agents(folder, releases=(None, None, None), *, stale_address=False):
+    """Yield the disks and three agents, of which the first one leads.
+
+    With `stale_address`, the second one is not at its advertised address, like a new pod behind a DNS cache.
+    """
     cluster = PatientCluster(folder, arguments=("--profile", "steady"))
     for agent, release in zip(cluster.agents, releases, strict=True):
         run_by(agent, release)
+    if stale_address:
+        cluster.agents[1].arguments += ["--advertise-http", f"127.0.0.2:{cluster.agents[1].http_port}"]
     disks = StalledDisks(folder, cluster.agents)
 
     async def first_leads():
@@ -94,7 +99,7 @@ async def test_idle_leader_hands_over_and_is_unready_until_its_disk_returns(tmp_
 
 
 async def test_writes_resume_beside_a_follower_that_the_hung_leader_cannot_accept(tmp_path):
-    async with agents(tmp_path) as (disks, leader, restarted, other):
+    async with agents(tmp_path, stale_address=True) as (disks, leader, restarted, other):
         disks.hang(leader)
         await write_everywhere("during", other)
         await restarted.stop()
@@ -116,14 +121,15 @@ async def test_idle_follower_is_no_successor_and_stays_unready_through_a_second_
         assert await is_unready(hung)
 
 
-async def test_common_stall_keeps_the_leader_and_every_member_ready(tmp_path):
+@pytest.mark.parametrize("hung", [2, 3])
+async def test_stall_of_a_majority_keeps_the_leader_and_every_member_ready(tmp_path, hung):
     async with agents(tmp_path) as (disks, *members):
         before = await leadership(*members)
-        disks.hang(*members)
-        await wait_stalled(*members)
+        disks.hang(*members[:hung])
+        await wait_stalled(*members[:hung])
         assert (await transfer(members[0])).status == 409
         assert not any([await is_unready(member) for member in members])
-        disks.repair(*members)
+        disks.repair(*members[:hung])
         await write_everywhere("after", *members)
         assert await leadership(*members) == before
 
@@ -152,6 +158,7 @@ async def test_hung_leader_stays_beside_a_follower_that_has_lost_its_volume(tmp_
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)
 async def test_leader_with_syncs_of_3_seconds_stays_through_checkpoints_and_a_snapshot(tmp_path):
     async with agents(tmp_path) as (disks, leader, *_):
         before = await leadership(leader)

@@ -147,7 +147,7 @@ class HandoverController:
             ready_as_follower=self._history.ready_as_follower,
             listeners=self._successors.own_listeners,
             disk_wait_s=status.disk_wait_ms / 1000,
-            incarnation=status.incarnation if status.connected and status.waiting_for is None else None,
+            incarnation=status.incarnation if status.connected and status.waiting_for is None else "",
         )
 
     async def transfer_on_request(self, target: MemberId | None, timeout_s: float) -> MemberId:
@@ -155,6 +155,11 @@ class HandoverController:
 
         Raises the errors of `Raftq.transfer_leadership`.
         """
+        if self._disk_stall.lacks_quorum:
+            raise InvalidTransferTarget(
+                "cannot transfer leadership, because the leader's disk has stalled and too few other voters can write "
+                "to elect a successor; repair a volume first"
+            )
         if target is None:
             target = await self._successors.choose(TransferCause.REQUESTED)
         else:
@@ -295,7 +300,7 @@ class HandoverController:
             application_failed=self._health_check is not None and self._health_check.has_failed,
             closed_ports=self._closed_ports(),
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
-            disk_stalled=self._disk_stall.is_stalled,
+            lacks_quorum=self._disk_stall.lacks_quorum,
             steps_aside=self._disk_stall.steps_aside,
             volume_full=self._node.status().volume_full,
             handed_back_by=self._full_volume.handed_back_by(self._clock()),
@@ -315,7 +320,7 @@ class HandoverController:
             return None
         ages_s = [age_s for report in (self.peer_health(), *answers.values()) for age_s in report.handover_ages_s]
         leader = self._leader_health()
-        prefers_ready = leader.disk_stalled or leader.volume_full or leader.pod == UNSELECTED
+        prefers_ready = leader.steps_aside or leader.volume_full or leader.pod == UNSELECTED
         peers = self._successors.peers(answers, prefers_ready=prefers_ready)
         return decide_handover(leader, peers, ages_s)
 

@@ -32,8 +32,8 @@ Rules:
  6. *Back to the holder.* If the previous leader still holds the label and is fit, a broken leader hands over to it at
     once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`). No
     other member affects this decision, so the leader does not wait for their answers.
- 7. *Stalled disk.* The leader cannot vote for its successor. Unless it is broken or drained, it therefore stays until
-    `disk_stall.py` lets it step aside. It then needs no back-off, because each stall has already taken 10 seconds.
+ 7. *Stalled disk.* The leader cannot vote. Unless it is drained, it therefore stays while the others could elect nobody
+    (see `disk_stall.py`). Stepping aside needs no back-off, because each stall has already taken 10 seconds.
 
 The tests `test_model.py` and `test_promise.py` in `tests/unit/handover/` run these rules against simulated pods.
 """
@@ -78,7 +78,8 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     closed_ports: frozenset[int] = frozenset()
     """See `Listeners.crashed_ports`."""
     has_lost_api: bool = False
-    disk_stalled: bool = False
+    lacks_quorum: bool = False
+    """See `DiskStall.lacks_quorum`."""
     steps_aside: bool = False
     """Whether the others can replace this leader although its disk has stalled (see `disk_stall.py`)."""
     volume_full: bool = False
@@ -167,7 +168,7 @@ def find_causes(leader: LeaderHealth) -> list[TransferCause]:
         TransferCause.POD_NOT_SELECTED: leader.pod == UNSELECTED,
         TransferCause.APPLICATION_UNHEALTHY: leader.application_failed or leader.has_crashed,
         TransferCause.POD_NOT_READY: leader.pod == PodHealth(ready=False) and not leader.application_failed,
-        TransferCause.DISK_STALLED: leader.disk_stalled,
+        TransferCause.DISK_STALLED: leader.steps_aside,
         TransferCause.DISK_FULL: leader.volume_full,
         TransferCause.PREFERENCE: leader.preferred is not None,
     }
@@ -199,7 +200,7 @@ def _decide_for(
 ) -> HandOver | KeepLeadership:
     if leader.paused and not leader.drained:
         return KeepLeadership(StayReason.PAUSED)
-    if _lacks_votes(cause, leader):
+    if leader.lacks_quorum and not leader.drained:
         return KeepLeadership(StayReason.NO_SUCCESSOR)
     if (holder := holder_to_return_to(leader, peers)) is not None:
         return HandOver(holder, cause, adds_back_off=False)
@@ -251,11 +252,6 @@ def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
         repeats = repeats + 1 if previous_age_s - age_s < wait_s + SETTLED_S else 1
         previous_age_s, wait_s = age_s, backoff(repeats, FIRST_BACK_OFF_S, MAX_BACK_OFF_S)
     return max(0.0, wait_s - previous_age_s)
-
-
-def _lacks_votes(cause: TransferCause, leader: LeaderHealth) -> bool:
-    must_try = cause is not TransferCause.DISK_STALLED and (leader.is_broken or leader.drained)
-    return leader.disk_stalled and not leader.steps_aside and not must_try
 
 
 def _can_replace_listener(peer: Peer, leader: LeaderHealth) -> bool:

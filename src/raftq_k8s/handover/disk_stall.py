@@ -27,17 +27,29 @@ STEADY_S: Final = 7.0
 
 
 def has_majority(
-    voters: Mapping[MemberId, Incarnation], answers: Mapping[MemberId, PeerHealth], below_s: float
+    voters: Mapping[MemberId, Incarnation],
+    answers: Mapping[MemberId, PeerHealth],
+    below_s: float,
+    *,
+    trusts_earlier: bool = False,
 ) -> bool:
-    """Return whether a majority of all `voters` report that they have waited less than `below_s` for their disks."""
-    own_words = [answers[name] for name in voters if name in answers and answers[name].incarnation == voters[name]]
+    """Return whether a majority of all `voters` report that they have waited less than `below_s` for their disks.
+
+    Agents before 0.11.0 say nothing about their disks, so they count only with `trusts_earlier`.
+    """
+    own_words = [
+        answer
+        for name, answer in answers.items()
+        if name in voters and (trusts_earlier if answer.incarnation is None else answer.incarnation == voters[name])
+    ]
     return 2 * sum(answer.disk_wait_s < below_s for answer in own_words) > len(voters)
 
 
 class DiskStall:
     def __init__(self) -> None:
         self._majority_since = math.inf
-        self.is_stalled = False
+        self.lacks_quorum = False
+        """Whether this member has stalled and the others could elect nobody, so that any transfer would do harm."""
         self.steps_aside = False
         self.is_unready = False
 
@@ -55,7 +67,8 @@ class DiskStall:
             self._majority_since = min(self._majority_since, now)
         else:
             self._majority_since = math.inf
-        self.is_stalled = wait_s >= DISK_STALLED_S
+        is_stalled = wait_s >= DISK_STALLED_S
         is_steady = now - self._majority_since >= STEADY_S
-        self.steps_aside = self.is_stalled and is_steady and has_majority(voters, answers, DISK_BUSY_S)
-        self.is_unready = self.is_stalled and not leads and (self.is_unready or self.steps_aside)
+        self.lacks_quorum = is_stalled and not has_majority(voters, answers, DISK_BUSY_S, trusts_earlier=True)
+        self.steps_aside = is_stalled and is_steady and has_majority(voters, answers, DISK_BUSY_S)
+        self.is_unready = is_stalled and not leads and (self.is_unready or self.steps_aside)

@@ -45,7 +45,7 @@ class PeerHealth(NamedTuple):
     disk_wait_s: float = 0.0
     """See `NodeStatus.disk_wait_ms`."""
     incarnation: str | None = None
-    """The volume with which the member can vote. `None` if it is cut off from all voters, and before 0.11.0."""
+    """The volume with which the member can vote. Empty if it is cut off from all voters, and `None` before 0.11.0."""
 
     def headers(self) -> dict[str, str]:
         values = {

@@ -137,7 +137,8 @@ class Successors:
         leadership = self._node.leadership()
         if leadership.role != "leader":
             raise NotLeader(leadership.leader)
-        successor = choose_successor(self.peers(await self.ask_quickly()), cause)
+        timeout_s = LONG_WAIT_S if cause is TransferCause.REQUESTED else SHORT_WAIT_S
+        successor = choose_successor(self.peers(await self.ask_quickly(timeout_s)), cause)
         if successor is None:
             raise InvalidTransferTarget("cannot transfer leadership because no other voter is connected and may lead")
         self.record_attempt(successor.name)
@@ -145,16 +146,16 @@ class Successors:
 
     async def check_disk(self, target: MemberId) -> None:
         """Raise `InvalidTransferTarget` if `target` reports a stalled disk. It would raise its term and fall silent."""
-        answers = await self.ask(SHORT_WAIT_S, is_enough=lambda answers: target in answers)
+        answers = await self.ask(LONG_WAIT_S, is_enough=lambda answers: target in answers)
         if target in answers and answers[target].disk_wait_s >= DISK_STALLED_S:
             raise InvalidTransferTarget(f"cannot transfer leadership to {target}, because its disk has stalled")
 
     def record_attempt(self, successor: MemberId) -> None:
         self._attempts[successor] = self._node.leadership().term, self._clock()
 
-    async def ask_quickly(self) -> Answers:
-        """Query the members for a transfer that must not wait for anything, and list the pods if that may help."""
-        answers, _ = await asyncio.gather(self.ask(SHORT_WAIT_S), self._reread_unready_pods())
+    async def ask_quickly(self, timeout_s: float = SHORT_WAIT_S) -> Answers:
+        """Query the members for a transfer that also starts without answers, and list the pods if that may help."""
+        answers, _ = await asyncio.gather(self.ask(timeout_s), self._reread_unready_pods())
         return answers
 
     async def ask(

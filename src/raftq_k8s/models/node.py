@@ -107,7 +107,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """
     slow_sync_ms: Milliseconds = 0.0
     """Duration of the last slow disk write, in milliseconds. 0 unless the disk is slow enough to delay Raft elections.
-    The value returns to 0 after a minute without a slow write. It is at least `disk_wait_ms`.
+    The value returns to 0 after a minute without a slow write. It is at least `disk_wait_ms`, through which
+    a probe counts for as long as it is pending.
     """
     disk_wait_ms: Milliseconds = 0.0
     """Milliseconds for which the current storage operation has been waiting for the disk, or for which the disk's

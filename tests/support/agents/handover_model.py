@@ -268,7 +268,7 @@ class Cluster:
             closed_ports=closed_ports,
             has_lost_api=pod.contact.is_lost(self.now),
             volume_full=pod.volume_full,
-            disk_stalled=pod.stall.is_stalled,
+            lacks_quorum=pod.stall.lacks_quorum,
             steps_aside=pod.stall.steps_aside,
             handed_back_by=pod.full_volume.handed_back_by(self.now),
             preferred=self.preferred and self.preferred.name,
@@ -344,6 +344,13 @@ def settled_cluster(seed, members):
     return cluster
 
 
+def _check_preference_is_ignored(cluster, preferred):
+    leader, cluster.preferred = cluster.leader, preferred
+    cluster.run(1, healthy)
+    cluster.preferred = None
+    assert cluster.leader is leader, "handed over although nobody can be elected"
+
+
 def play_disk_faults(seed, members):
     """Hang and repair random disks, and check the outcome of each fault that lasts."""
     rng, cluster = random.Random(seed), settled_cluster(seed, members)
@@ -351,6 +358,8 @@ def play_disk_faults(seed, members):
         hung = rng.sample(cluster.pods, rng.randint(0, members))
         cluster.hang_disks(*hung)
         cluster.run(seconds, healthy)
+        if cluster.leader.stall.lacks_quorum:
+            _check_preference_is_ignored(cluster, rng.choice(cluster.pods))
         if seconds == 30:
             assert cluster.labelled.ready, "left the Service without an endpoint"
         if seconds == 30 and 2 * len(hung) < members:

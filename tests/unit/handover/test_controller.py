@@ -142,7 +142,7 @@ async def test_unready_leader_transfers_with_its_cause_and_tells_the_others(lead
     await leader.reconcile()
     leader.now += 3
     assert leader.transfers == [("raftq-1", "pod-not-ready")]
-    assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,), pod_ready=False)
+    assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,), pod_ready=False, incarnation="")
 
 
 PORTS = frozenset({8080})

@@ -26,22 +26,18 @@ def decide(*peers, handovers=(), **leader):
 
 
 def test_stalled_leader_that_may_step_aside_needs_no_back_off():
-    decision = decide(A, pod=READY, disk_stalled=True, steps_aside=True, handovers=[1.0])
+    decision = decide(A, pod=READY, steps_aside=True, handovers=[1.0])
     assert decision == HandOver("raftq-1", "disk-stalled", adds_back_off=False)
 
 
-@pytest.mark.parametrize("facts", [{}, {"preferred": "raftq-1"}, {"volume_full": True}])
-def test_stalled_leader_that_serves_stays_without_a_majority(facts):
-    assert decide(A, pod=READY, disk_stalled=True, **facts) == KeepLeadership("no-successor")
-
-
-@pytest.mark.parametrize(("facts", "cause"), [({}, "pod-not-ready"), ({"pod": READY, "drained": True}, "shutdown")])
-def test_stalled_leader_with_no_traffic_to_lose_hands_over_without_a_known_majority(facts, cause):
-    assert decide(A, disk_stalled=True, **facts).cause == cause
+@pytest.mark.parametrize("facts", [{"pod": UNREADY}, {"pod": READY, "volume_full": True}])
+def test_leader_stays_while_nobody_could_be_elected_unless_it_is_drained(facts):
+    assert decide(A, lacks_quorum=True, **facts) == KeepLeadership("no-successor")
+    assert decide(A, lacks_quorum=True, drained=True, **facts).cause == "shutdown"
 
 
 def test_stalled_leader_stays_during_a_pause_and_without_a_ready_follower():
-    stalled = {"pod": READY, "disk_stalled": True, "steps_aside": True}
+    stalled = {"pod": READY, "steps_aside": True}
     assert decide(A, paused=True, **stalled) == KeepLeadership("paused")
     assert decide(Peer(name="raftq-1", pod=UNREADY), **stalled) == KeepLeadership("no-successor")
 

@@ -39,6 +39,16 @@ def test_voter_counts_only_on_its_own_word_that_its_disk_works(others):
     assert not observe(DiskStall(), range(60), a=A, **others)
 
 
+@pytest.mark.parametrize(
+    ("answer", "lacks_quorum"),
+    [(B, False), (PeerHealth(), False), (B._replace(disk_wait_s=5.0), True), (PeerHealth(incarnation=""), True)],
+)
+def test_voter_that_cannot_vote_blocks_other_transfers_but_an_earlier_release_does_not(answer, lacks_quorum):
+    stall = DiskStall()
+    observe(stall, range(11), leads=True, a=A, b=PeerHealth.from_response(200, answer.headers()))
+    assert stall.lacks_quorum is lacks_quorum
+
+
 def test_half_of_the_voters_are_no_majority():
     assert not observe(DiskStall(), range(60), voters={"me": "i0", "a": "i1"}, a=A)
 

@@ -16,7 +16,7 @@ def test_hung_disks_never_empty_the_service_and_a_minority_of_them_ends_unready(
 
 @pytest.mark.parametrize("members", [1, 3, 5])
 def test_model_fails_without_the_condition_on_the_majority(monkeypatch, members):
-    monkeypatch.setattr(disk_stall, "has_majority", lambda voters, answers, below_s: True)
+    monkeypatch.setattr(disk_stall, "has_majority", lambda *arguments, **options: True)
     with pytest.raises(AssertionError, match="without a majority"):
         play_disk_faults(0, members)
 
