@@ -1,6 +1,7 @@
 """The ticket example, with its own values, on volumes that hang. Each test runs without orders and with them."""
 
 import asyncio
+import json
 import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
@@ -9,6 +10,7 @@ from http import HTTPStatus
 import pytest
 
 from tests.support import timeouts
+from tests.support.agents.agent_process import run_command
 from tests.support.cluster.cluster_access import Access, Image, Place
 from tests.support.cluster.proxied_examples import example_values
 from tests.support.cluster.raftq_release import BY_LABEL, Release, namespace
@@ -67,6 +69,14 @@ def seconds_until(condition: Callable[[], object], what: str) -> float:
     return time.monotonic() - began
 
 
+def check_doctor(release: Release, sick: str) -> None:
+    ended = asyncio.run(run_command("--namespace", release.namespace, "doctor", "--json"))
+    print(ended.output, ended.errors)
+    disks = next(each for each in json.loads(ended.output)["findings"] if each["check"] == "disks")
+    assert ended.code == 1
+    assert sick in disks["found"]
+
+
 def check_evictions(release: Release, sick: str) -> None:
     eventually(lambda: not release.pods[sick].ready, "the sick pod to be unready")
     budget = ("get", "poddisruptionbudget/raftq", "--output=jsonpath={.status.currentHealthy}")
@@ -93,6 +103,7 @@ def test_hung_follower_turns_unready_and_only_its_pod_can_be_evicted(tickets, vo
     def scenario(leader, follower, other):
         with volumes.frozen(tickets, follower):
             took_s = seconds_until(lambda: not tickets.pods[follower].ready, "the pod to be unready")
+            check_doctor(tickets, follower)
             check_evictions(tickets, follower)
         return f"hung follower: unready after {took_s:.1f} s"
 
