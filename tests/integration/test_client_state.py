@@ -33,9 +33,10 @@ class RecordingClient(Client):
         super().__init__(url, timeout_s=timeouts.CONDITION_S)
         self.transactions = []
 
-    async def transact_json(self, text):
-        self.transactions.append(msgspec.json.decode(text))
-        return await super().transact_json(text)
+    async def send(self, request):
+        if request.path == "/v1/transactions":
+            self.transactions.append(msgspec.json.decode(request.body))
+        return await super().send(request)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -167,16 +168,38 @@ async def test_prefix_of_a_listing_stays_text(state, prefix):
     assert await state.run(StateData.keys, prefix) == {f"{prefix}/1": 1}
 
 
-@pytest.mark.parametrize(("limit", "transactions"), [(2, 1), (3, 2)], ids=["reached", "not reached"])
-async def test_writer_of_another_key_repeats_only_a_listing_below_its_limit(state, client, limit, transactions):
+@pytest.mark.parametrize("prefix", ["a b+c", 'a","b', "é😀", "\x00\x7f\r\n", "\\u0061"])
+async def test_header_protects_a_prefix_with_any_characters(state, client, prefix):
+    async def function(data):
+        listed = await data.keys(prefix)
+        await client.put("other" if listed else f"{prefix}/1", 1)
+        return listed
+
+    assert await state.run(function) == {f"{prefix}/1": 1}
+
+
+@pytest.mark.parametrize(("header_bytes", "transactions"), [(4096, 1), (4097, 2)])
+async def test_prefixes_that_exceed_the_header_conflict_with_every_write(state, client, header_bytes, transactions):
+    async def function(data):
+        await data.keys("a")
+        await data.keys("b" * (header_bytes - len('["a",""]')))
+        if not client.transactions:
+            await client.put("other", 1)
+
+    await state.run(function)
+    assert len(client.transactions) == transactions
+
+
+@pytest.mark.parametrize(("limit", "key", "transactions"), [(2, "job/c", 1), (3, "other", 1), (3, "job/c", 2)])
+async def test_new_key_repeats_only_a_short_listing_of_its_prefix(state, client, limit, key, transactions):
     async def function(data):
         listed = await data.keys("job/", limit=limit)
         if not client.transactions:
-            await client.put("other", 1)
+            await client.put(key, 1)
         return list(listed)
 
     await client.replace({"job/b": 1, "job/a": 2})
-    assert await state.run(function) == ["job/b", "job/a"]
+    assert await state.run(function) == list((await client.keys("job/", limit=limit)).keys)
     assert len(client.transactions) == transactions
 
 

@@ -1,11 +1,8 @@
-"""`State` with three real agents: the listings of two worker processes under faults, and an agent that has died."""
+"""`State` with three real agents: the listings of four worker processes under faults, and an agent that has died."""
 
 import asyncio
 import signal
-import subprocess
-import sys
-from collections import Counter
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,9 +10,10 @@ import pytest_asyncio
 
 from raftq_k8s.client import Client, ClientError, RequestOutcomeUnknown, State, Unavailable
 from raftq_k8s.client.errors import Unreachable
-from tests.support import processes, timeouts
+from tests.support import timeouts
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import repaired
+from tests.support.listing_workers import check_jobs_and_seats, four_workers
 from tests.support.programs import listing_worker
 from tests.support.waiting import until
 
@@ -39,28 +37,6 @@ def client_of(cluster):
     return Client([agent.url for agent in cluster.agents], timeout_s=timeouts.CONDITION_S)
 
 
-@asynccontextmanager
-async def two_workers(cluster, left_out):
-    """Yield how often the workers have claimed each job, and have sold a seat for each show."""
-    outcomes = {"claimed": Counter(), "sold": Counter()}
-
-    async def record(worker):
-        async for line in worker.stdout:
-            kind, name = line.decode().split()
-            outcomes[kind][name] += 1
-
-    command = sys.executable, "-P", listing_worker.__file__, left_out, *(agent.url for agent in cluster.agents)
-    workers = [await processes.create_subprocess_exec(*command, stdout=subprocess.PIPE, timeout_s=900) for _ in "ab"]
-    readers = asyncio.gather(*map(record, workers))
-    try:
-        yield outcomes["claimed"], outcomes["sold"]
-    finally:
-        for worker in workers:
-            worker.kill()
-            await worker.wait()
-        await readers
-
-
 async def transfer(cluster):
     with suppress(ClientError):  # an election can intervene
         await client_of(cluster).transfer_leadership()
@@ -74,26 +50,16 @@ async def kill_leader(cluster):
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(15, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
 async def test_no_job_is_claimed_twice_and_no_show_is_oversold(cluster, rounds):
-    async with two_workers(cluster, "none") as (claimed, sold):
-        await until(lambda: len(claimed) >= 40, "the first claims")
-        for fault in rounds * [transfer, kill_leader]:
-            await fault(cluster)
-            await cluster.all_ready()
-            wanted = len(claimed) + 40
-            await until(lambda wanted=wanted: len(claimed) >= wanted, "more claims")
-    stored = Counter(key.split("/")[1] for key in (await client_of(cluster).keys("seat/")).keys)
-    assert max(claimed.values()) == 1
-    assert max(stored.values()) == listing_worker.SEATS
-    assert sold <= stored
+    await check_jobs_and_seats(cluster, rounds * [transfer, kill_leader])
 
 
 async def test_show_is_oversold_without_the_condition_on_the_document(cluster):
-    async with two_workers(cluster, "document") as (_, sold):
+    async with four_workers(cluster, "document") as (_, sold):
         await until(lambda: max(sold.values(), default=0) > listing_worker.SEATS, "a sixth seat")
 
 
 async def test_job_is_claimed_twice_without_the_conditions_on_listed_keys(cluster):
-    async with two_workers(cluster, "keys") as (claimed, _):
+    async with four_workers(cluster, "keys") as (claimed, _):
         await until(lambda: max(claimed.values(), default=0) > 1, "a second claim")
 
 

@@ -9,12 +9,13 @@ from typing import Any
 
 from raftq_k8s.client import errors
 from raftq_k8s.client.models import KeyValues, Value
-from raftq_k8s.client.sessions import Condition, Delete, Put, encode_transaction
+from raftq_k8s.client.sessions import Condition, Delete, Put, encode_transaction, prefixes_to_send
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 from raftq_k8s.state.document import Document
 from raftq_k8s.state.json_text import encode_value, validate_document
 from raftq_k8s.state.key_limit import MAX_KEY_BYTES, find_new_long_key
+from raftq_k8s.state.listed_prefixes import Prefixes, decide_listings
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
 _BODY_LIMIT_BYTES = 1 << 20
@@ -53,14 +54,18 @@ class MemoryStore:
         if len(encode_transaction(operations, conditions, term)) > _BODY_LIMIT_BYTES:
             detail = f"the request body exceeds the limit of {_BODY_LIMIT_BYTES} bytes"
             raise errors.RequestRejected(detail, _problem("body-too-large", 413))
-        self._apply(commands.Transaction(tuple(map(_condition, conditions)), tuple(map(_operation, operations))))
+        transaction = commands.Transaction(tuple(map(_condition, conditions)), tuple(map(_operation, operations)))
+        self._apply(transaction, prefixes_to_send(conditions))
 
-    def _apply(self, command: commands.DocumentCommand) -> None:
+    def _apply(self, command: commands.DocumentCommand, prefixes: Prefixes = ()) -> None:
+        encoded = commands.encode(command)
         with self._lock:
-            if (key := find_new_long_key(commands.encode(command), self._document)) is not None:
+            if (key := find_new_long_key(encoded, self._document)) is not None:
                 detail = f"cannot create the key that starts with {key[:32]!r}: the limit is {MAX_KEY_BYTES} bytes"
                 raise errors.RequestRejected(detail, _problem("key-too-long", 422))
-            result = self._document.apply(next(self._indexes), command)
+            [decided] = map(commands.decode, decide_listings(self._document, [], [(encoded, prefixes)]))
+            assert isinstance(decided, commands.DocumentCommand)
+            result = self._document.apply(next(self._indexes), decided)
         match result:
             case commands.RevisionMismatch(condition=condition):
                 raise errors.PreconditionFailed("a key has changed", _problem("precondition-failed", 412, condition))

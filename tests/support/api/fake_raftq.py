@@ -152,7 +152,9 @@ class FakeRaftq:
         self.wake()
         return result
 
-    async def submit(self, command: Command, timeout_s: float, *, only_in: int | None = None) -> Any:
+    async def submit(
+        self, command: Command, timeout_s: float, *, only_in: int | None = None, listed_prefixes: tuple[str, ...] = ()
+    ) -> Any:
         if (key := find_new_long_key(commands.encode(command), self.state.document)) is not None:
             raise KeyTooLong(key)
         self.submitted.append(command)

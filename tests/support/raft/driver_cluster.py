@@ -2,6 +2,7 @@
 
 from collections import deque
 from itertools import count
+from random import Random
 
 from raftq_k8s.node.actions import Actions, VolumeRead, WriteReceipt
 from raftq_k8s.node.config import NodeConfig
@@ -189,6 +190,10 @@ class DriverCluster:
         """Process everything that does not need time to pass."""
         while self._act() or self._end_a_write() or self._load() or self._deliver():
             pass
+
+    def random_step(self, rng: Random) -> None:
+        """Process a little of what `settle` would, so that inputs can pile up."""
+        rng.choice([self._act, self._end_a_write, self._deliver, self._deliver])()
 
     def _act(self) -> bool:
         acted = False

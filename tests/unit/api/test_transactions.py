@@ -231,3 +231,15 @@ async def test_term_that_is_not_a_positive_integer_is_refused(http: ClientSessio
         assert response.status == 422
         assert "term" in (await response.json())["detail"]
     assert raftq.submitted == []
+
+
+@pytest.mark.parametrize(
+    "values",
+    [[""], ["a/"], ['"a/"'], ["null"], ["[1]"], ['["é"]'], ['["\\ud800"]'], [f'["{"a" * 4093}"]'], ['["a"]', '["b"]']],
+)
+async def test_malformed_listed_prefixes_are_refused(http: ClientSession, raftq: FakeRaftq, values: list[str]) -> None:
+    headers = CIMultiDict([("X-Raftq-Listed-Prefixes", value) for value in values])
+    async with http.post("/v1/transactions", data=b'{"do":[]}', headers=headers) as response:
+        assert response.status == 400
+        assert (await response.json())["type"].endswith(":bad-condition")
+    assert raftq.submitted == []

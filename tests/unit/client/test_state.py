@@ -90,16 +90,48 @@ async def test_listing_that_does_not_fit_the_call_names_the_limit(stored, limit,
         await state_with(jobs(stored)).run(function)
 
 
-async def test_error_of_an_outdated_listing_never_leaves():
+@pytest.mark.parametrize("earlier", [[], ["empty/"]])
+async def test_error_of_an_outdated_listing_never_leaves(earlier):
     state = state_with(jobs(65))
 
     async def function(data):
+        for prefix in earlier:
+            await data.keys(prefix)
         try:
             return await data.keys("job/")
         finally:
             await edit(state, Delete("job/64"))
 
     assert await state.run(function) == jobs(64)
+
+
+async def test_listing_that_exceeds_the_conditions_is_protected_beside_another_prefix():
+    state = state_with(jobs(64))
+
+    async def function(data):
+        await data.keys("empty/")
+        try:
+            return await data.keys("job/", limit=64)
+        finally:
+            await edit(state, Delete("job/63"))
+
+    assert await state.run(function) == jobs(63)
+
+
+@pytest.mark.parametrize(
+    ("prefix", "key", "runs"), [("a/", "other", 1), ("a/", "a/1", 2), pytest.param("a" * 4096, "other", 2, id="long")]
+)
+async def test_write_between_two_listings_conflicts_as_with_an_agent(prefix, key, runs):
+    state = state_with()
+
+    async def function(data):
+        await data.keys(prefix)
+        if not state._store.transact.called:
+            await edit(state, Put(key, 1))
+        await data.keys("b/")
+
+    await state.run(function)
+    assert state._store.transact.call_count == runs
 
 
 async def test_key_that_existed_only_during_a_listing_is_not_returned():

@@ -52,6 +52,7 @@ VALID = {
     # `serviceCrashed` is meant to stop a node, and an outgoing event reaches only the test's own listeners.
     "event": [event for event in raftq.RaftEvent if event not in ("serviceCrashed", "log", *EVENTS)],
     "index": [0],
+    "listed_prefixes": [("job/",)],
     "listener": [lambda message: None],
     "lookup": [NoRecord(1), RecordFound(BootstrapRecord("id", (NEW,), 1), "advice"), RecordUnavailable("reason")],
     "message": [{"id": "new", "time": 1, "leave": False}, {"node": raftq.RaftNode("new", 1)}],
