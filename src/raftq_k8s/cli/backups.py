@@ -1,5 +1,6 @@
-"""Downloads a backup from a member that has caught up, verifies it, and keeps it from replacing a better backup."""
+"""Gets a verified backup from a file or from a member that has caught up, and keeps it from replacing a better one."""
 
+import sys
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -7,8 +8,15 @@ from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client.errors import Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
 from raftq_k8s.client.models import decode_field
-from raftq_k8s.node.offline_recovery import BackupHeader, BackupVerifier, read_backup_header, read_backup_state
-from raftq_k8s.state.machine import SnapshotDamaged
+from raftq_k8s.node.offline_recovery import (
+    BackupHeader,
+    BackupVerifier,
+    read_backup,
+    read_backup_header,
+    read_backup_state,
+)
+from raftq_k8s.state.document import Document
+from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
 
 _APPLIED_INDEX = "x-raftq-applied-index"
 
@@ -28,6 +36,22 @@ class Download(NamedTuple):
 
 class WorseBackup(Exception):
     """A new backup must not replace an existing one. The message says why."""
+
+
+def read_input(file: Path) -> tuple[BackupHeader, StateMachine]:
+    """Read and verify a backup file, or standard input if its name is `-`. Raises `OSError` or `SnapshotDamaged`."""
+    if str(file) != "-":
+        return read_backup(file)
+    return read_backup_header(sys.stdin.buffer), read_backup_state(sys.stdin.buffer)
+
+
+def input_name(file: Path) -> str:
+    return "standard input" if str(file) == "-" else str(file)
+
+
+def count_keys(document: Document) -> int | None:
+    """Return the number of keys, or `None` if the document is not a JSON object."""
+    return None if document.snapshot().keys is None else document.key_count
 
 
 async def download(client: CommandClient, source: Source, file: BinaryIO) -> Download:
@@ -101,5 +125,5 @@ def _why_worse(before: BackupHeader, new: BinaryIO) -> str | None:
         document = read_backup_state(new).document
     except SnapshotDamaged as error:
         return f"invalid ({error})"
-    is_empty = document.key_count == 0 and document.whole()[0] == b"{}"
+    is_empty = count_keys(document) == 0
     return f"an empty document of another cluster ({after.cluster} instead of {before.cluster})" if is_empty else None

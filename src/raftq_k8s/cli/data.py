@@ -6,6 +6,7 @@ Values are JSON. They are pretty-printed on a terminal, and printed exactly as s
 import json
 import re
 import sys
+from pathlib import Path
 from typing import Annotated, Any, TypeAlias
 
 import msgspec
@@ -201,6 +202,28 @@ async def replace(
     """Replace the whole document."""
     revision = await client.replace(_read_json(document), if_revision=if_revision)
     print_result(as_json, {"revision": revision}, f"revision {revision}")
+
+
+@data.command(
+    epilog="From a file:    [bold]raftq data restore backup.raftq[/]\n\n"
+    "From a bucket:  [bold]rclone cat s3:my-bucket/FILE | raftq data restore -[/]"
+)
+@client_command()
+async def restore(
+    client: Client,
+    as_json: bool,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="Backup file, or - to read it from standard input.")],
+    if_revision: IfDocumentRevision = None,
+) -> int:
+    """Restore a backup into the running cluster.
+
+    The backup is verified first, and then replaces the whole document atomically,
+    so all later writes are lost. If the backup is damaged or empty, nothing is
+    changed and the exit code is 1.
+    """
+    from raftq_k8s.cli.restore import restore_document  # imported late because it loads slowly
+
+    return await restore_document(client, file, if_revision, as_json=as_json)
 
 
 @data.command(

@@ -204,17 +204,6 @@ def _describe_other_clusters(folder: BackupFolder) -> str:
     return f"backups of other clusters ({counts}), which raftq never deletes; delete those that you no longer need"
 
 
-def _read_backup(file: Path) -> tuple[BackupHeader, StateMachine]:
-    """Read and verify a backup file, or standard input if its name is `-`. Raises `OSError` or `SnapshotDamaged`."""
-    if str(file) != "-":
-        return offline_recovery.read_backup(file)
-    return offline_recovery.read_backup_header(sys.stdin.buffer), offline_recovery.read_backup_state(sys.stdin.buffer)
-
-
-def _input_name(file: Path) -> str:
-    return "standard input" if str(file) == "-" else str(file)
-
-
 class _Contents(NamedTuple):
     heading: BackupHeader
     state: StateMachine
@@ -242,14 +231,16 @@ def show(
     or if the volume is empty or in use by an agent.
     """
     try:
-        contents = _read_volume(path) if path.is_dir() else _Contents(*_read_backup(path))
+        contents = _read_volume(path) if path.is_dir() else _Contents(*backups.read_input(path))
     except OSError as error:
         # A volume is read from a temporary copy. If copying fails for lack of space, the destination is at fault.
         culprit = error.filename2 if error.errno == errno.ENOSPC and error.filename2 else path
         raise typer.Exit(fail(f"{culprit}: {error.strerror or error}", Exit.USAGE)) from None
     except _DAMAGED as error:
-        raise typer.Exit(fail(f"{_input_name(path)}: {error}", Exit.FAILURE)) from None
+        raise typer.Exit(fail(f"{backups.input_name(path)}: {error}", Exit.FAILURE)) from None
     if document:
+        if backups.count_keys(contents.state.document) == 0:
+            fail(f"warning: this document of cluster {contents.heading.cluster} is empty", 0)
         sys.stdout.buffer.write(contents.state.document.whole()[0] + b"\n")
     elif json:
         print(json_module.dumps(_summarize(contents)))
@@ -278,7 +269,7 @@ def _summarize(contents: _Contents) -> dict[str, object]:
         "index": heading.index,
         "term": heading.term,
         "revision": document.revision,
-        "keys": None if document.snapshot().keys is None else document.key_count,
+        "keys": backups.count_keys(document),
         "bytes": document.size_bytes,
         "sessions": len(contents.state.sessions),
         "paused": contents.state.paused,
@@ -299,7 +290,7 @@ def _print_contents(path: Path, contents: _Contents) -> None:
     if summary["paused"] is not None:
         facts["paused"] = summary["paused"]
     kind = "volume" if contents.is_volume else "snapshot"
-    _print_facts(f"{escape(_input_name(path))} is a [green]valid[/] {kind}", facts)
+    _print_facts(f"{escape(backups.input_name(path))} is a [green]valid[/] {kind}", facts)
     if contents.is_volume:
         print(
             "\n This summary may include uncommitted writes, because a volume does not show which writes were "
@@ -335,8 +326,7 @@ def restore(
     The new cluster's term starts at least 1000 above the snapshot's term, and its
     new revisions start about 16 million higher.
 
-    To restore only the document into a running cluster, pipe the output of
-    raftq snapshot show FILE --document into raftq data replace - instead.
+    To restore only the document into a running cluster, use raftq data restore.
     """
     if sys.platform == "win32":
         raise typer.Exit(fail("restoring a volume requires Linux or macOS", Exit.USAGE))
@@ -349,14 +339,14 @@ def restore(
                 "the other members with empty volumes. They get the data from the first member. If the first member "
                 f"does not have the ordinal {first_ordinal}, pass --first-ordinal. Nothing was changed"
             )
-        heading, state = _read_backup(file)
+        heading, state = backups.read_input(file)
         data.mkdir(parents=True, exist_ok=True)
         begun = offline_recovery.start_from_backup(SqliteVolume(data, MemberId(name)), heading, state, cluster)
         write_recovery_record(data, RecoveryRecord(begun.cluster, recovered_from=heading.cluster))
     except ConfigError as error:
         raise typer.Exit(fail(str(error), Exit.USAGE)) from None
     except SnapshotDamaged as error:
-        raise typer.Exit(fail(f"{_input_name(file)}: {error}", Exit.FAILURE)) from None
+        raise typer.Exit(fail(f"{backups.input_name(file)}: {error}", Exit.FAILURE)) from None
     except OSError as error:
         raise typer.Exit(fail(f"{error.filename or data}: {error.strerror or error}", Exit.USAGE)) from None
     except _DAMAGED as error:

@@ -20,7 +20,7 @@ from raftq_k8s.client.retries import RetryingTransport, RetrySafety
 from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
 from raftq_k8s.client.shared_transport import SharedTransport, current_loop
 from raftq_k8s.client.tls import ServerTrust
-from raftq_k8s.client.uploads import upload
+from raftq_k8s.client.uploads import MAX_REQUEST_BYTES, upload
 from raftq_k8s.models.elections import ElectionList
 from raftq_k8s.models.leases import LeaseList
 from raftq_k8s.models.node import Failover
@@ -39,8 +39,6 @@ Consistency: TypeAlias = Literal["linearizable", "lease", "local"]
 - `local` sees what the responding server has applied, which may be stale.
 """
 
-_MAX_REQUEST_BYTES = 2 << 20
-"""Size of the largest request body that any server accepts."""
 
 RECONNECT_TIMEOUT_S = 60.0
 _STALE_LEADER_DELAY_S = 0.05
@@ -181,7 +179,7 @@ class Client(WriteMethods):
         document, never a mixture.
         """
         text = encode_value(document)
-        if len(text) <= _MAX_REQUEST_BYTES or not text.startswith(b"{"):
+        if len(text) <= MAX_REQUEST_BYTES or not text.startswith(b"{"):
             try:
                 return await super().replace(msgspec.Raw(text), if_revision=if_revision)
             except RequestRejected as error:

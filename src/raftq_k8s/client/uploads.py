@@ -1,6 +1,6 @@
 """Uploads a document in several pieces if it is too large for one request."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -8,6 +8,8 @@ from raftq_k8s.client.http import UPLOAD_PATH, HttpRequest
 from raftq_k8s.client.models import decode_field
 from raftq_k8s.client.sessions import WriteSession, document_condition_headers
 
+MAX_REQUEST_BYTES = 2 << 20
+"""Size of the largest request body that any server accepts."""
 PIECE_BYTES = 256 << 10
 """Approximate maximum size of one upload request, in bytes.
 
@@ -27,22 +29,29 @@ async def upload(session: WriteSession, document: bytes, if_revision: int | None
     `InvalidResponse`.
     """
     members = msgspec.json.decode(document, type=dict[str, msgspec.Raw])
+    return await upload_members(session, ((key, bytes(value)) for key, value in members.items()), if_revision)
+
+
+async def upload_members(session: WriteSession, members: Iterable[tuple[str, bytes]], if_revision: int | None) -> int:
+    """Do the same as `upload` with distinct keys and their JSON, of which only one piece is in memory at a time."""
+    keys = 0
     for piece in _pieces(members):
-        await session.send(HttpRequest("POST", UPLOAD_PATH, body=piece))
-    body = msgspec.json.encode({"keys": len(members)})
+        await session.send(HttpRequest("POST", UPLOAD_PATH, body=b"{" + b",".join(piece) + b"}"))
+        keys += len(piece)
+    body = msgspec.json.encode({"keys": keys})
     headers = document_condition_headers(if_revision)
     response = await session.send(HttpRequest("PUT", UPLOAD_PATH, headers=headers, body=body))
     return decode_field(response.body, "revision", int)
 
 
-def _pieces(members: dict[str, msgspec.Raw]) -> Iterator[bytes]:
+def _pieces(members: Iterable[tuple[str, bytes]]) -> Iterator[list[bytes]]:
     piece: list[bytes] = []
     size = 0
-    for key, value in members.items():
-        member = msgspec.json.encode(key) + b":" + bytes(value)
+    for key, value in members:
+        member = msgspec.json.encode(key) + b":" + value
         if piece and (size + len(member) > PIECE_BYTES or len(piece) == PIECE_KEYS):
-            yield b"{" + b",".join(piece) + b"}"
+            yield piece
             piece, size = [], 0
         piece.append(member)
         size += len(member) + 1
-    yield b"{" + b",".join(piece) + b"}"
+    yield piece

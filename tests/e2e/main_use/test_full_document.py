@@ -106,7 +106,7 @@ def test_full_document_survives_a_backup_a_rollout_a_lost_volume_and_a_restore(
     assert patch(release, dict.fromkeys(tickets(0, 1), 9)) == 200
     assert digest(release, MEMBERS[0]) != expected
     with step("restore", may_elect=False):
-        manual.run(commands_with("backup.raftq --document | raftq --namespace"))
+        manual.run(commands_with("--namespace raftq data restore backup.raftq"))
     assert {digest(release, member) for member in MEMBERS} == {expected}
 
     with step("deleting keys"):

@@ -157,7 +157,7 @@ def test_backup_on_a_volume_restores_the_document(release: Release, image: Image
     manual.back_up_to_volume(release)
     assert manual.diagnose_backups()["state"] == "ok"
     assert ask_leader(release, "PUT", "/v1/data/saved", "red", release.token).status == 200
-    manual.run(commands_with("backup.raftq --document | raftq --namespace"))
+    manual.run(commands_with("--namespace raftq data restore backup.raftq"))
     assert ask_leader(release, "GET", "/v1/data/saved", token=release.token).json() == "blue"
 
 

@@ -15,9 +15,9 @@ from raftq_k8s.state.machine import StateMachine
 FAR_AHEAD = 1 << 40
 
 
-def backup(cluster: str = "other", index: int = FAR_AHEAD) -> bytes:
+def backup(cluster: str = "other", index: int = FAR_AHEAD, text: bytes = b'{"seat":"sold"}') -> bytes:
     state = StateMachine()
-    state.apply(Index(index), encode(ReplaceDocument(b'{"seat":"sold"}')))
+    state.apply(Index(index), encode(ReplaceDocument(text)))
     return BackupHeader(ClusterId(cluster), Index(index), Term(1)).encode() + b"".join(state.freeze().chunks(1000))
 
 

@@ -1,0 +1,90 @@
+"""`raftq data restore` says what it has restored, and changes nothing if the backup is damaged or empty."""
+
+import io
+import json
+import sys
+
+import pytest
+
+from tests.support.cli.backup_files import backup
+
+LARGE = json.dumps({f"é/{-number}": "x" * 100 for number in range(25)}, separators=(",", ":"), ensure_ascii=False)
+
+
+@pytest.fixture(scope="module")
+def node(node):
+    """Use another node than other tests do, because an upload raises the cluster version."""
+    own = type(node)(node.token_file)
+    yield own
+    own.stop()
+
+
+@pytest.fixture(params=["file", "standard input"])
+def restore(request, raftq, tmp_path, monkeypatch):
+    def run(content, *options):
+        if request.param == "file":
+            (tmp_path / "backup").write_bytes(content)
+            return raftq("data", "restore", str(tmp_path / "backup"), *options)
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
+        return raftq("data", "restore", "-", *options)
+
+    monkeypatch.setattr("raftq_k8s.cli.restore.MAX_REQUEST_BYTES", len(LARGE) // 2)
+    monkeypatch.setattr("raftq_k8s.client.uploads.PIECE_KEYS", 10)
+    raftq("data", "put", "before", "1")
+    return run
+
+
+@pytest.mark.parametrize(("text", "keys"), [('{"b":1.10,"a":2}', 2), ("[]", None), pytest.param(LARGE, 25, id="large")])
+def test_document_is_restored_byte_for_byte(raftq, restore, text, keys):
+    code, out, _ = restore(backup("lost", 70, text.encode()), "--json")
+    revision = json.loads(raftq("data", "get", "--json")[1])["revision"]
+    assert code == 0
+    assert json.loads(out) == {"revision": revision, "keys": keys, "backup": {"cluster": "lost", "revision": 70}}
+    assert raftq("data", "get")[1] == text + "\n"
+
+
+def test_progress_and_origin_are_shown(restore):
+    _, out, progress = restore(backup("c0ffee", 987654, LARGE.encode()))
+    assert {"c0ffee", "987654", "25"} <= set(out.replace(";", "").split())
+    assert 5 <= progress.count(" 25\n") <= 10
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"",
+        backup()[:-1],
+        backup(text=LARGE.encode())[:-1],
+        backup().replace(b"sold", b"free"),
+        backup() + b"x",
+        backup(text=b"{}"),
+        b'{"a":1}',
+    ],
+    ids=["no bytes", "truncated", "large and truncated", "altered", "extended", "empty", "JSON"],
+)
+def test_bad_backup_changes_nothing(raftq, restore, content):
+    before = raftq("data", "get", "--json")
+    assert restore(content)[:2] == (1, "")
+    assert raftq("data", "get", "--json") == before
+
+
+@pytest.mark.parametrize("text", ['{"a":1}', LARGE], ids=["small", "large"])
+def test_unmet_condition_changes_nothing(raftq, restore, text):
+    assert restore(backup(text=text.encode()), "--if-revision", "1")[:2] == (1, "")
+    assert raftq("data", "get")[1] == '{"before":1}\n'
+
+
+def test_refusal_of_an_empty_backup_names_the_command_that_empties(restore):
+    assert "raftq data replace '{}'" in restore(backup(text=b"{}"))[2]
+
+
+@pytest.mark.parametrize("name", ["missing", "."])
+def test_unreadable_file_is_a_usage_error(raftq, tmp_path, name):
+    assert raftq("data", "restore", str(tmp_path / name))[:2] == (2, "")
+
+
+@pytest.mark.parametrize(("text", "warns"), [("{}", True), ('{"a":1}', False), ("[]", False)])
+def test_export_warns_only_of_an_empty_document(raftq, tmp_path, text, warns):
+    (tmp_path / "backup").write_bytes(backup(text=text.encode()))
+    code, out, warning = raftq("snapshot", "show", str(tmp_path / "backup"), "--document")
+    assert (code, out, bool(warning)) == (0, text + "\n", warns)
