@@ -13,7 +13,7 @@ from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import KeyValues, LeaderInfo, Value, decode
 from raftq_k8s.client.retries import waits_for_server
 from raftq_k8s.client.sessions import Condition, Delete, Put
-from raftq_k8s.client.state_warnings import running_call
+from raftq_k8s.client.state_warnings import running_call, warn_once
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX, is_loopback
 
 _COUNT_VOTERS_EVERY_S = 5.0
@@ -49,6 +49,7 @@ class AgentStore:
         self._client = client
         self._term: int | None = None
         self._has_successor = False
+        self._is_local = True
         self._counted_at = -math.inf
 
     def connections(self) -> Client:
@@ -60,16 +61,22 @@ class AgentStore:
                 self._has_successor = len((await self._client.status()).voters) > 1
                 self._counted_at = time.monotonic()
             term = self._term = self._term or await self._ask_for_term()
+        if self._has_successor and not self._is_local:
+            warn_once(
+                "State needs the agent in this pod, at localhost, but its Client has another address: with a Service's "
+                "address, calls fail as soon as they reach a follower"
+            )
         return term
 
     async def _ask_for_term(self) -> int:
         # `Client.leader` would refuse the lower term of a reinstalled cluster. The agent checks the term anyway.
         response = await self._client.send(HttpRequest("GET", "/v1/leader"))
         leader = decode(response.body, LeaderInfo)
+        self._is_local = is_loopback(urlsplit(response.server).hostname or "")
         if leader.is_me:
             return leader.term
         remedy = f"send the request to {leader.id}"
-        if not is_loopback(urlsplit(response.server).hostname or ""):
+        if not self._is_local:
             remedy = f"{leader.id} leads, and State needs the agent in this pod, at localhost, not a Service's address"
         message = f"the agent at {response.server} is not the leader: {remedy}"
         problem = errors.ProblemDetails(f"{PROBLEM_PREFIX}not-leader-in-term", status=409, detail=message)

@@ -1,4 +1,4 @@
-"""Warns of two mistakes in the functions of `State.run`. They are not refused, because released programs may work."""
+"""Warns of mistakes in the use of `State`. They are not refused, because released programs may work."""
 
 import functools
 import json

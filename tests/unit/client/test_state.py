@@ -307,6 +307,18 @@ async def test_error_of_a_follower_names_localhost_if_the_address_is_another(hos
     assert ("localhost" in str(raised.value)) == is_a_mistake
 
 
+@pytest.mark.parametrize(("host", "voters", "warnings"), [("raftq", 3, [True]), ("raftq", 1, []), ("localhost", 3, [])])
+async def test_address_that_reaches_the_leader_by_luck_warns_once(caplog, host, voters, warnings):
+    client = AsyncMock(Client)
+    client.status.return_value.voters = range(voters)
+    client.get.return_value = None
+    leader = b'{"id":"a-1","address":null,"term":2,"is_me":true}'
+    client.send.return_value = HttpResponse(f"http://{host}:7480", 200, {}, leader)
+    warn_once.cache_clear()
+    assert [await State(client).run(count) for _ in range(2)] == [1, 1]
+    assert ["localhost" in message for message in caplog.messages] == warnings
+
+
 async def test_full_document_refuses_a_write_in_memory():
     state = state_with(jobs(1))
     state._store._document.limit_bytes = len('{"job/0":0}')
