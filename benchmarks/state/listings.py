@@ -56,9 +56,9 @@ async def _list_seats(state: State, limit: int, seconds: float) -> dict[str, Any
     }
 
 
-async def _measure(keys: int, seconds: float) -> list[dict[str, Any]]:
+async def _measure(keys: int, value_bytes: int, seconds: float) -> list[dict[str, Any]]:
     rows = []
-    document = {f"order/old{ticket}": ticket for ticket in range(1, keys + 1)} | {"last-ticket": keys}
+    document: dict[str, object] = {f"old/{number}": "x" * value_bytes for number in range(keys)}
     document |= {f"seat/{seat}": seat for seat in range(_SEATS)}
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as buyers:
         async with sellers.agents() as cluster:
@@ -89,13 +89,14 @@ def _table(rows: Sequence[dict[str, Any]]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.state.listings", description=__doc__)
     parser.add_argument("--keys", type=int, default=100_000, help="number of other keys at the start [100000]")
+    parser.add_argument("--value-bytes", type=int, default=4, help="length of their values [4]")
     parser.add_argument("--seconds", type=float, default=60, help="duration with the second worker [60]")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     options = parser.parse_args()
-    if options.keys < 0 or options.seconds <= 0:
-        parser.error("--keys must be at least 0, and --seconds must be positive")
+    if min(options.keys, options.value_bytes) < 0 or options.seconds <= 0:
+        parser.error("--keys and --value-bytes must be at least 0, and --seconds must be positive")
     try:
-        rows = asyncio.run(_measure(options.keys, options.seconds))
+        rows = asyncio.run(_measure(options.keys, options.value_bytes, options.seconds))
     except KeyboardInterrupt:
         sys.exit(130)
     print(json.dumps(rows, indent=2) if options.json else _table(rows))

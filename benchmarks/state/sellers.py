@@ -16,9 +16,10 @@ import aiohttp
 from raftq_k8s.cli import bench
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent, LocalCluster, free_ports
 from tests.support import processes
+from tests.support.agents.one_way_network import OneWayNetwork
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import WSGI_PACKAGES
-from tests.support.releases.released_main import environment_of, source_of
+from tests.support.releases.released_main import environment_of, run_by, source_of
 
 _EXAMPLE = "examples/tickets/server.py"
 _SERVE_EXAMPLE = """
@@ -53,16 +54,23 @@ Server().run()
 
 
 @asynccontextmanager
-async def agents(sync_ms: int = 0) -> AsyncIterator[LocalCluster]:
+async def agents(sync_ms: int = 0, *, release: str | None = None, delay_ms: int = 0) -> AsyncIterator[LocalCluster]:
+    """Run the agents of a release. `sync_ms` is added to each sync, and `delay_ms` to each message between them."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
         cluster = LocalCluster(Path(folder), 3, ("--profile", "steady", "--log-level", "warning"))
+        for agent in cluster.agents:
+            run_by(agent, release)
+        network = OneWayNetwork()
+        if delay_ms:
+            network.connect(cluster.agents)
+            network.delays_s.default_factory = lambda: delay_ms / 1000
         if sync_ms:
             library = f"{folder}/slow_sync.so"
             source = str(Path(__file__).with_name("slow_sync.c"))
             processes.run(["cc", "-shared", "-fPIC", f"-DDELAY_MS={sync_ms}", "-o", library, source], check=True)
             for agent in cluster.agents:
-                agent.command_prefix = ["env", f"LD_PRELOAD={library}"]
-        async with cluster:
+                agent.command_prefix += ["env", f"LD_PRELOAD={library}"]
+        async with network, cluster:
             await cluster.all_ready()
             yield cluster
 
