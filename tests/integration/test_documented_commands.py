@@ -58,6 +58,7 @@ revision() {  # of a key, which is written first
 export TOKEN=none
 """
 PREPARED = {
+    "docs/backup.md": "raftq data put saved 1  # an empty backup is refused",
     "docs/keep-state.md": "export TMPDIR=/tmp",
     "docs/data.md": "raftq transfer raftq-0 || true  # a transaction with a term needs the leader",
     "docs/http.md": "raftq transfer raftq-0 || true  # so that it can be transferred to raftq-2",
@@ -191,7 +192,7 @@ async def test_loop_of_the_guide_outlives_errors_and_requeues_more_jobs_than_fit
         await state.run(guide["submit"], job, "payload")
         await state.run(guide["claim"], now=0)
     failures = [NotLeaderInTerm(""), Unavailable("down"), KeyError]
-    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=failures + 4 * [DEFAULT]))
+    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=failures + 71 * [DEFAULT]))
     guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, None, asyncio.CancelledError]))
     with pytest.raises(asyncio.CancelledError):
         await guide["keep_requeuing"]()
