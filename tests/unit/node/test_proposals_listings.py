@@ -61,7 +61,8 @@ def test_loser_behind_a_rival_that_fails_is_rejected_and_harms_no_later_transact
     cluster = ListingCluster()
     cluster.submit(cluster.leader.name, encode(PutKey("a/1", b"1")))
     cluster.hold_messages = True
-    rival = cluster.submit(cluster.leader.name, encode(commands.PutKeyIf("a/1", b"2", 0)))
+    unforeseeable = RevisionCondition(None, (cluster.leader.document.revision + 100,))
+    rival = cluster.submit(cluster.leader.name, encode(Transaction((unforeseeable,), (PutKey("a/1", b"2"),))))
     loser = cluster.enqueue_listing("a/", "b/lost")
     cluster.settle()
     cluster.enqueue_listing("b/", "b/won")
