@@ -12,9 +12,12 @@ from raftq_k8s.handover.successors import collect_answers
 from raftq_k8s.models.node import DISK_BUSY_S
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util import log_markers
 from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
-STALLED_DISK: Final = "this member's disk has stalled, so it can neither vote nor store writes; check its volume"
+STALLED_DISK: Final = (
+    f"this member's {log_markers.DISK_STALLED}, so it can neither vote nor store writes; check its volume"
+)
 _INTERVAL_S: Final = 1.0
 
 log = logging.getLogger(__name__)

@@ -181,6 +181,8 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
     found = f"the {name} is running but not ready; its log contains: {quote(said.text)}"
     if known := _explain(name, found, said.text):
         return known
+    if log_markers.DISK_STALLED in said.text:
+        return Issue(WAITS, found, "see docs/runbooks/RaftqSlowDisk.md")
     if not said.is_problem:
         advice = "if the agent is not ready after a minute, see docs/troubleshooting.md#no-leader-appears"
         return Issue(WAITS, found, advice, severity=Severity.WARNING)

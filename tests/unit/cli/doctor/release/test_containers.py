@@ -8,6 +8,7 @@ import pytest
 from raftq_k8s.cli.doctor.release.containers import LogMessage, read_message
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.discovery.source import DiscoveryFailed
+from raftq_k8s.handover.disk_watch import STALLED_DISK
 from raftq_k8s.util import log_markers
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
@@ -168,6 +169,10 @@ def test_agents_that_find_nobody_lead_to_the_dns(snapshot):
 def test_message_that_only_quotes_a_marker_is_reported_as_it_is(marker):
     message = f"the hook printed: {marker}"
     assert message in container_finding(RUNNING, log=line(message))
+
+
+def test_agent_with_a_stalled_disk_leads_to_the_runbook_for_disks():
+    assert "RaftqSlowDisk" in container_finding(RUNNING, log=line(STALLED_DISK))
 
 
 def test_agent_that_only_waits_is_no_error(snapshot):
