@@ -42,6 +42,8 @@ def read_input(file: Path) -> tuple[BackupHeader, StateMachine]:
     """Read and verify a backup file, or standard input if its name is `-`. Raises `OSError` or `SnapshotDamaged`."""
     if str(file) != "-":
         return read_backup(file)
+    if sys.stdin is None or sys.stdin.isatty():
+        raise OSError("no backup is piped in; name a file, or redirect one with <")
     return read_backup_header(sys.stdin.buffer), read_backup_state(sys.stdin.buffer)
 
 

@@ -218,8 +218,8 @@ async def restore(
     """Restore a backup into the running cluster.
 
     The backup is verified first, and then replaces the whole document atomically,
-    so all later writes are lost. If the backup is damaged or empty, nothing is
-    changed and the exit code is 1.
+    so all writes since the backup are lost. If the backup is damaged or empty,
+    nothing is changed and the exit code is 1.
     """
     from raftq_k8s.cli.restore import restore_document  # imported late because it loads slowly
 

@@ -29,7 +29,7 @@ async def restore_document(client: Client, file: Path, if_revision: int | None, 
         return fail(f"{name}: {error}. Nothing was changed", Exit.FAILURE)
     document = state.document
     keys = backups.count_keys(document)
-    origin = f"the backup of cluster {header.cluster} at revision {document.revision}"
+    origin = f"the backup of cluster {header.cluster} up to revision {header.index}"
     if keys == 0:
         emptying = selected().raftq("data replace '{}'")
         return fail(
@@ -44,7 +44,7 @@ async def restore_document(client: Client, file: Path, if_revision: int | None, 
         async with client.session() as session:
             revision = await upload_members(session, _members_with_progress(document), if_revision)
     restored = "a document that is not a JSON object" if keys is None else "1 key" if keys == 1 else f"{keys:,} keys"
-    result = {"revision": revision, "keys": keys, "backup": {"cluster": header.cluster, "revision": document.revision}}
+    result = {"revision": revision, "keys": keys, "backup": {"cluster": header.cluster, "revision": header.index}}
     print_result(as_json, result, f"restored {restored} from {origin}; the document now has revision {revision}")
     return 0
 

@@ -75,6 +75,8 @@ def read_backup_state(file: BinaryIO) -> StateMachine:
 def read_backup_header(file: BinaryIO) -> BackupHeader:
     """Read the first line of a backup. Raises `OSError` or `SnapshotDamaged`."""
     line = file.readline(_MAX_HEADER_BYTES)
+    if not line:
+        raise SnapshotDamaged("it has 0 bytes, so it is not a raftq backup; check the command that has produced it")
     if line.startswith(_GZIP_MAGIC):
         raise SnapshotDamaged("the file is compressed with gzip; decompress it with gunzip first")
     found = _FIRST_LINE.fullmatch(line)

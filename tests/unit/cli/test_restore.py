@@ -3,6 +3,7 @@
 import io
 import json
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -76,6 +77,16 @@ def test_unmet_condition_changes_nothing(raftq, restore, text):
 
 def test_refusal_of_an_empty_backup_names_the_command_that_empties(restore):
     assert "raftq data replace '{}'" in restore(backup(text=b"{}"))[2]
+
+
+@pytest.mark.parametrize("stdin", [None, SimpleNamespace(isatty=lambda: True)], ids=["closed", "terminal"])
+def test_standard_input_without_a_pipe_is_a_usage_error(raftq, monkeypatch, stdin):
+    monkeypatch.setattr(sys, "stdin", stdin)
+    assert raftq("data", "restore", "-")[:2] == (2, "")
+
+
+def test_failed_download_is_told_from_a_damaged_backup(restore):
+    assert "0 bytes" in restore(b"")[2]
 
 
 @pytest.mark.parametrize("name", ["missing", "."])
