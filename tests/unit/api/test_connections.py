@@ -512,7 +512,7 @@ async def test_half_closed_connection_gives_way_to_a_new_one(raftq: FakeRaftq, m
     """Its client has probably gone, and only the request goes on."""
     begun = asyncio.Event()
 
-    async def wait_for_leader(*_: object, only_in: None) -> None:
+    async def wait_for_leader(*_: object, **options: object) -> None:
         begun.set()
         await asyncio.Event().wait()
 
