@@ -158,7 +158,7 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
         (RULES | alert("firing"), "no metrics"),
         (cluster(*THREE) | alert("firing"), "critical alert"),
         (ONLY_A_FOLLOWER, "leader not scraped"),
-        (cluster(*THREE) | agent(2, "follower", raftq_slow_sync_seconds=45), "disk stalled"),
+        (cluster(*THREE) | agent(2, "follower", raftq_condition=Condition.DISK_STALLED), "disk stalled"),
         (cluster(*THREE) | agent(2, "follower", raftq_condition=Condition.NO_KUBERNETES_API), "no Kubernetes API"),
         (cluster(*THREE, "follower") | voters(5, connected=3), "member down"),
     ],

@@ -13,7 +13,6 @@ from tools.grafana.queries import (
     BEST_AGENT,
     KNOWN_LEADERS,
     SEEN,
-    STALLED_DISKS,
     UNLESS_MOVING,
     first_of,
     per_release,
@@ -105,9 +104,8 @@ _VOTERS = joined('raftq_members{kind="voter"}')
 _PROBLEMS = "\nor ".join(
     [
         f"({_AGENT_STATES})\nand ignoring (leader) topk {_BY_CLUSTER} (1, {AGENT_RANK})",
-        # An agent that has lost the Kubernetes API is rarely the best-informed one.
-        with_label(f"raftq_condition == {Condition.NO_KUBERNETES_API}", "source", "any"),
-        with_label(_state(Condition.DISK_STALLED, STALLED_DISKS), "source", "disk"),
+        # An agent that has lost the Kubernetes API or its disk is rarely the best-informed one.
+        with_label(f"raftq_condition >= {Condition.NO_KUBERNETES_API} <= {Condition.DISK_STALLED}", "source", "any"),
         _state(Condition.MEMBER_DOWN, f"count {_BY_CLUSTER} (raftq_term) < max {_BY_CLUSTER} ({_VOTERS})"),
         _state(_CRITICAL_ALERT, 'ALERTS{alertname=~"Raftq.+",alertstate="firing",severity="critical"}'),
     ]
