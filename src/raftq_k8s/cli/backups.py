@@ -1,11 +1,13 @@
 """Gets a verified backup from a file or from a member that has caught up, and keeps it from replacing a better one."""
 
+import asyncio
 import sys
 from pathlib import Path
+from time import monotonic
 from typing import BinaryIO, NamedTuple
 
-from raftq_k8s.cli.common.client_options import CommandClient
-from raftq_k8s.client.errors import Unreachable
+from raftq_k8s.cli.common.client_options import CommandClient, error_message
+from raftq_k8s.client.errors import Unavailable, Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
 from raftq_k8s.client.models import decode_field
 from raftq_k8s.node.offline_recovery import (
@@ -19,6 +21,7 @@ from raftq_k8s.state.document import Document
 from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
 
 _APPLIED_INDEX = "x-raftq-applied-index"
+_RETRY_S = 1.0
 
 
 class Source(NamedTuple):
@@ -80,6 +83,23 @@ async def choose_source(client: CommandClient) -> Source:
         if (latest := await _latest_revision(client, server)) is not None:
             return Source(server, latest)
     return Source(first, None)
+
+
+async def wait_for_source(client: CommandClient, wait_s: float) -> Source:
+    """Repeat `choose_source` until a server has caught up, or `wait_s` seconds have passed. Raises `ClientError`."""
+    deadline = monotonic() + wait_s
+    while monotonic() < deadline:
+        try:
+            source = await choose_source(client)
+        except (Unreachable, Unavailable) as error:
+            reason = error_message(error, client.remote)
+        else:
+            if source.confirmed_revision is not None:
+                return source
+            reason = "no agent has caught up with a leader"
+        print(f"waiting for the cluster: {reason}", file=sys.stderr)
+        await asyncio.sleep(_RETRY_S)
+    return await choose_source(client)
 
 
 async def cluster_of(client: CommandClient, server: str) -> str:

@@ -136,6 +136,16 @@ async def backup(
     as_json: bool,
     path: Annotated[Path, typer.Argument(metavar="FOLDER", help="Existing folder that holds the backups.")],
     keep: Annotated[int, typer.Option(min=1, metavar="N", help="Number of this cluster's backups to keep.")] = 7,
+    wait: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            max=86400,
+            metavar="SECONDS",
+            envvar="RAFTQ_BACKUP_WAIT",
+            help="Keep trying for this long while the agents are unreachable or have no leader.",
+        ),
+    ] = 0,
 ) -> int:
     """Add a backup to a folder, and delete the oldest backups of the same cluster.
 
@@ -150,7 +160,7 @@ async def backup(
     installation creates another cluster, so delete the former cluster's backups
     yourself when you no longer need them.
     """
-    source = await backups.choose_source(client)
+    source = await backups.wait_for_source(client, wait)
     if source.confirmed_revision is None:
         return _fail_as_unconfirmed(source)
     folder = BackupFolder(path, await backups.cluster_of(client, source.server), keep)

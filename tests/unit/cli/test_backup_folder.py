@@ -6,6 +6,7 @@ import json
 import os
 import re
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -16,6 +17,7 @@ from raftq_k8s import NoLeader, Raftq
 from raftq_k8s.cli import backups
 from raftq_k8s.cli.backup_folder import BackupFile, BackupFolder, displaced
 from raftq_k8s.client import Client
+from raftq_k8s.client.errors import Unauthorized, Unavailable, Unreachable
 from tests.support.cli.backup_files import FAR_AHEAD, backup, document, files
 from tests.support.paths import REPOSITORY
 
@@ -173,6 +175,34 @@ def test_nothing_is_saved_or_deleted_without_a_leader(raftq, cluster, tmp_path, 
     monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
     assert raftq("snapshot", "backup", str(tmp_path), "--keep", "1")[0] == 3
     assert sorted(files(tmp_path)) == names
+
+
+@pytest.fixture
+def choose_source(monkeypatch):
+    """Return a mock of one attempt to find a source. The clock advances by 30 s before each attempt."""
+    monkeypatch.setattr(backups, "monotonic", count(step=30).__next__)
+    monkeypatch.setattr(backups, "_RETRY_S", 0)
+    monkeypatch.setattr(backups, "choose_source", AsyncMock())
+    return backups.choose_source
+
+
+def test_backup_waits_for_the_agents_and_their_leader(back_up, node, choose_source, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTQ_BACKUP_WAIT", "150")
+    starting = [Unreachable("no address"), Unavailable("starting"), backups.Source(node.url, None)]
+    choose_source.side_effect = [*starting, backups.Source(node.url, 0)]
+    new = name_of(back_up(1))
+    assert files(tmp_path).keys() == {new}
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "code", "attempts"),
+    [([], Unreachable, 3, 1), (["--wait=150"], Unreachable, 3, 5), (["--wait=150"], Unauthorized, 1, 1)],
+)
+def test_wait_ends_at_its_deadline_or_at_a_rejection(raftq, choose_source, tmp_path, options, error, code, attempts):
+    choose_source.side_effect = error("the cause")
+    exit_code, _, output = raftq("snapshot", "backup", str(tmp_path), *options)
+    assert (exit_code, choose_source.await_count, files(tmp_path)) == (code, attempts, {})
+    assert "the cause" in output.splitlines()[-1]
 
 
 @pytest.mark.parametrize(("function", "result"), [("_latest_revision", FAR_AHEAD), ("cluster_of", "other")])
