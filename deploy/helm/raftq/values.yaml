@@ -132,7 +132,8 @@ monitoring:
 backup:
   # Create the CronJob NAME-backup. This needs `backup.upload`, `backup.volume` or both.
   enabled: false
-  # Schedule of the CronJob, in the time zone of the Kubernetes control plane.
+  # Schedule of the CronJob, in the time zone of the Kubernetes control plane. `replicaCount: 0` suspends it, unless
+  # `externalScaling` is true. Each of a job's three attempts waits up to 150 s for a leader.
   schedule: "0 3 * * *"
   # Number of this raftq cluster's backups to keep in `backup.volume`. The job never deletes the files of another raftq
   # cluster, or uploaded files.
@@ -141,8 +142,8 @@ backup:
   # `{persistentVolumeClaim: {claimName: backups}}`. The chart creates no PVC.
   volume: {}
   # Container that copies the files from the folder /backups to another place, after the backup has been verified. It
-  # needs an `image`. Unless it sets these fields itself, it gets the name `upload`, a read-only mount of the volume
-  # `backups`, `backup.resources` and the agent's `securityContext`.
+  # needs an `image`. Unless it sets these fields itself, it gets the name `upload`, `backup.resources` and the agent's
+  # `securityContext`. Unless it mounts the volume `backups` itself, a read-only mount is added to its `volumeMounts`.
   upload: {}
   # Resource requests and limits of each of the job's containers. They suffice for a full document.
   resources:
@@ -151,8 +152,16 @@ backup:
       memory: 128Mi
     limits:
       memory: 256Mi
-  # Annotations of the job's pods, for example `{linkerd.io/inject: disabled}` to keep them out of a service mesh.
+  # Annotations of the job's pods, for example `{linkerd.io/inject: disabled}` to keep them out of a service mesh. If the
+  # mesh requires mutual TLS, they must stay in it.
   podAnnotations: {}
+  # Additional labels of the job's pods. The chart rejects keys that it or Kubernetes sets, and the agents' role labels.
+  podLabels: {}
+  # Fields to merge over the `spec` of the job's pods, such as `serviceAccountName`, `affinity` or `priorityClassName`.
+  # Maps are merged, lists are replaced, and `null` removes a field. `volumes` are added to the chart's, for example to
+  # mount a key file in `backup.upload`. The chart rejects containers. If the upload needs the account's Kubernetes
+  # token, also set `automountServiceAccountToken: true`.
+  podSpec: {}
 
 ### Services and routing ###
 

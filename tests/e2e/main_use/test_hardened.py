@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support import processes, timeouts
-from tests.support.cluster.backup_manual import Manual, commands_with
+from tests.support.cluster.backup_manual import Manual, commands_with, file_with
 from tests.support.cluster.cluster_access import Access, Answer, CommandFailed, Image, helm, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST
 from tests.support.cluster.elected_workload import ELECTION, ElectedWorkload, elected, let_agents_read_pods
@@ -151,10 +151,17 @@ def test_hardened_values_keep_their_promises(
         assert {each["name"] for each in eventually(status, "raftq status to succeed")["members"]} == {*MEMBERS}
 
 
-def test_backup_on_a_volume_restores_the_document(release: Release, image: Image, tmp_path: Path) -> None:
+def test_backup_with_its_own_account_and_label_restores_the_document(
+    release: Release, image: Image, tmp_path: Path
+) -> None:
     manual = Manual(release.namespace, image, tmp_path)
     assert ask_leader(release, "PUT", "/v1/data/saved", "blue", release.token).status == 201
-    manual.back_up_to_volume(release)
+    release.kubectl("create", "serviceaccount", "uploader")
+    account = tmp_path / "account.yaml"
+    account.write_text(file_with("podSpec"))
+    manual.back_up_to_volume(release, f"--values={account}", "--set=backup.podLabels.team=shop")
+    pods = ("get", "pods", "--selector=job-name=first-backup,team=shop", "--field-selector=status.phase=Succeeded")
+    assert release.kubectl(*pods, "--output=jsonpath={.items[*].spec.serviceAccountName}") == "uploader"
     assert manual.diagnose_backups()["state"] == "ok"
     assert ask_leader(release, "PUT", "/v1/data/saved", "red", release.token).status == 200
     manual.run(commands_with("--namespace raftq data restore backup.raftq"))

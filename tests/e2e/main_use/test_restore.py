@@ -1,15 +1,19 @@
 """A backup is restored by the commands of docs/recovery.md, but beside old volumes, or on every volume as etcd
-wants it: never more than one member leads, and the others say why they are not ready. The CronJob's manifests work too.
+wants it: never more than one member leads, and the others say why they are not ready. The CronJob's manifests work too,
+and the chart's CronJob outlasts a stop of the cluster.
 """
 
+import json
 import re
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support import timeouts
 from tests.support.cluster.backup_manual import Manual, commands_with
-from tests.support.cluster.cluster_access import Image
+from tests.support.cluster.cluster_access import Image, Object
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HISTORY
@@ -88,6 +92,38 @@ def test_manifests_of_0_9_0_and_of_today_work_and_the_chart_keeps_their_files(
     manual.run_job("chart")
     documents = [manual.run(f"raftq snapshot show {file} --document") for file in manual.copy_from_volume()]
     assert documents == ['{"colour":"red"}\n'] * 3
+
+
+@pytest.mark.timeout(2 * timeouts.LONG_CLUSTER_TEST_S)
+def test_stop_and_slow_restart_fail_no_backup(release: Release, image: Image, tmp_path: Path) -> None:
+    def jobs() -> list[Object]:
+        return list(json.loads(release.kubectl("get", "jobs", "--output=json"))["items"])
+
+    def two_have_ended() -> bool:
+        return sum(bool(job["status"].get("conditions")) for job in jobs()) >= 2
+
+    manual = Manual(release.namespace, image, tmp_path)
+    every_minute = "--set=backup.schedule=* * * * *"
+    release.kubectl("delete", "jobs", "--all")
+    manual.schedule_on_volume(release, every_minute, "--set=replicaCount=0")
+    eventually(lambda: not release.pods, "the agents to stop", timeouts.RECOVERY_S)
+    time.sleep(65)  # miss a schedule
+    assert not jobs()
+    assert "patch cronjob" not in manual.run("raftq --namespace raftq doctor --json || true")
+
+    restricted = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+    sleep = ["python3", "-c", "import time; time.sleep(120)"]
+    delay = {"name": "delay", "image": image.name, "command": sleep, "securityContext": restricted}
+    try:
+        manual.schedule_on_volume(release, every_minute, f"--set-json=extraInitContainers={json.dumps([delay])}")
+        eventually(jobs, "the missed job", every_s=1)
+        assert release.leading() is None
+        eventually(two_have_ended, "the missed job and the next one to end", timeouts.LONG_CLUSTER_TEST_S, every_s=5)
+        assert not [each for job in jobs() for each in job["status"].get("conditions", ()) if "Fail" in each["type"]]
+        assert sum(job["status"].get("succeeded", 0) for job in jobs()) >= 2
+    finally:
+        release.upgrade(image)
+    release.wait_rolled_out()
 
 
 def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Release, manual: Manual) -> None:

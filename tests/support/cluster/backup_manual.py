@@ -63,21 +63,21 @@ class Manual:
         [finding] = [each for each in findings if each["check"] == "backup"]
         return dict(finding)
 
-    def schedule_on_volume(self, release: Release) -> None:
+    def schedule_on_volume(self, release: Release, *options: str) -> None:
         """Create the PVC unless it exists, and upgrade the Helm release with the page's values for a volume."""
         claim, _ = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
         release.kubectl("apply", "--filename=-", feed=json.dumps(claim))
         (self.folder / "backup.yaml").write_text(file_with(_CLAIM))
-        release.upgrade(self._image, "--values", str(self.folder / "backup.yaml"))
+        release.upgrade(self._image, "--values", str(self.folder / "backup.yaml"), *options)
 
     def copy_from_volume(self) -> list[Path]:
         """Copy the PVC's files to this machine, and return them."""
         self.run(commands_with("cp restore:"), claim=_CLAIM)
         return sorted((self.folder / "backups").glob("*.raftq"))
 
-    def back_up_to_volume(self, release: Release) -> Path:
+    def back_up_to_volume(self, release: Release, *options: str) -> Path:
         """Schedule backups, run the job once, and return a copy of its file under the name that the page restores."""
-        self.schedule_on_volume(release)
+        self.schedule_on_volume(release, *options)
         self.run_job("first-backup")
         [saved] = self.copy_from_volume()
         return saved.rename(self.folder / "backup.raftq")

@@ -17,6 +17,9 @@ from tests.support.deploy.rendered_chart import (
     environment,
     selected,
 )
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.records import chart_values_of
+from tests.support.releases.released_main import source_of
 
 CLAIM = {"persistentVolumeClaim": {"claimName": "backups"}}
 UPLOAD = {"image": "rclone", "args": ["copy", "/backups", "bucket:"]}
@@ -140,7 +143,7 @@ def test_policy_admits_the_job_to_the_api_but_not_to_the_raft_port(deployment: D
 def test_job_asks_each_pod_without_a_token_by_default(deployment: Deployment) -> None:
     variables = environment(saving_container(deployment.template(backup=ON_VOLUME, ordinalsStart=1)))
     servers = [f"http://raftq-{ordinal}.raftq-headless.here.svc:7480" for ordinal in (1, 2, 3)]
-    assert variables == {"RAFTQ_SERVER": " ".join(servers)}
+    assert variables == {"RAFTQ_SERVER": " ".join(servers), "RAFTQ_BACKUP_WAIT": "150"}
 
 
 def test_job_gets_the_token_if_reads_need_it(deployment: Deployment) -> None:
@@ -173,8 +176,9 @@ def test_long_names_give_distinct_cronjob_names_of_52_characters(deployment: Dep
     assert [len(name) for name in names] == [52, 52, 52]
 
 
+@pytest.mark.parametrize("release", ["78002907", "c26f0544"], ids=["0.9.0", "0.10.0"])
 def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
-    deployment: Deployment, tmp_path: Path
+    deployment: Deployment, tmp_path: Path, release: str
 ) -> None:
     chart = tmp_path / "chart"
     chart.mkdir()
@@ -183,5 +187,75 @@ def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
             (chart / each.name).symlink_to(each)
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     del defaults["backup"]
+    if earlier := yaml.safe_load(chart_values_of(release).read_text()).get("backup"):
+        defaults["backup"] = earlier
     (chart / "values.yaml").write_text(yaml.safe_dump(defaults))
     assert deployment.template(chart=chart, backup=ON_VOLUME) == deployment.template(backup=ON_VOLUME)
+
+
+@HISTORY.mark
+@pytest.mark.parametrize("files", [(), (chart_values_of("c26f0544", "everything-values"),)], ids=["default", "all"])
+def test_job_differs_from_that_of_0_10_0_only_by_its_wait(deployment: Deployment, files: tuple[Path, ...]) -> None:
+    released, current = (
+        deployment.template(chart=chart, files=files, backup=ON_VOLUME, image={"tag": "same"})
+        for chart in (source_of("c26f0544") / "deploy/helm/raftq", CHART)
+    )
+    saving_container(current)["env"].remove({"name": "RAFTQ_BACKUP_WAIT", "value": "150"})
+    assert current.one("CronJob")["spec"] == released.one("CronJob")["spec"]
+
+
+@pytest.mark.parametrize("helm", ["helm", "helm3"], indirect=True)
+def test_pod_spec_and_labels_are_merged_over_the_pod_of_the_job_only(deployment: Deployment) -> None:
+    shared = {"tolerations": [{"key": "agents"}], "nodeSelector": {"pool": "agents"}}
+    replaced = {"serviceAccountName": "uploader", "automountServiceAccountToken": True, "tolerations": []}
+    security = {"runAsNonRoot": False, "runAsUser": 0, "runAsGroup": 1_000_660_000}
+    spec = replaced | {"securityContext": security | {"fsGroup": None}, "nodeSelector": None, "volumes": None}
+    labels = {"azure.workload.identity/use": "true", "role": "backup"}
+    expected = deployment.template(backup=ON_VOLUME, **shared)
+    pod = job_pod(expected)
+    pod["metadata"]["labels"] |= labels
+    pod["spec"] |= replaced
+    pod["spec"]["securityContext"] |= security
+    del pod["spec"]["securityContext"]["fsGroup"], pod["spec"]["nodeSelector"]
+    assert deployment.template(backup=ON_VOLUME | {"podSpec": spec, "podLabels": labels}, **shared) == expected
+
+
+@pytest.mark.parametrize("own_mounts", [[], [{"name": "backups", "mountPath": "/data"}]])
+def test_upload_mounts_a_key_file_beside_the_backups(deployment: Deployment, own_mounts: list[Object]) -> None:
+    volume, mount = {"name": "key", "secret": {"secretName": "key"}}, {"name": "key", "mountPath": "/key"}
+    values = {"upload": UPLOAD | {"volumeMounts": [*own_mounts, mount]}, "podSpec": {"volumes": [volume]}}
+    spec = job_pod(deployment.template(backup=ON_VOLUME | values))["spec"]
+    assert spec["volumes"] == [{"name": "backups", **CLAIM}, volume]
+    of_backups = own_mounts or [{"name": "backups", "mountPath": "/backups", "readOnly": True}]
+    assert spec["containers"][0]["volumeMounts"] == [*of_backups, mount]
+
+
+@pytest.mark.parametrize(
+    ("value", "given", "named"),
+    [
+        ("podSpec", {"containers": []}, "containers"),
+        ("podSpec", {"initContainers": [UPLOAD]}, "initContainers"),
+        ("podSpec", {"ephemeralContainers": [UPLOAD]}, "ephemeralContainers"),
+        ("podSpec", {"volumes": [{"name": "backups"}]}, '"backups"'),
+        ("podSpec", {"volumes": [{"name": "key"}, {"name": "key"}]}, '"key"'),
+        ("podLabels", {"app.kubernetes.io/name": "raftq"}, "app.kubernetes.io/name"),
+        ("podLabels", {"job-name": "mine"}, "job-name"),
+        ("podLabels", {"role": "leader"}, '"role"'),
+        ("podLabels", {"team": 7}, "team"),
+    ],
+)
+def test_values_that_would_break_the_pod_are_rejected(
+    deployment: Deployment, value: str, given: Object, named: str
+) -> None:
+    with pytest.raises(Refused, match=f"backup.{value}.*{named}"):
+        deployment.template(backup=ON_VOLUME | {value: given})
+
+
+@pytest.mark.parametrize(
+    ("values", "suspend"),
+    [({"replicaCount": "0"}, True), ({"replicaCount": 0, "externalScaling": True}, None), ({}, None)],
+)
+def test_suspend_is_set_only_for_a_cluster_that_helm_has_stopped(
+    deployment: Deployment, values: Object, suspend: bool | None
+) -> None:
+    assert deployment.template(backup=ON_VOLUME, **values).one("CronJob")["spec"].get("suspend") is suspend

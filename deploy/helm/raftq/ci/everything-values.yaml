@@ -255,3 +255,9 @@ backup:
       cpu: 1
   podAnnotations:
     linkerd.io/inject: disabled
+  podLabels:
+    example.com/cost-center: "42"
+  podSpec:
+    priorityClassName: batch
+    volumes:
+      - {name: key, secret: {secretName: bucket-key}}

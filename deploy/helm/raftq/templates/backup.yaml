@@ -12,6 +12,10 @@ metadata:
     app.kubernetes.io/component: backup
 spec:
   schedule: {{ $backup.schedule | quote }}
+  {{- /* Otherwise the field is omitted, so that an upgrade does not resume a CronJob that the user has suspended. */}}
+  {{- if include "raftq.isStopped" . }}
+  suspend: true
+  {{- end }}
   concurrencyPolicy: Forbid
   jobTemplate:
     metadata:
@@ -25,48 +29,14 @@ spec:
         metadata:
           labels:
             {{- include "raftq.backupLabels" . | nindent 12 }}
+            {{- with $backup.podLabels }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           {{- with $backup.podAnnotations }}
           annotations:
             {{- toYaml . | nindent 12 }}
           {{- end }}
         spec:
-          restartPolicy: Never
-          automountServiceAccountToken: false
-          enableServiceLinks: false
-          {{- if .Values.podSecurityContext }}
-          securityContext:
-            {{- include "raftq.podSecurityContext" . | nindent 12 }}
-          {{- end }}
-          {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-          {{- with get $.Values $field }}
-          {{ $field }}:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- end }}
-          {{- if $backup.upload }}
-          # The upload starts only after the backup has been saved and verified.
-          initContainers:
-            {{- include "raftq.saveContainer" . | nindent 12 }}
-          containers:
-            {{- include "raftq.uploadContainer" . | nindent 12 }}
-          {{- else }}
-          containers:
-            {{- include "raftq.saveContainer" . | nindent 12 }}
-          {{- end }}
-          volumes:
-            - name: backups
-              {{- omit ($backup.volume | default dict) "name" | default (dict "emptyDir" dict) | toYaml | nindent 14 }}
-            {{- if .Values.tls.enabled }}
-            - name: http-tls
-              secret:
-                secretName: {{ include "raftq.httpCertificateSecret" . | quote }}
-                defaultMode: 292 # 0444
-                # The pod must not get the private key.
-                items:
-                  - {key: tls.crt, path: tls.crt}
-                  {{- if not .Values.tls.publicName }}
-                  - {key: ca.crt, path: ca.crt}
-                  {{- end }}
-            {{- end }}
+          {{- include "raftq.backupPodSpec" . | nindent 10 }}
 {{- end }}
 {{- end }}

@@ -12,8 +12,7 @@
 {{- if not (include "raftq.followsReadiness" $) -}}
 {{- $excluded = append $excluded "RaftqNoReadyStandby" -}}
 {{- end -}}
-{{- /* With externalScaling, the pods return without an upgrade that would restore the rules. */ -}}
-{{- $isStopped := not (or (int $.Values.replicaCount) $.Values.externalScaling) -}}
+{{- $isStopped := include "raftq.isStopped" $ | empty | not -}}
 {{- $alerts := list -}}
 # The rules from the chart's folder alerts/, restricted to the metrics of this Helm release.
 apiVersion: monitoring.coreos.com/v1

@@ -78,6 +78,8 @@ backup:
   schedule: "0 3 * * *"
   keep: 7
   resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 256Mi}}
+  podLabels: {}
+  podSpec: {}
 {{- end -}}
 
 {{/*

@@ -26,6 +26,11 @@ omitted, because Kubernetes would default it to 1.
 {{- dig "spec" "replicas" .Values.replicaCount (.Values.externalScaling | ternary $running dict) -}}
 {{- end -}}
 
+{{/* Return "true" if no pods run until the next upgrade. With externalScaling, they can return without one. */}}
+{{- define "raftq.isStopped" -}}
+{{- if not (or (int .Values.replicaCount) .Values.externalScaling) }}true{{ end -}}
+{{- end -}}
+
 {{- define "raftq.profile" -}}
 {{- .Values.profile | default (include "raftq.applicationContainers" . | fromJsonArray | empty | ternary "fast" "steady") -}}
 {{- end -}}
