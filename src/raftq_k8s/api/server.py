@@ -259,7 +259,10 @@ class HttpApi:
             response = self._respond(raised)
         except Redirect as redirect:
             response = redirect.response()
-        except ConnectionError:
+        except ConnectionError as error:
+            # aiohttp's error is part of a reference cycle. Its frames would keep a snapshot of the document until the
+            # next garbage collection, which a quiet agent rarely runs.
+            error.__traceback__ = None
             if request.transport is not None:
                 request.transport.abort()
             return web.Response()  # aiohttp requires a response, but discards it

@@ -163,21 +163,24 @@ class PeerWebSocket:
             # Cancel the writer only now. It and `close` may be waiting on the same aiohttp future for the buffer to
             # drain, and cancelling the writer would cancel that future for both.
             self._writer.cancel()
+            self._outgoing = SendQueue()  # this object may last until the next garbage collection
             await asyncio.wait([self._writer])
 
     async def _write(self) -> None:
-        while True:
-            while (frame := self._outgoing.take()) is not None:
-                if not await self._write_frame(frame):
-                    return
-            self._write_requested.clear()
-            await self._write_requested.wait()
+        with contextlib.suppress(asyncio.CancelledError):  # a cancelled task would keep `frame` in its traceback
+            while True:
+                while (frame := self._outgoing.take()) is not None:
+                    if not await self._write_frame(frame):
+                        return
+                self._write_requested.clear()
+                await self._write_requested.wait()
 
     async def _write_frame(self, frame: bytes | bytearray) -> bool:
         """Send one frame. Return `False` if the connection is closed or has failed."""
         try:
             await self._websocket.send_bytes(frame)  # type: ignore[arg-type]
-        except ConnectionError:
+        except ConnectionError as error:
+            error.__traceback__ = None  # the error is part of a reference cycle, which would keep `frame`
             return False
         except Exception as error:  # fail only this connection, and close it so that the reading task notices
             logger.error("closing the connection to a peer after an unexpected error while sending", exc_info=error)
