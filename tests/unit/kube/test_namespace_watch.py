@@ -134,6 +134,18 @@ async def test_rejected_token_is_reported_until_it_is_replaced(api, tmp_path, ca
     assert set(api.tokens) == {"Bearer expired", "Bearer new"}
 
 
+async def test_next_watch_sends_the_new_token_although_the_old_one_is_still_accepted(api, tmp_path):
+    token = tmp_path / "token"
+    token.write_text("old")
+    async with watching(KubeClientConfig(api.url, "test", token)):
+        await api.until(lambda: api.watches)
+        token.write_text("new")
+        sent = len(api.tokens)
+        api.end_watches(None)
+        await api.until(lambda: api.tokens[sent:])
+    assert set(api.tokens[sent:]) == {"Bearer new"}
+
+
 @pytest.mark.parametrize("status", [429, 503])
 async def test_watch_waits_as_a_busy_api_asks(api, overload, status):
     overload.begin("GET", "pods", status=status)
