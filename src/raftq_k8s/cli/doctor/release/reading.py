@@ -5,6 +5,7 @@ and logs are read only if a pod is missing or not ready.
 """
 
 import asyncio
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import TypeVar
@@ -12,7 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL, installation_of, list_installed
-from raftq_k8s.cli.doctor.release.accounts import ACCOUNTS, find_deleted_accounts
+from raftq_k8s.cli.doctor.release.accounts import ACCOUNTS, DeletedAccount, find_deleted_accounts
 from raftq_k8s.cli.doctor.release.backups import Backups, is_backup
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
 from raftq_k8s.cli.doctor.release.lost_agent import REVISIONS, LostAgent, find_empty_services, find_former_labels
@@ -135,11 +136,13 @@ class ReleaseReader:
                     found.append(LostAgent(name, empty))
         return tuple(found)
 
-    async def _find_deleted_accounts(self) -> dict[str, list[str]]:
+    async def _find_deleted_accounts(self) -> dict[DeletedAccount, list[str]]:
         """Find the pods whose ServiceAccount is gone. Finds none if the user may not list ServiceAccounts."""
         try:
             accounts = await self._api.list(ACCOUNTS)
-            return find_deleted_accounts(accounts, await list_installed(self._api, PODS.raw, self._release))
+            return find_deleted_accounts(
+                accounts, await list_installed(self._api, PODS.raw, self._release), time.time()
+            )
         except KubeError:
             return {}
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.doctor.release.accounts import DeletedAccount
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord
 from raftq_k8s.cli.doctor.release.lost_agent import LostAgent
 from raftq_k8s.cli.doctor.release.network import Network
@@ -116,8 +117,8 @@ class ReleaseSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[Service, ...] = ()
     """All Services in the namespace."""
     lost_agents: tuple[LostAgent, ...] = ()
-    deleted_accounts: Mapping[str, Sequence[str]] = {}
-    """The names of the pods whose ServiceAccount no longer exists, by the name of that account."""
+    deleted_accounts: Mapping[DeletedAccount, Sequence[str]] = {}
+    """The names of the pods whose ServiceAccount was deleted, by that account."""
     helm: tuple[HelmRecord, ...] = ()
     """The failed or pending Helm releases in the namespace, including those of charts other than raftq."""
     elsewhere: tuple[str, ...] = ()
