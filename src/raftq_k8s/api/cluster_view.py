@@ -19,6 +19,7 @@ from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
 from raftq_k8s.verdict.problems import find_routing_problems
@@ -53,6 +54,8 @@ class StatusReport(NodeStatus, frozen=True):
     """
     document: DocumentSize | None = None
     """Size of the member's copy of the replicated document."""
+    certificates: dict[str, CertificateExpiry] = msgspec.field(default_factory=dict)
+    """Expiry of the TLS certificates that the member has loaded: `http` for its API, `members` for its Raft port."""
 
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
@@ -242,6 +245,7 @@ def _summarize_member(
         pod_ready=health.pod_ready,
         application_healthy=health.application_healthy,
         disk_stalled_s=round(status.disk_wait_ms / 1000, 1) if status.is_disk_stalled and problem is None else None,
+        certificates=status.certificates,
     )
 
 

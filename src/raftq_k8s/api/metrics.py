@@ -313,10 +313,10 @@ def _part_metrics(parts: AgentParts) -> Readings:
     if parts.transport is not None:
         yield "raftq_invalid_frames_total", parts.transport.invalid_frames
         yield "raftq_bad_frames_total", renamed(parts.transport.invalid_frames, FRAME_KINDS)
-        if parts.transport.certificate_expires_at is not None:
-            yield "raftq_certificate_expiry_timestamp_seconds", parts.transport.certificate_expires_at
+        if (expiry := parts.transport.certificate_expiry) is not None:
+            yield "raftq_certificate_expiry_timestamp_seconds", expiry.expires_at
     if parts.http_tls is not None:
-        yield "raftq_http_certificate_expiry_timestamp_seconds", parts.http_tls.expires_at
+        yield "raftq_http_certificate_expiry_timestamp_seconds", parts.http_tls.expiry.expires_at
     if parts.discovery is not None:
         yield "raftq_discovery_peers", parts.discovery.peer_counts
     if parts.operator is not None:

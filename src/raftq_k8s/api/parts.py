@@ -14,6 +14,7 @@ from raftq_k8s.handover.transfer import Application
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
 from raftq_k8s.transport.websocket import WebsocketTransport
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.verdict.facts import HealthReport
 
 
@@ -58,6 +59,15 @@ class AgentParts(NamedTuple):
     def member_client(self) -> MemberClient:
         """Create a client for requests to the other members."""
         return MemberClient(self.http_tls, self.transport)
+
+    def certificates(self) -> dict[str, CertificateExpiry]:
+        """Return the expiry of each certificate that the agent uses: `http`, `members`, both or none."""
+        found = {}
+        if self.http_tls is not None:
+            found["http"] = self.http_tls.expiry
+        if self.transport is not None and (expiry := self.transport.certificate_expiry) is not None:
+            found["members"] = expiry
+        return found
 
     async def confirm_label(self) -> bool:
         """Return whether this member holds the leader label without a leader, and the Kubernetes API confirms that.

@@ -25,6 +25,7 @@ from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import json_response, route
 from raftq_k8s.api.problems import Problem
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.util.text_input import to_utf8
 from raftq_k8s.util.tls_context import create_tls_context
@@ -114,9 +115,9 @@ class HttpTls:
         self._files.get()
 
     @property
-    def expires_at(self) -> float:
-        """Earliest expiry time of the certificate in use and its CAs, in seconds since the epoch."""
-        return self._current().chain.expires_at
+    def expiry(self) -> CertificateExpiry:
+        """The expiry of the certificate in use and its CAs."""
+        return self._current().chain.expiry
 
     def server_context(self) -> ssl.SSLContext:
         """Return a server context with the latest valid files. Call this again for each new connection."""
@@ -144,7 +145,7 @@ class HttpTls:
         ca = None if self._ca is None else _read_authorities(self._ca)
         client_context = self._client_context(ca)
         chain = self._verify(server_context, client_context)
-        self._check_validity(chain.valid_from, chain.expires_at)
+        self._check_validity(chain.valid_from, chain.expiry.expires_at)
         if chain.self_signed:
             log.warning("the certificate %s %s; %s", self._certificate, SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY)
         self._has_loaded = True

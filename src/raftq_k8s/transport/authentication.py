@@ -37,6 +37,7 @@ from aiohttp.web import WebSocketResponse
 
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.frames import CloseCode
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.util.text_input import split_lines, to_utf8
 from raftq_k8s.util.tls_context import create_tls_context
@@ -113,7 +114,7 @@ class TlsFiles(NamedTuple):
 class _LoadedTls(NamedTuple):
     server_context: ssl.SSLContext
     client_context: ssl.SSLContext
-    expires_at: float
+    expiry: CertificateExpiry
 
 
 class PeerTls:
@@ -129,9 +130,9 @@ class PeerTls:
         self._loaded.get()
 
     @property
-    def expires_at(self) -> float:
-        """Earliest expiry time of this member's certificate and its CAs, in seconds since the epoch."""
-        return self._loaded.get_last_valid().expires_at
+    def expiry(self) -> CertificateExpiry:
+        """The expiry of this member's certificate and its CAs."""
+        return self._loaded.get_last_valid().expiry
 
     def server_context(self, on_failure: Callable[[str, str], None]) -> ssl.SSLContext:
         """Return a server context that uses the latest valid files for each handshake.
@@ -170,7 +171,7 @@ class PeerTls:
         chain = verified_chain(server)
         if chain.self_signed:
             log.warning("the certificate %s %s; %s", self._files.certificate, SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY)
-        return _LoadedTls(server_context, client_context, chain.expires_at)
+        return _LoadedTls(server_context, client_context, chain.expiry)
 
     def _context(self, *, server_side: bool) -> ssl.SSLContext:
         context = create_tls_context(server_side=server_side)

@@ -47,6 +47,7 @@ from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame
 from raftq_k8s.transport.listener import HANDSHAKE_TIMEOUT_S, PeerListener
 from raftq_k8s.transport.peer_connections import PeerConnection, PeerState
 from raftq_k8s.transport.relay import RelayMessage, RelayReceiver
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 PATH = "/raft"
@@ -142,9 +143,9 @@ class WebsocketTransport:
         self._closing = False
 
     @property
-    def certificate_expires_at(self) -> float | None:
-        """Expiry time of this member's certificate in seconds since the epoch, or `None` without TLS."""
-        return self._tls.expires_at if self._tls else None
+    def certificate_expiry(self) -> CertificateExpiry | None:
+        """The expiry of this member's certificate and its CAs, or `None` without TLS."""
+        return self._tls.expiry if self._tls else None
 
     async def start(self, receiver: Receiver) -> None:
         """Start listening, and connect to the members discovered so far.

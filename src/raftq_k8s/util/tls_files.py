@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.reloading_file import UnusableFile
 from raftq_k8s.util.tls_context import create_tls_context
 
@@ -25,7 +26,7 @@ class VerifiedChain(NamedTuple):
 
     valid_from: float
     """When the last of these certificates becomes valid."""
-    expires_at: float
+    expiry: CertificateExpiry
     """When the first of these certificates expires. Issuers may sign certificates that outlive their CA."""
     self_signed: bool
     """Whether the certificate itself is trusted, and not a CA that could also sign its replacement."""
@@ -71,9 +72,13 @@ def verified_chain(connection: ssl.SSLObject) -> VerifiedChain:
     for authority in chain[1:]:
         decoder.load_verify_locations(cadata=authority)
     certificates = [connection.getpeercert() or {}, *decoder.get_ca_certs()]
+    periods = [
+        (ssl.cert_time_to_seconds(str(each["notBefore"])), ssl.cert_time_to_seconds(str(each["notAfter"])))
+        for each in certificates
+    ]
     return VerifiedChain(
-        valid_from=max(ssl.cert_time_to_seconds(str(each["notBefore"])) for each in certificates),
-        expires_at=min(ssl.cert_time_to_seconds(str(each["notAfter"])) for each in certificates),
+        valid_from=max(start for start, _ in periods),
+        expiry=CertificateExpiry.of_chain(periods),
         self_signed=len(chain) == 1,
     )
 

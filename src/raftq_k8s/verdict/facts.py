@@ -14,6 +14,7 @@ from raftq_k8s.models.outage import Outage
 from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 
 
 class LabelReport(msgspec.Struct, frozen=True):
@@ -164,6 +165,8 @@ class MemberView(msgspec.Struct, frozen=True):
     """
     disk_stalled_s: float | None = None
     """Seconds for which the member has been waiting for its disk. `None` below 10 seconds, or if it is unknown."""
+    certificates: dict[str, CertificateExpiry] = msgspec.field(default_factory=dict)
+    """Expiry of the TLS certificates that the member has loaded: `http` for its API, `members` for its Raft port."""
 
     @property
     def is_unhealthy(self) -> bool:

@@ -32,6 +32,7 @@ from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Command
 from raftq_k8s.state.key_limit import find_new_long_key
 from raftq_k8s.state.machine import StateMachine
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 
 ME = MemberId("raftq-0")
 OTHER = MemberId("raftq-1")
@@ -445,7 +446,7 @@ def fake_operator(leader_services: FakeLeaderServices | None = None) -> SimpleNa
 class FakeTransport:
     def __init__(self) -> None:
         self.invalid_frames = {"undecodable": 6}
-        self.certificate_expires_at = 1.5e9
+        self.certificate_expiry = CertificateExpiry(1.5e9, 1.4e9)
 
 
 class FakeLoopMonitor:

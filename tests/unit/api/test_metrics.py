@@ -28,6 +28,7 @@ from raftq_k8s.kube.runtime import ReconcileMetrics, Reconciler, Result
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from tests.support import processes
 from tests.support.api.fake_raftq import (
     FakeApplicationController,
@@ -133,7 +134,7 @@ EXPECTED = {
 
 @pytest.fixture
 def http_tls() -> object:
-    return SimpleNamespace(only=False, expires_at=1_800_000_000.0, server_context=None, report=TlsReport)
+    return SimpleNamespace(only=False, expiry=CertificateExpiry(1.8e9, 1.7e9), server_context=None, report=TlsReport)
 
 
 @pytest.fixture

@@ -84,20 +84,20 @@ def test_unusable_files_leave_the_previous_certificate_in_use_until_they_are_rep
 
 def test_expired_certificate_does_not_replace_a_valid_one(certificate):
     tls = certificate.load(clock=lambda: time.time() + 2 * DAY_S)
-    first = tls.expires_at
+    first = tls.expiry.expires_at
     certificate.renew(days=1)
-    assert tls.expires_at == first
+    assert tls.expiry.expires_at == first
 
 
 def test_certificate_that_is_not_valid_yet_is_used_once_it_is_valid(certificate):
     now = time.time()
     tls = certificate.load(clock=lambda: now)
-    first = tls.expires_at
+    first = tls.expiry.expires_at
     certificate.renew(days=60)
     now -= 2 * DAY_S
-    assert tls.expires_at == first
+    assert tls.expiry.expires_at == first
     now += 2 * DAY_S + 60
-    assert tls.expires_at > first
+    assert tls.expiry.expires_at > first
 
 
 def test_expired_certificate_lets_the_agent_start_but_fails_verification(certificate, caplog):

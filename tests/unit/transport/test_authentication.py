@@ -294,9 +294,9 @@ def test_own_certificate_must_be_valid_and_name_the_member(certificates, snapsho
 
 
 def test_certificate_expiry(certificates):
-    ends = certificates.tls(A).expires_at
+    ends = certificates.tls(A).expiry.expires_at
     again = certificates.issue(A, days=2.0)
-    assert PeerTls(again, A, ServiceZone()).expires_at - ends == pytest.approx(86400, abs=60)
+    assert PeerTls(again, A, ServiceZone()).expiry.expires_at - ends == pytest.approx(86400, abs=60)
 
 
 async def many_pending_handshakes(start, certificates):

@@ -40,25 +40,25 @@ def test_expiry_is_the_earliest_in_the_chain(load, days, tmp_path):
     intermediate = Issued("intermediate", root, days=days[1])
     own = leaf(intermediate, days=days[2])
     first = (root, intermediate, own)[days.index(2)]
-    assert load(write_secret(tmp_path, [own, intermediate], [root])).expires_at == first.expires_at
+    assert load(write_secret(tmp_path, [own, intermediate], [root])).expiry.expires_at == first.expires_at
 
 
 @BOTH_PORTS
 def test_expiry_ignores_unrelated_cas(load, tmp_path):
     own, unrelated = leaf(ROOT), Issued("root", days=1)
-    assert load(write_secret(tmp_path, [own, unrelated], [unrelated, ROOT])).expires_at == own.expires_at
+    assert load(write_secret(tmp_path, [own, unrelated], [unrelated, ROOT])).expiry.expires_at == own.expires_at
 
 
 @BOTH_PORTS
 @pytest.mark.parametrize("order", [1, -1])
 def test_expiry_ignores_the_expired_certificate_of_a_renewed_ca(load, order, tmp_path):
     own, bundle = leaf(ROOT), [Issued("root", days=-1, key=ROOT.key), ROOT]
-    assert load(write_secret(tmp_path, [own], bundle[::order])).expires_at == own.expires_at
+    assert load(write_secret(tmp_path, [own], bundle[::order])).expiry.expires_at == own.expires_at
 
 
 def test_http_api_starts_with_an_expired_ca_and_reports_it(tmp_path, caplog):
     presented, trusted = SHAPES["expired intermediate in ca.crt"]
-    assert http_api(write_secret(tmp_path, presented, trusted)).expires_at == trusted[0].expires_at
+    assert http_api(write_secret(tmp_path, presented, trusted)).expiry.expires_at == trusted[0].expires_at
     assert [record.levelname for record in caplog.records] == ["ERROR"]
 
 
@@ -67,4 +67,4 @@ def test_chain_with_an_expired_ca_does_not_replace_a_valid_one(load, tmp_path):
     own = leaf(ROOT, days=10)
     tls = load(write_secret(tmp_path, [own], [ROOT]))
     write_secret(tmp_path, *SHAPES["expired intermediate in tls.crt"])
-    assert tls.expires_at == own.expires_at
+    assert tls.expiry.expires_at == own.expires_at

@@ -14,7 +14,7 @@ annotations:
   description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API{{ else }}A member''s certificate{{
     end }}, or one of its CAs,
     {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}. {{ if eq
-    $labels.certificate "http" }}Clients reject an expired certificate on new connections, so singletons that use TLS
-    may stop.{{ else }}The other members reject an expired certificate on new connections, so the member cannot rejoin
-    the cluster after a restart.{{ end }}'
+    $labels.certificate "http" }}Clients reject an expired certificate on new connections, so traffic through the
+    proxy will stop, and so may singletons that use TLS.{{ else }}The other members reject an expired certificate on new
+    connections, so the member cannot rejoin the cluster after a restart.{{ end }}'
   runbook_url: docs/runbooks/RaftqCertificateExpiring.md

@@ -15,7 +15,6 @@ from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
-from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.cli.status import describe_document, describe_slow_disks, describe_stalled_disks
 from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
@@ -27,7 +26,6 @@ from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release, version_order
-from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
 from raftq_k8s.verdict.facts import ClusterView, LabelReport, MemberView
 
 if TYPE_CHECKING:
@@ -129,16 +127,6 @@ async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext
         if isinstance(later := await fetch_view(client), ClusterView):
             findings += _check_replication(later, timings)
     return findings
-
-
-async def check_api_certificate(client: Client) -> list[Finding]:
-    """Warn if the certificate of the HTTP API is its own CA."""
-    try:
-        tls = decode((await client.send(HttpRequest("GET", "/v1/tls"))).body, ReleaseTls)
-    except ClientError:  # older agents lack this route, and other checks report an unreachable agent
-        return []
-    found = f"the certificate of the HTTP API {SELF_SIGNED_PROBLEM}"
-    return [Finding.warning("certificates", found, SELF_SIGNED_REMEDY)] if tls.self_signed else []
 
 
 async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | None:

@@ -31,10 +31,10 @@ from raftq_k8s.cli.common.member_resolver import fetch_pod_ips
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
+from raftq_k8s.cli.doctor.certificates import check_loaded_certificates
 from raftq_k8s.cli.doctor.cluster import (
     HTTP_TIMEOUT_S,
     REPAIR_VOLUME,
-    check_api_certificate,
     check_cluster,
     fetch_timing,
     fetch_view,
@@ -127,8 +127,8 @@ def doctor(
     The command checks the leader, repeated elections, the voters, replication, slow
     and stalled disks, clocks, the leader label, event loop stalls, the document's
     size, writes that were refused for their token, routing to the leader,
-    singletons, leader Services and Kubernetes Leases. In an agent's pod, it also
-    checks the agent's settings, volume, DNS, peers, certificates and RBAC
+    certificates, singletons, leader Services and Kubernetes Leases. In an agent's
+    pod, it also checks the agent's settings, volume, DNS, peers and RBAC
     permissions. With a kubeconfig, it also explains why pods do not start, and
     checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's CPU and
     connection limits, and whether a Prometheus selects the PodMonitor and the
@@ -302,7 +302,7 @@ def _cluster_checks(
     yield "routing", _check_routing(view, routes, known, place)
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         read_pod = None if client.remote is None else client.remote.read_pod
-        yield "certificates", check_api_certificate(client)
+        yield "certificates", check_loaded_certificates(view, client)
         if client.remote is not None:
             yield PROXY, check_proxies(client.remote)
         yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)

@@ -17,7 +17,7 @@ from types import MappingProxyType
 from typing import Any, TypeAlias
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
+from raftq_k8s.cli.common.output import format_milliseconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, selected
 from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.config.loader import load_config
@@ -43,7 +43,6 @@ _SLOW_WRITE_MS = 25.0
 _MIN_FREE_BYTES = 512 << 20
 _MIN_FREE_SHARE = 0.1
 _MAX_THROTTLED_SHARE = 0.01
-_RENEW_BEFORE_S = 14 * 86_400
 _DNS_CACHE = ". If a pod has just started, try again in 30 seconds, because DNS answers may be cached"
 _IGNORE_REMOVED = "; the current members are unknown, so ignore any member that you have removed"
 _NO_POD_IPS: Mapping[str, str] = MappingProxyType({})
@@ -247,6 +246,7 @@ async def _connection_error(host: str, port: int) -> str | None:
 
 
 async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
+    """Check that the members authenticate each other, and that an agent could start with the certificate files."""
     settings = planned.config
     if not settings.tls_cert:
         if settings.peer_secret_file:
@@ -259,27 +259,14 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     files = TlsFiles(Path(settings.tls_cert), Path(settings.tls_key), Path(settings.tls_ca))
     zone = ServiceZone(settings.service, settings.namespace) if settings.service else ServiceZone()
     try:
-        expires_at = PeerTls(files, planned.name, zone).expires_at
+        PeerTls(files, planned.name, zone)
     except (UnusableFile, OSError) as error:
         advice = (
             "check that the certificate, key and CA files are readable; if the certificate is invalid, issue a new "
             "one from the certificate authority (CA) that all members trust"
         )
         return [Finding.error("certificates", str(error), advice)]
-    return [check_expiry(expires_at, time.time())]
-
-
-def check_expiry(expires_at: float, now_s: float) -> Finding:
-    """Check whether a certificate has expired or expires soon. Both arguments are in seconds since the epoch."""
-    remaining_s = expires_at - now_s
-    subject = "this member's certificate for the Raft port, or one of its CAs,"
-    renew = "renew the certificate or the CA; the agents load the new file without a restart"
-    if remaining_s <= 0:
-        return Finding.error("certificates", f"{subject} expired {format_seconds(-remaining_s)} ago", renew)
-    found = f"{subject} expires in {format_seconds(remaining_s)}"
-    if remaining_s < _RENEW_BEFORE_S:
-        return Finding.warning("certificates", found, renew)
-    return Finding.ok("certificates", found)
+    return []
 
 
 async def check_kubernetes(planned: ResolvedConfig, current: Sequence[MemberId], *, has_bridge: bool) -> list[Finding]:

@@ -18,7 +18,6 @@ from raftq_k8s.cli.doctor.environment import (
     check_certificates,
     check_direct_route,
     check_dns,
-    check_expiry,
     check_peers,
     check_rights,
     check_settings,
@@ -29,16 +28,6 @@ from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.kube.errors import KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.objects import ConfigMap, ObjectMeta, PodReference
 from raftq_k8s.kube.resources import CONFIG_MAPS
-
-DAY_S = 86_400
-
-
-@pytest.mark.parametrize(
-    ("days", "state"),
-    [(-1, Severity.ERROR), (0, Severity.ERROR), (3, Severity.WARNING), (13.9, Severity.WARNING), (90, Severity.OK)],
-)
-def test_certificate_is_reported_before_it_expires(days, state):
-    assert check_expiry(days * DAY_S, 0.0).state is state
 
 
 @dataclasses.dataclass

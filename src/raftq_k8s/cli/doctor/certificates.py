@@ -1,0 +1,47 @@
+"""Checks of the certificates that the agents have loaded. They need only the HTTP API."""
+
+import time
+from collections.abc import Iterator
+
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.output import format_seconds
+from raftq_k8s.cli.remote.release_tls import ReleaseTls
+from raftq_k8s.client import Client, ClientError
+from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client.models import decode
+from raftq_k8s.util.certificate_expiry import CERTIFICATE_NAMES, RENEWAL_ADVICE, CertificateExpiry
+from raftq_k8s.util.tls_files import SELF_SIGNED_PROBLEM, SELF_SIGNED_REMEDY
+from raftq_k8s.verdict.facts import ClusterView
+
+
+async def check_loaded_certificates(cluster: ClusterView, client: Client) -> list[Finding]:
+    return [*check_expiry(cluster, time.time()), *await _check_issuer(client)]
+
+
+def check_expiry(cluster: ClusterView, now_s: float) -> Iterator[Finding]:
+    """Yield one finding for each distinct certificate of the members. `now_s` is the Unix time."""
+    for name, description in CERTIFICATE_NAMES.items():
+        users: dict[CertificateExpiry, list[str]] = {}
+        for member in cluster.members:
+            if name in member.certificates:
+                users.setdefault(member.certificates[name], []).append(member.name)
+        for expiry, members in users.items():
+            subject = f"{', '.join(members)}: {description}, or one of its CAs,"
+            duration = format_seconds(abs(expiry.expires_at - now_s))
+            match expiry.state(now_s):
+                case "expired":
+                    yield Finding.error("certificates", f"{subject} expired {duration} ago", RENEWAL_ADVICE[name])
+                case "expiring":
+                    yield Finding.warning("certificates", f"{subject} expires in {duration}", RENEWAL_ADVICE[name])
+                case "valid":
+                    yield Finding.ok("certificates", f"{subject} expires in {duration}")
+
+
+async def _check_issuer(client: Client) -> list[Finding]:
+    """Warn if the certificate of the HTTP API is its own CA."""
+    try:
+        tls = decode((await client.send(HttpRequest("GET", "/v1/tls"))).body, ReleaseTls)
+    except ClientError:  # older agents lack this route, and other checks report an unreachable agent
+        return []
+    found = f"the certificate of the HTTP API {SELF_SIGNED_PROBLEM}"
+    return [Finding.warning("certificates", found, SELF_SIGNED_REMEDY)] if tls.self_signed else []

@@ -1,0 +1,23 @@
+"""`raftq doctor` reports the expiry of the certificates that the agents have loaded."""
+
+import pytest
+
+from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor.certificates import check_expiry
+from raftq_k8s.util.certificate_expiry import CertificateExpiry
+from tests.support.cli.cluster_views import cluster
+
+OLD = CertificateExpiry(expires_at=200, warn_at=100)
+RENEWED = CertificateExpiry(expires_at=900, warn_at=800)
+
+
+@pytest.mark.parametrize("name", ["http", "members"])
+@pytest.mark.parametrize(("now_s", "state"), [(99, Severity.OK), (100, Severity.WARNING), (200, Severity.ERROR)])
+def test_members_that_still_have_the_old_certificate_are_named(name, now_s, state):
+    loaded = {number: {"certificates": {name: each}} for number, each in enumerate((OLD, RENEWED, OLD))}
+    found = [(each.found.partition(":")[0], each.state) for each in check_expiry(cluster(by_member=loaded), now_s)]
+    assert found == [("raftq-0, raftq-2", state), ("raftq-1", Severity.OK)]
+
+
+def test_cluster_without_tls_has_no_finding():
+    assert list(check_expiry(cluster(), 0)) == []
