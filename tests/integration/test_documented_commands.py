@@ -89,7 +89,8 @@ async def cluster(tmp_path_factory):
 @pytest.mark.parametrize("page", [pytest.param(page, marks=HELM.mark if page in NEED_HELM else ()) for page in SCRIPTS])
 async def test_commands_of_the_page_work(page, cluster, tmp_path):
     ports = {7480: cluster.agents[0].http_port}
-    if page in ("docs/keep-state.md", "docs/optional/without-kubernetes.md"):  # they start agents of their own
+    starts_agents = page in ("docs/keep-state.md", "docs/optional/without-kubernetes.md")
+    if starts_agents:
         ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482, 8080), free_ports(7), strict=True))
     for name in (".venv", "examples", "deploy"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
@@ -103,8 +104,9 @@ async def test_commands_of_the_page_work(page, cluster, tmp_path):
     (tmp_path / "files").mkdir()
     own = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTQ_", "KUBERNETES_"))}
     async with forked_raftq() as raftq:
+        setup = "source .venv/bin/activate\n" if starts_agents else raftq  # the script could not kill a fork
         process = await processes.create_subprocess_exec(
-            *("bash", "-c", raftq + script),
+            *("bash", "-c", setup + script),
             cwd=tmp_path,
             env=own | {"RAFTQ_SERVER": f"http://{HOST}:{ports[7480]}"},
             stdin=subprocess.DEVNULL,
