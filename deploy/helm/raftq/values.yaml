@@ -160,7 +160,7 @@ backup:
   # Fields to merge over the `spec` of the job's pods, such as `serviceAccountName`, `affinity` or `priorityClassName`.
   # Maps are merged, lists are replaced, and `null` removes a field. `volumes` are added to the chart's, for example to
   # mount a key file in `backup.upload`. The chart rejects containers. If the upload needs the account's Kubernetes
-  # token, also set `automountServiceAccountToken: true`.
+  # token, also set `automountServiceAccountToken: true`. Helm 3 can lose a `null` with `--reuse-values`.
   podSpec: {}
 
 ### Services and routing ###
