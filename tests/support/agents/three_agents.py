@@ -56,7 +56,8 @@ class ThreeAgents:
         await until(blocked, f"the leader to stay because of {reason}", every_s=0.05)
 
     async def make_leader(self, pod):
-        await self.request(pod, "/v1/transfer", "POST", json={"to": pod})
+        response = await self.request(pod, "/v1/transfer", "POST", json={"to": pod})
+        assert response.get("leader") == pod, response
         await until(lambda: self.api.labelled() == {pod}, f"the label on {pod}")
 
     async def causes(self, pod):
