@@ -3,6 +3,7 @@
 import inspect
 import textwrap
 
+import hypothesis
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
@@ -22,6 +23,11 @@ def plant_bug(monkeypatch, owner, name, correct, wrong):
     monkeypatch.setattr(owner, name, defined[name])
 
 
-def search_for_deliberate_bug(model):
-    """Raises the error that it causes, without looking for the shortest way there."""
-    search(model, max_examples=30_000, derandomize=True, database=None, phases=[Phase.generate])
+def search_for_deliberate_bug(model, seed=None):
+    """Raise the error that the bug causes, without looking for the shortest way there.
+
+    Pass a `seed` that is known to expose a rare bug early. It only saves time: after a change to the model or to
+    Hypothesis, it is as good as any other seed.
+    """
+    factory = model if seed is None else hypothesis.seed(seed)(lambda: model())  # `seed` modifies its argument
+    search(factory, max_examples=30_000, derandomize=True, database=None, phases=[Phase.generate])

@@ -348,6 +348,10 @@ def test_bridge_keeps_its_rules():
     search(BridgeModel)
 
 
+SEEDS = {"an older leader": 5, "a reader lost a pod": 21, "an unready pod remained|not exactly": 3}
+"""For each rare symptom, a seed that shows it early."""
+
+
 @pytest.mark.parametrize(
     ("function", "correct", "wrong", "symptom"),
     [
@@ -381,7 +385,7 @@ def test_model_notices_a_broken_rule(monkeypatch, function, correct, wrong, symp
     owner, _, name = function.rpartition(".")
     plant_bug(monkeypatch, getattr(bridge_rules, owner, bridge_rules), name, correct, wrong)
     with pytest.raises(AssertionError, match=symptom):
-        search_for_deliberate_bug(BridgeModel)
+        search_for_deliberate_bug(BridgeModel, SEEDS.get(symptom))
 
 
 def test_model_rejects_the_rule_of_version_0_5(monkeypatch):

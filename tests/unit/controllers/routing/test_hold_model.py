@@ -191,4 +191,4 @@ def test_held_label_keeps_its_rules():
 def test_model_notices_a_broken_rule(monkeypatch, owner, function, correct, wrong, symptom):
     plant_bug(monkeypatch, owner, function, correct, wrong)
     with pytest.raises(AssertionError, match=symptom):
-        search_for_deliberate_bug(HoldModel)
+        search_for_deliberate_bug(HoldModel, seed=25)

@@ -70,11 +70,11 @@ def runs_without_renewal(wrapper, request, answer, asked_at, original=CandidateS
 @pytest.mark.parametrize(
     ("owner", "part", "without", "seed"),
     [
-        (ElectionCoordinator, "_may_renew", lambda coordinator, name, holder: True, 0),
+        (ElectionCoordinator, "_may_renew", lambda coordinator, name, holder: True, 148),
         (ElectionCoordinator, "_change", forgets_its_renewals, 0),
         (ElectionCoordinator, "observe", forgets_its_election, 0),
         (ElectionCoordinator, "observe", knows_every_start, 0),
-        (ElectionCoordinator, "end", believes_every_report, 0),
+        (ElectionCoordinator, "end", believes_every_report, 7),
         (ElectionCoordinator, "_find_start", takes_each_for_the_next_instance, 0),
         (World, "name_of_twin", lambda world: "uid-a/main", 0),
         (CandidateState, "answered", runs_without_renewal, 2),
@@ -83,7 +83,7 @@ def runs_without_renewal(wrapper, request, answer, asked_at, original=CandidateS
 def test_histories_reveal_a_missing_part(monkeypatch, owner, part, without, seed):
     """`test_every_history.py` covers the parts of the rules that matter only in rare orders of events.
 
-    `seed` is the first seed that made two programs run. It may change when the model changes.
+    `seed` is a seed that made two programs run. It may change when the model changes.
     """
     monkeypatch.setattr(owner, part, without)
     with pytest.raises(TwoAtOnce):
