@@ -7,6 +7,7 @@ simulated pods, not what the agents believe.
 import contextlib
 import math
 import random
+import re
 from collections import defaultdict
 from itertools import takewhile
 
@@ -320,27 +321,59 @@ MISSING_RULES = {
     "successor's API": ("choose_successor", ignoring(reaches_api=True)),
     "successor's health": ("choose_successor", ignoring(application_healthy=True)),
     "trust": ("_followers_can_be_ready", lambda leader, peers: False),
-    "deposed leader": ("_has_just_resigned", lambda peer: peer.since_leading_s < ROLE_CHANGE_S),
     "exemptions": ("_needs_back_off", lambda cause, leader, successor: leader.unready_for_s <= leader.leader_for_s),
 }
 
+# The seeds at which the searches for rare faults start. They only save time: if the model changes, the search goes on.
+FIRST_SEEDS = {"settled leader": 84, "longest back-off": 289, "lost API": 32, "drained leader": 20, "exemptions": 85}
 
-def search():
-    for seed in range(1000):
-        check_outage_of_the_whole_api(seed)
-        Scenario(seed).play()
+
+def play(seed):
+    check_outage_of_the_whole_api(seed)
+    Scenario(seed).play()
+
+
+def search(monkeypatch, first_seed=0):
+    """Return the first error that the patch causes, and check that its seed passes without the patch."""
+    for seed in (*range(first_seed, 1000), *range(first_seed)):
+        try:
+            play(seed)
+        except AssertionError as error:
+            monkeypatch.undo()
+            with naming(seed):
+                play(seed)
+            return str(error)
+    pytest.fail("the model does not notice that the rule is missing")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", MISSING_RULES)
 def test_model_finds_a_missing_rule(monkeypatch, rule):
     monkeypatch.setattr(decision, *MISSING_RULES[rule])
-    with pytest.raises(AssertionError, match=r"handed|no endpoint"):
-        search()
+    assert re.search(r"handed|no endpoint", search(monkeypatch, FIRST_SEEDS.get(rule, 0)))
 
 
 @pytest.mark.slow
 def test_model_finds_that_an_idle_member_is_taken_to_reach_the_api(monkeypatch):
     monkeypatch.setattr(health_history.ApiContact, "reaches_api", lambda contact, now: not contact.is_failing)
-    with pytest.raises(AssertionError, match="all members had lost"):
-        search()
+    assert "all members had lost" in search(monkeypatch)
+
+
+def depose_the_only_ready_pod():
+    """The former leader lags briefly after the election. Random scenarios hardly ever contain these events."""
+    scenario = Scenario(0)
+    leader, *followers = scenario.cluster.pods
+    scenario.broken.update(followers)
+    scenario.wait(100)
+    scenario.elect(next(pod for pod in followers if pod.may_lead))
+    leader.lagging = True
+    scenario.wait(1)
+    scenario.repair(leader)
+    scenario.wait(PROMISED_S)
+
+
+def test_model_finds_that_a_deposed_leader_is_taken_to_have_resigned(monkeypatch):
+    depose_the_only_ready_pod()  # the control
+    monkeypatch.setattr(decision, "_has_just_resigned", lambda peer: peer.since_leading_s < ROLE_CHANGE_S)
+    with pytest.raises(AssertionError, match="no endpoint"):
+        depose_the_only_ready_pod()
