@@ -104,7 +104,10 @@ def describe_certificate_error(error: ssl.SSLCertVerificationError, name: str | 
             "contains, such as that of the agents' Service, or add this name to the certificate"
         )
     if code == _EXPIRED:
-        return "the certificate of the server or of its CA has expired; renew it, or correct this machine's clock"
+        return (
+            "the certificate of the server or of its CA has expired; renew it, or correct this machine's clock (see "
+            "docs/runbooks/RaftqCertificateExpiring.md)"
+        )
     if code == _NOT_YET_VALID:
         return "the certificate of the server or of its CA is not valid yet; check this machine's clock"
     return f"the server's certificate was rejected ({error.verify_message}); issue a new certificate for the agents"

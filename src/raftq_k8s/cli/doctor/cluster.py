@@ -47,6 +47,7 @@ _MANY_ELECTIONS = 4
 _STARTUP_S = 60.0
 """Seconds after an agent's start in which stalls are not reported, because the pod's other containers start too."""
 _READ_LOGS = "read the agents' logs"
+FIX_TLS = "fix the TLS problem that is described above; an invalid certificate also stops traffic through the proxy"
 REPAIR_VOLUME = "repair the volume before you restart or upgrade a healthy pod; see docs/runbooks/RaftqSlowDisk.md"
 
 
@@ -108,7 +109,7 @@ def _advise_on_failure(error: ClientError, remote: "RemoteCluster | None") -> st
     if isinstance(error, RequestRejected) and error.problem.kind:  # raftq itself has explained the refusal
         return "fix the problem that is described above"
     if isinstance(error, Unreachable) and error.tls_failed:
-        return "fix the TLS problem that is described above"
+        return FIX_TLS
     if remote is not None:
         return f"check that the Kubernetes API server can reach the agents' pods, and {_READ_LOGS}"
     return (

@@ -33,6 +33,7 @@ from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.certificates import check_loaded_certificates
 from raftq_k8s.cli.doctor.cluster import (
+    FIX_TLS,
     HTTP_TIMEOUT_S,
     REPAIR_VOLUME,
     check_cluster,
@@ -207,7 +208,8 @@ async def _examine_once(
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
     findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
-    if isinstance(view, Finding) and not _has_error(of_release):
+    # It does not explain a bad certificate.
+    if isinstance(view, Finding) and (view.advice is FIX_TLS or not _has_error(of_release)):
         findings.append(view)
     if isinstance(view, ClusterView) and release is not None:
         findings = [excuse_voters(each, view, release.replaced_pods) for each in findings]

@@ -18,6 +18,7 @@ from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.verdict.facts import RoutingProblem
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict
+from tests.support.certificate_shapes import REFUSED, serving, write_secret
 from tests.support.cli.cluster_views import cluster, endpoint_slice, routed
 from tests.support.cli.listed_routes import ListedRoutes, service
 
@@ -56,6 +57,16 @@ async def test_cause_that_kubernetes_knows_comes_instead_of_a_missing_answer(mon
     monkeypatch.setattr(command, "diagnose_release", diagnose_release)
     found = await command.examine([f"http://{closed_address}"], None, ())
     assert [each.check for each in found.findings] == ["image", "settings"][: 1 + has_agents]
+
+
+async def test_expired_certificate_is_an_error_even_beside_a_cause_that_kubernetes_knows(monkeypatch, tmp_path):
+    cause = Finding(Severity.ERROR, "image", "raftq-1: cannot be pulled")
+    monkeypatch.setattr(command, "diagnose_release", AsyncMock(return_value=Diagnosis((cause,), has_agents=True)))
+    files = write_secret(tmp_path, *REFUSED["expired"])
+    with serving(files) as port:
+        found = await command.examine([f"https://localhost:{port}"], None, (), files.ca)
+    _, expired = (each for each in found.findings if each.state is Severity.ERROR)
+    assert "RaftqCertificateExpiring.md" in expired.found
 
 
 @pytest.mark.parametrize(("may_list", "state"), [(True, Severity.ERROR), (False, Severity.SKIPPED)])
