@@ -88,6 +88,7 @@ async def choose_source(client: CommandClient) -> Source:
 async def wait_for_source(client: CommandClient, wait_s: float) -> Source:
     """Repeat `choose_source` until a server has caught up, or `wait_s` seconds have passed. Raises `ClientError`."""
     deadline = monotonic() + wait_s
+    printed = ""
     while monotonic() < deadline:
         try:
             source = await choose_source(client)
@@ -97,7 +98,9 @@ async def wait_for_source(client: CommandClient, wait_s: float) -> Source:
             if source.confirmed_revision is not None:
                 return source
             reason = "no agent has caught up with a leader"
-        print(f"waiting for the cluster: {reason}", file=sys.stderr)
+        if reason != printed:
+            print(f"waiting for the cluster: {reason}", file=sys.stderr)
+            printed = reason
         await asyncio.sleep(_RETRY_S)
     return await choose_source(client)
 

@@ -39,7 +39,8 @@ _MAX_NESTING = 10
 _OTHER_VARIABLES = frozenset(
     {
         CONFIG,
-        "RAFTQ_SERVER",  # this variable and the next two are for CLI commands that call an agent
+        "RAFTQ_SERVER",  # this variable and the next three are for CLI commands that call an agent
+        "RAFTQ_BACKUP_WAIT",
         "RAFTQ_CA_FILE",
         "RAFTQ_TOKEN",
         "RAFTQ_ROLE",  # raftq sets this variable and the following ones for hooks and for the program of `raftq run`
