@@ -353,7 +353,8 @@ def _family(declared: MetricInfo, values: Any) -> Metric:
         return info
     family = _FAMILIES[kind](name, description, labels=labels, unit=declared.unit)
     for key, value in values.items() if labels else [((), values)]:
-        label_values = key if isinstance(key, tuple) else (key,)
+        # A key can contain a status code, and prometheus-client before 0.27 accepts only strings.
+        label_values = tuple(map(str, key if isinstance(key, tuple) else (key,)))
         if isinstance(family, HistogramMetricFamily):
             buckets = [("+Inf" if bound == inf else str(bound), count) for bound, count in value.cumulative()]
             family.add_metric(label_values, buckets, value.total)
