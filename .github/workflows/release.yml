@@ -21,7 +21,7 @@ jobs:
   chart-on-kind:
     uses: ./.github/workflows/kind.yml # zizmor: ignore[self-repository] actionlint does not support the `$/` syntax
     with:
-      target: e2e-full
+      target: e2e
     permissions:
       contents: read
 
@@ -54,11 +54,14 @@ jobs:
         env:
           PLATFORMS: linux/amd64,linux/arm64
           ARGS: --sbom=true --provenance=mode=max
+      # In a private repository, attestations need GitHub Enterprise Cloud, and these steps would fail after the push.
       - name: Sign the release files
+        if: ${{ !github.event.repository.private }}
         uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         with:
           subject-checksums: dist/SHA256SUMS
       - name: Sign the image and the chart
+        if: ${{ !github.event.repository.private }}
         uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         with:
           subject-checksums: dist/SHA256SUMS.registry
