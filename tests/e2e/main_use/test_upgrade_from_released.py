@@ -1,7 +1,7 @@
 """`helm upgrade` from the charts of released mains to today's, and back where there is a way, while clients check every
 answer.
 
-`make e2e` upgrades from the latest release only.
+`make e2e` upgrades from the latest release only, and `make e2e-full` from those that `upgrade_origins` selects.
 """
 
 import time
@@ -18,7 +18,7 @@ from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.led_workload import LedWorkload
 from tests.support.cluster.raftq_release import DIRECT, NAME, Release, namespace, serving
 from tests.support.cluster.web_example import Visitors, WebExample
-from tests.support.releases.released_main import RELEASED, since, source_of
+from tests.support.releases.released_main import RELEASED, since, source_of, upgrade_origins
 from tests.support.waiting import eventually
 
 
@@ -57,7 +57,7 @@ def recorded(release: Release) -> str | None:
     ("main", "values"),
     [
         released(main, values, is_long=(main, values) != (RELEASED[-1], "reused"))
-        for main in RELEASED
+        for main in upgrade_origins(RELEASED)
         for values in ("reused", "file")
     ],
 )
@@ -84,7 +84,8 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
 
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 @pytest.mark.parametrize(
-    ("main", "target"), [released(main, target) for main in since("97e02f09") for target in ("web", "web-proxy")]
+    ("main", "target"),
+    [released(main, target) for main in upgrade_origins(since("97e02f09")) for target in ("web", "web-proxy")],
 )
 def test_upgrade_fails_no_request_to_the_application_through_the_direct_route(
     access: Access, extra_image: Image, image: Image, main: str, target: str, figures: list[str]

@@ -35,11 +35,23 @@ RELEASED = (
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
 """The releases that have `raftq run --election` and uploads."""
+KUBERNETES_FORMATS = {1: "dc6910b", 2: "fac4dfe9", 3: "3adc9378"}
+"""The first release with each format of the objects that the agents write to the Kubernetes API."""
 
 
 def since(main: str) -> tuple[str, ...]:
     """Return this release and all later ones."""
     return RELEASED[RELEASED.index(main) :]
+
+
+def upgrade_origins(releases: tuple[str, ...]) -> tuple[str, ...]:
+    """Select the releases from which a cluster test upgrades, among the `releases` to which it applies.
+
+    Each one costs an image build and several rollouts, so only the oldest, the first with each format of the Kubernetes
+    objects, and the latest are selected.
+    """
+    selected = {releases[0], *KUBERNETES_FORMATS.values(), releases[-1]}
+    return tuple(main for main in releases if main in selected)
 
 
 def _marks(main: str) -> list[pytest.MarkDecorator]:
