@@ -1,8 +1,10 @@
 """The chart's objects and the plain manifests, parsed: what the tests look at. conftest.py has helm render them."""
 
+import pickle
 import re
 import shutil
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -12,6 +14,14 @@ from tests.support.paths import REPOSITORY
 
 CHART = REPOSITORY / "deploy" / "helm" / "raftq"
 MANIFESTS = REPOSITORY / "deploy" / "manifests"
+
+FAST_HELM = {
+    "GOGC": "off",  # Helm exits too soon to need a garbage collector
+    "GOMAXPROCS": "1",
+    # At each start, Helm parses a translation of kubectl's help, which it never prints. The French one is nearly empty.
+    "LC_ALL": "fr_FR.UTF-8",
+}
+"""Environment variables with which `helm template` prints the same in less processor time."""
 
 Object = dict[str, Any]
 
@@ -111,4 +121,11 @@ def allowed(policy: dict[str, Any], port: int, labels: dict[str, str]) -> bool:
 
 
 def parse(text: str) -> Objects:
-    return Objects(each for each in yaml.load_all(text, _AsKubernetes) if each)
+    """Return new objects for a YAML stream. Most documents recur in many renderings, and are parsed only once."""
+    documents = re.split(r"(?m)^(?=---$)", text)
+    return Objects(each for document in documents for each in pickle.loads(_pickled_objects(document)))
+
+
+@cache
+def _pickled_objects(text: str) -> bytes:
+    return pickle.dumps([each for each in yaml.load_all(text, _AsKubernetes) if each])

@@ -16,7 +16,16 @@ import pytest
 
 from tests.support import processes
 from tests.support.deploy.fake_cluster import ServedCluster
-from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, copy_with_notes, parse
+from tests.support.deploy.rendered_chart import (
+    CHART,
+    FAST_HELM,
+    MANIFESTS,
+    Deployment,
+    Objects,
+    Refused,
+    copy_with_notes,
+    parse,
+)
 from tests.support.environment import user_variable
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM, HELM_3, KUBECTL, Prerequisite
@@ -61,7 +70,8 @@ def identity(path: Path) -> object:
     if path.is_relative_to(REPOSITORY):
         return path
     if path.is_dir():
-        return [(each.name, identity(each.resolve())) for each in sorted(path.iterdir())]
+        entries = sorted(path.iterdir())
+        return [(each.name, identity(each.resolve() if each.is_symlink() else each)) for each in entries]
     return hashlib.sha256(path.read_bytes()).hexdigest()
 
 
@@ -69,15 +79,15 @@ def identity(path: Path) -> object:
 def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
     def run(*words: str | Path, **environment: str) -> str:
         done = processes.run(
-            [str(word) for word in words],
-            capture_output=True,
-            text=True,
-            env={**os.environ, "GOGC": "off", **environment},  # Helm exits too soon to need a GC
-            check=False,
+            [str(word) for word in words], capture_output=True, text=True, env=os.environ | environment, check=False
         )
         if done.returncode:
             raise Refused(done.stderr + done.stdout)
         return done.stdout
+
+    def run_helm(*words: str | Path) -> str:
+        # Each fake cluster has a new port, and would leave another discovery cache in the user's home folder.
+        return run(helm, *words, **FAST_HELM, KUBECACHEDIR=str(tmp_path / "discovery"))
 
     def template(
         *,
@@ -106,7 +116,7 @@ def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
         if not known.exists():
             given, result = tmp_path / "values.json", tmp_path / "objects.pickle"
             given.write_text(text)
-            output = run(helm, "template", release, chart, "--namespace", namespace, *options, "--values", given)
+            output = run_helm("template", release, chart, "--namespace", namespace, *options, "--values", given)
             result.write_bytes(pickle.dumps(parse(output)))
             result.replace(known)  # other workers see the whole file or none
         objects: Objects = pickle.loads(known.read_bytes())
@@ -117,9 +127,9 @@ def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
         return parse(run(MANIFESTS / "render.sh", "-", PATH=f"{tmp_path}:{os.environ['PATH']}"))
 
     def customize(overlay: Path) -> Objects:
-        return parse(run(find_program("kubectl", KUBECTL), "kustomize", overlay))
+        return parse(run(find_program("kubectl", KUBECTL), "kustomize", overlay, GOGC="off"))
 
     def lint(values: Path) -> None:
-        run(helm, "lint", "--strict", CHART, "--values", values)
+        run_helm("lint", "--strict", CHART, "--values", values)
 
     return Deployment(template, render_manifests, customize, lint)

@@ -8,7 +8,7 @@ import yaml
 
 from deploy.monitoring.without_operator import scrape_config
 from tests.support.deploy.prometheus_targets import scraped
-from tests.support.deploy.promtool import check_query
+from tests.support.deploy.promtool import check_queries, check_query
 from tests.support.deploy.rendered_chart import Deployment, Object
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import PROMETHEUS
@@ -37,7 +37,8 @@ def test_release_without_replicas_expects_no_metrics(
     deployment: Deployment, tmp_path: Path, is_external: bool, series: dict[str, str], alerts: list[str]
 ) -> None:
     rendered = rules(deployment, replicaCount=0, externalScaling=is_external)
-    check_query(tmp_path, series, FIRING, "11m", {f'alertname="{each}"': 1 for each in alerts}, [*rendered.values()])
+    expected = {FIRING: {f'alertname="{each}"': 1 for each in alerts}}
+    check_queries(tmp_path, series, expected, "11m", [*rendered.values()], every="1m")
 
 
 @PROMETHEUS.mark

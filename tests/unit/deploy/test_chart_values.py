@@ -1,5 +1,6 @@
 """The chart keeps the type of each value, and rejects the values that cannot work."""
 
+import json
 from collections.abc import Callable, Iterable
 from itertools import chain
 from pathlib import Path
@@ -210,7 +211,7 @@ def test_values_that_the_schema_does_not_know_are_refused(deployment: Deployment
 
 def test_values_and_schema_know_the_same_names() -> None:
     values = yaml.safe_load((CHART / "values.yaml").read_text())
-    schema = yaml.safe_load((CHART / "values.schema.json").read_text())
+    schema = json.loads((CHART / "values.schema.json").read_text())
     assert {*values, *EARLIER} == set(schema["properties"])
 
 
@@ -223,5 +224,5 @@ def test_every_value_has_a_description() -> None:
         parts = rules.get("properties", {})
         return [found for key, part in parts.items() for found in without(part, f"{path}.{key}")] if parts else [path]
 
-    schema = yaml.safe_load((CHART / "values.schema.json").read_text())
+    schema = json.loads((CHART / "values.schema.json").read_text())
     assert without(schema, "") == []
