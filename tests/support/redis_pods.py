@@ -5,7 +5,6 @@ import os
 import random
 import shutil
 import signal
-import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
@@ -15,7 +14,9 @@ from pathlib import Path
 import redis
 import yaml
 
+from raftq_k8s.cli.demo import local_cluster
 from tests.support import processes, timeouts
+from tests.support.agents.forked_processes import ForkedProcess
 from tests.support.paths import REPOSITORY
 from tests.support.redis_writers import connect
 from tests.support.waiting import Unanswered, eventually
@@ -28,7 +29,6 @@ _KEEPER_VARIABLES = {each["name"]: each.get("value") for each in VALUES["extraCo
 _KEEPER_PASSWORD = "the keeper's $ecret"
 _TOKEN = "t" * 40
 _RAFTQ = (sys.executable, "-m", "raftq_k8s.cli.main")
-_LIFETIME_S = 1200
 _RAFT_PORT, _HTTP_PORT, _PROXY_PORT = 6382, 6383, 6384  # other tests open the default ports on all addresses
 _HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -42,12 +42,12 @@ class Pod:
         """The keeper reads this when it starts."""
         self._hosts = hosts
         self._token_file = folder / "token"
-        self._running: dict[str, processes.Popen] = {}
+        self._running: dict[str, processes.Popen | ForkedProcess] = {}
         for each in "raft", "data", "run":
             (self.folder / each).mkdir(parents=True)
 
     def start(self, *containers: str) -> None:
-        """Start those of the containers that do not run."""
+        """Start those of the containers that do not run. The Python programs are forks (see `forked_agents`)."""
         environment = os.environ | {
             "MEMBER": self.name,
             "KEEPER_PASSWORD": _KEEPER_PASSWORD,
@@ -59,14 +59,17 @@ class Pod:
         }
         for container in set(containers or CONTAINERS) - self._running.keys():
             with (self.folder / f"{container}.log").open("a") as log:
-                options = {"cwd": EXAMPLE, "env": environment, "stdout": log, "stderr": subprocess.STDOUT}
+                options = {"cwd": EXAMPLE, "env": environment, "stdout": log, "stderr": log, "start_new_session": True}
                 options["restore_signals"] = False  # a limit on the file size then acts like a full volume
-                self._running[container] = processes.Popen(self._command(container), timeout=_LIFETIME_S, **options)
+                self._running[container] = local_cluster.start_process(self._command(container), **options)
 
     def kill(self, *containers: str) -> None:
         killed = [self._running.pop(each) for each in containers or CONTAINERS if each in self._running]
         for process in killed:
-            os.killpg(process.pid, signal.SIGKILL)
+            try:
+                os.killpg(process.pid, signal.SIGKILL)
+            except ProcessLookupError:  # a new fork has no process group yet
+                process.kill()
         for process in killed:
             process.wait()
         if not containers:
