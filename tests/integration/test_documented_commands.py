@@ -16,6 +16,7 @@ from raftq_k8s.client import Client, NotLeaderInTerm, State, Unavailable
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.deploy.rendered_chart import FAST_HELM
 from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks, values_blocks
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
@@ -37,7 +38,7 @@ def test_chart_accepts_the_values_file_after_each_step_of_the_page(page: str, tm
     for step, block in enumerate(each for each in values_blocks() if each.page == page):
         (tmp_path / f"{step}.yaml").write_text(block.text)
         command += ["--values", f"{step}.yaml"]
-        rendered = processes.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        rendered = processes.run(command, cwd=tmp_path, env=os.environ | FAST_HELM, capture_output=True, text=True)
         assert rendered.returncode == 0, f"{block.text}\n{rendered.stderr}"
 
 

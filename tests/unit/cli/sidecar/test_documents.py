@@ -126,7 +126,8 @@ def test_alias_is_a_copy_so_that_a_new_pod_label_does_not_reach_the_selector():
         (b"kind: A\nb: " + b"[" * 5000 + b"]" * 5000, "nest"),
         (b'{"kind": "A", "b": ' + b"[" * 200 + b"]" * 200 + b"}", "nested"),
         (
-            b"kind: A\n0: &0 [a]\n" + b"".join(b"%d: &%d [*%d, *%d]\n" % (n + 1, n + 1, n, n) for n in range(60)),
+            b"kind: A\n0: &0 [%s]\n" % (b"a" * 1000)
+            + b"".join(b"%d: &%d [*%d, *%d]\n" % (n + 1, n + 1, n, n) for n in range(60)),
             "aliases expand",
         ),
     ],
