@@ -10,7 +10,7 @@ import yaml
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from tests.support import processes
-from tests.support.deploy.prometheus_server import ALERTS, recording_rules
+from tests.support.deploy.prometheus_server import ALERTS, recording_rules, rule_groups
 from tests.support.deploy.promtool import RELEASE_LABELS, check_query, check_situations, promtool, with_labels
 from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, RENAMED, of_neighbour, relabelled
 from tests.support.paths import REPOSITORY
@@ -19,7 +19,7 @@ from tests.support.releases.released_main import since
 
 pytestmark = PROMETHEUS.mark
 
-RULES = {rule["alert"]: rule for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
+RULES = {rule["alert"]: rule for rule in rule_groups()[0]["rules"]}
 
 
 class Case(NamedTuple):
@@ -819,6 +819,14 @@ def in_other_surroundings(case: Case) -> dict[str, tuple[dict[str, str], str]]:
     return situations
 
 
+def evaluation_interval(case: Case) -> str:
+    rule = RULES[case.alert]
+    has_state = "for" in rule or "ALERTS" in rule["expr"]
+    if case.fires and not has_state:
+        return case.at  # only the last evaluation counts
+    return "5m" if scrapes(case.at) >= 240 else "15s"
+
+
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_alert(case: Case, tmp_path: Path) -> None:
     """All cases run with the labels of version 0.4.0. The first two of each alert also run with other labels."""
@@ -830,14 +838,16 @@ def test_alert(case: Case, tmp_path: Path) -> None:
     expected = {name: (series, {labels: 1} if case.fires else {}) for name, (series, labels) in situations.items()}
     rules = [RULES[case.alert]]
     query = f"max by (namespace, cluster, raftq_cluster) ({query})"
-    check_situations(tmp_path, expected, query, case.at, rules, every="5m" if scrapes(case.at) >= 240 else "15s")
+    check_situations(tmp_path, expected, query, case.at, rules, every=evaluation_interval(case))
 
 
 @HISTORY.mark
 @pytest.mark.parametrize("main", since("97e02f09"))
 def test_each_alert_of_an_earlier_release_still_exists_with_its_labels(main: str) -> None:
     command = ["git", "show", f"{main}:deploy/monitoring/alerts.yaml"]
-    released = yaml.safe_load(processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout)
+    released = yaml.load(
+        processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout, yaml.CSafeLoader
+    )
     labels = {rule["alert"]: rule["labels"] | {"raftq_cluster": "raftq"} for rule in released["groups"][0]["rules"]}
     assert {alert: RULES[alert]["labels"] for alert in labels} == labels
 

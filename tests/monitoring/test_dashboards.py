@@ -60,15 +60,16 @@ async def prometheus(tmp_path_factory):
             kube.set_ready(agent.name, True)
         workload = LocalWorkload(kube)
         await workload.start()
+        await recorded_leader(cluster, server)  # Prometheus needs some seconds to find its targets
         clients = asyncio.create_task(write_forever(cluster))
         for _ in range(FAILOVERS):
             await fail_over(cluster, server)
         await recorded_leader(cluster, server)
         await compact_and_back_up(cluster, server)
+        clients.cancel()
         await move_leader_service(cluster, server)
         await release_a_lease(cluster, server, LocalHolder(kube))
         await start_programs(cluster, server)
-        clients.cancel()
         # Without an end, each slow query would lengthen the range of the next one.
         server.history_ends = time.time() + AFTERMATH_S
         yield server
@@ -198,7 +199,8 @@ async def start_programs(cluster, server):
 @pytest.mark.parametrize("name", QUERIES)
 async def test_panel_shows_data(prometheus, name):
     query = filled_in(QUERIES[name]["expr"], prometheus)
-    assert await prometheus.since_start(query) or NOT_PROVOKED.search(query)
+    has_lasting_data = await prometheus.since_start(query, step_s=2)  # only brief events need the costly small steps
+    assert has_lasting_data or NOT_PROVOKED.search(query) or await prometheus.since_start(query)
 
 
 async def test_timeline_shows_leaders_followers_and_members_that_were_down(prometheus):

@@ -12,7 +12,6 @@ from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
-import yaml
 from aiohttp import ClientSession
 
 from raftq_k8s.api import cluster, member_client, ui
@@ -28,7 +27,7 @@ from raftq_k8s.verdict.condition import TRAFFIC_VALUES
 from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState, TrafficVerdict, judge_traffic
 from tests.support.api.staged_cluster import DIRECT, PODS, A, B, C, Stage, staged
 from tests.support.deploy.dashboard_files import DASHBOARDS, panel, queries, state_names, target, with_variables
-from tests.support.deploy.prometheus_server import ALERTS
+from tests.support.deploy.prometheus_server import rule_groups
 from tests.support.deploy.promtool import check_queries, with_labels
 from tests.support.deploy.target_labels import CHART_LABELS
 from tests.support.deploy.victoria_metrics import victoria_metrics
@@ -254,11 +253,7 @@ async def test_cut_off_leader_does_not_name_itself_as_the_endpoint():
 SCRAPES = 32
 NOW_S = 15 * SCRAPES
 """Each situation lasts eight minutes, which is long enough for every critical alert about the routes."""
-CRITICAL = [
-    each
-    for each in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]
-    if each["labels"]["severity"] == "critical"
-]
+CRITICAL = [each for each in rule_groups()[0]["rules"] if each["labels"]["severity"] == "critical"]
 ADDED_IN_0_6 = re.compile(r"raftq_(traffic_state|condition|handover_blocked|no_leader_endpoint_seconds)\b")
 SHOWN_FOR_EARLIER_AGENTS = {
     *("no label", "no pod is ready", "leader's proxy has crashed", "both routes are empty"),

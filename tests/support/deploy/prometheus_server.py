@@ -23,14 +23,19 @@ ALERTS = REPOSITORY / "deploy" / "monitoring" / "alerts.yaml"
 SCRAPE_INTERVAL = "500ms"
 
 
+def rule_groups() -> list[dict[str, Any]]:
+    """Return the chart's group of alerts and its group of recording rules."""
+    return list(yaml.load(ALERTS.read_text(), yaml.CSafeLoader)["groups"])
+
+
 def alert_rules() -> list[dict[str, Any]]:
     """The alerts of the chart. They fire at once, instead of after some minutes."""
-    group, _ = yaml.safe_load(ALERTS.read_text())["groups"]
+    group, _ = rule_groups()
     return [{key: value for key, value in rule.items() if key != "for"} for rule in group["rules"]]
 
 
 def recording_rules() -> list[dict[str, Any]]:
-    _, group = yaml.safe_load(ALERTS.read_text())["groups"]
+    _, group = rule_groups()
     return list(group["rules"])
 
 
@@ -122,10 +127,10 @@ class PrometheusServer:
             return False
         return bool(await self.now(f"last_over_time(({query})[10s:{SCRAPE_INTERVAL}] @ {min(scraped)})"))
 
-    async def since_start(self, query: str) -> list[dict[str, Any]]:
-        """Series that had a value since the server started, with one each tenth of a second: a value that only one
-        scrape saw is among them."""
-        period = {"start": str(self.started), "end": str(min(time.time(), self.history_ends)), "step": "0.1"}
+    async def since_start(self, query: str, step_s: float = 0.1) -> list[dict[str, Any]]:
+        """Series that had a value since the server started, with one at each step. With the default step, a value that
+        only one scrape saw is among them."""
+        period = {"start": str(self.started), "end": str(min(time.time(), self.history_ends)), "step": str(step_s)}
         found = await self.get("query_range", query=query, **period)
         series = found["result"] if found else []
         return [each for each in series if any(isfinite(float(value)) for _, value in each["values"])]
