@@ -65,7 +65,7 @@ def _admit_duplicates(self: PendingProposals, forward: ForwardRequest) -> None:
     Invariant.EXACTLY_ONCE,
     "a forwarded command is reported as rejected when the connection to the leader is lost",
     PendingProposals.peer_lost,
-    seed=6,
+    seed=9,
 )
 def _refuse_lost(self: PendingProposals, peer: MemberId) -> None:
     for ticket in [ticket for ticket, travelling in self._forwarded.items() if travelling.leader == peer]:
@@ -94,6 +94,7 @@ def _ignore_deadlines(self: PendingProposals, now: Instant) -> None:
     "a session applies a repeated command again",
     ClientSession.reply_to,
     faults=("break", "lossy", "crash"),
+    seed=2,
 )
 def _no_reply(self: ClientSession, sequence: int) -> StoredReply | None:
     return None
@@ -105,6 +106,7 @@ def _no_reply(self: ClientSession, sequence: int) -> StoredReply | None:
     "a client session expires although it is in use",
     SessionTable._touch,
     faults=("pause",),
+    seed=2,
 )
 def _ignore_use(self: SessionTable, session: ClientSession) -> None:
     self._sessions[session.session] = session
@@ -119,6 +121,7 @@ _once = SessionTable.apply_once
     "a command of an expired session is applied",
     SessionTable.apply_once,
     faults=("break", "freeze", "crash"),
+    seed=2,
 )
 def _apply_without_session(self: SessionTable, command: SessionCommand, apply: Callable[[], Any]) -> CommandResult:
     result = _once(self, command, apply)
@@ -208,6 +211,7 @@ def _keep_refused(self: PendingProposals, term: Term | None) -> None:
     "a leader answers reads without confirming its leadership",
     reads._add_pending_read,
     adjust_plan=deposed_unaware,
+    seed=1,
 )
 def _read_without_round(state: RaftState, leader: Leader, origin: ReadOrigin, now: Instant) -> None:
     leader.pending_reads.append(PendingRead(origin, max(state.commit, leader.first_index), 0))
@@ -220,7 +224,7 @@ def _read_without_round(state: RaftState, leader: Leader, origin: ReadOrigin, no
     "a leader confirms a read with acknowledgements of heartbeats sent before the read",
     reads._add_pending_read,
     adjust_plan=deposed_unaware,
-    seed=6,
+    seed=8,
 )
 def _read_by_earlier_round(state: RaftState, leader: Leader, origin: ReadOrigin, now: Instant) -> None:
     leader.pending_reads.append(PendingRead(origin, max(state.commit, leader.first_index), leader.round))
@@ -234,6 +238,7 @@ def _read_by_earlier_round(state: RaftState, leader: Leader, origin: ReadOrigin,
     reads._add_pending_read,
     faults=("transfer", "crash"),
     frequency=3.0,
+    seed=3,
 )
 def _read_before_first_commit(state: RaftState, leader: Leader, origin: ReadOrigin, now: Instant) -> None:
     leader.pending_reads.append(PendingRead(origin, state.commit, leader.round + 1))

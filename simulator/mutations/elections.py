@@ -26,13 +26,19 @@ from simulator.mutations.registry import Mutation, mutation, register
 # ------------------------------------------------------------------------------------------------------------ elections
 
 
-@mutation("half-is-enough", Invariant.ELECTION_SAFETY, "exactly half of the voters count as a quorum", quorum.majority)
+@mutation(
+    "half-is-enough", Invariant.ELECTION_SAFETY, "exactly half of the voters count as a quorum", quorum.majority, seed=1
+)
 def _half_is_enough(voters: int) -> int:
     return (voters + 1) // 2
 
 
 @mutation(
-    "two-votes-a-term", Invariant.ELECTION_SAFETY, "a voter grants every vote request of a term", election._grant_vote
+    "two-votes-a-term",
+    Invariant.ELECTION_SAFETY,
+    "a voter grants every vote request of a term",
+    election._grant_vote,
+    seed=3,
 )
 def _grant_again(state: RaftState, request: VoteRequest, now: Instant) -> bool:
     if request.term < state.term or not state.log.is_up_to_date(request.last_index, request.last_term):
@@ -51,6 +57,7 @@ _consensus_init = consensus.Consensus.__init__
     Invariant.ELECTION_SAFETY,
     "a member forgets its vote when it restarts",
     consensus.Consensus.__init__,
+    seed=1,
 )
 def _forget_vote(self: consensus.Consensus, identity: Any, restored: Any, config: Any, seed: int, now: float) -> None:
     forgotten = msgspec.structs.replace(restored.hard_state, vote=None)
@@ -62,6 +69,7 @@ def _forget_vote(self: consensus.Consensus, identity: Any, restored: Any, config
     Invariant.LOG_MATCHING,
     "a member forgets its term when it restarts",
     consensus.Consensus.__init__,
+    seed=1,
 )
 def _forget_term(self: consensus.Consensus, identity: Any, restored: Any, config: Any, seed: int, now: float) -> None:
     forgotten = msgspec.structs.replace(restored.hard_state, term=Term(0), vote=None)
@@ -73,7 +81,7 @@ def _forget_term(self: consensus.Consensus, identity: Any, restored: Any, config
     Invariant.LEADER_COMPLETENESS,
     "a voter votes for a candidate whose log is out of date",
     Log.is_up_to_date,
-    seed=9,
+    seed=10,
 )
 def _accept_any_log(self: Log, last_index: Index, last_term: Term) -> bool:
     return True
@@ -84,7 +92,7 @@ def _accept_any_log(self: Log, last_index: Index, last_term: Term) -> bool:
     Invariant.LEADER_COMPLETENESS,
     "a voter compares the last terms of logs, but not their lengths",
     Log.is_up_to_date,
-    seed=9,
+    seed=19,
 )
 def _accept_any_length(self: Log, last_index: Index, last_term: Term) -> bool:
     return last_term >= self.last_term
@@ -151,6 +159,7 @@ register(
     Invariant.ONE_LEASE_HOLDER,
     "a voter votes within its vote refusal period",
     lease.vote_refusal_remaining,
+    seed=1,
 )
 def _no_refusal_period(state: RaftState, now: Instant) -> Milliseconds:
     return 0.0
@@ -163,6 +172,7 @@ def _no_refusal_period(state: RaftState, now: Instant) -> Milliseconds:
     lease.refuse_votes_after_restart,
     faults=("bridge", "partition", "crash"),
     frequency=3.0,
+    seed=3,
 )
 def _forget_refusal_period(state: RaftState, now: Instant) -> None:
     state.refuse_votes_until = NEVER
@@ -170,7 +180,11 @@ def _forget_refusal_period(state: RaftState, now: Instant) -> None:
 
 
 @mutation(
-    "no-step-down", Invariant.ONE_LEASE_HOLDER, "a leader without a quorum stays leader", lease.step_down_without_quorum
+    "no-step-down",
+    Invariant.ONE_LEASE_HOLDER,
+    "a leader without a quorum stays leader",
+    lease.step_down_without_quorum,
+    seed=1,
 )
 def _never_step_down(state: RaftState, now: Instant) -> None:
     pass
@@ -212,7 +226,7 @@ def _accept_any_evidence(state: RaftState, process: Identity, now: Instant) -> b
     "evidence of a crash also ends the vote refusal period that follows a restart",
     crash_evidence.accept,
     adjust_plan=restart_before_crash,
-    seed=21,
+    seed=23,
 )
 def _end_restart_refusal(state: RaftState, process: Identity, now: Instant) -> bool:
     state.crash_evidence.earlier_refusals_until = NEVER
@@ -248,6 +262,7 @@ _record_acknowledgement = lease._record_acknowledgement
     lease.quorum_until,
     faults=("partition", "refuse"),
     frequency=2.0,
+    seed=1,
 )
 def _lead_on(state: RaftState, leader: Leader) -> Instant:
     return _quorum_until(state, leader) + 2 * state.config.vote_refusal_period
@@ -293,6 +308,7 @@ def _acknowledge_anyway(state: RaftState, append: AppendEntries, hint_index: Ind
     faults=("transfer",),
     frequency=3.0,
     adjust_plan=late_transfer_target,
+    seed=2,
 )
 def _never_cancelled(state: RaftState, term: Term, id_: TransferId) -> bool:
     return False

@@ -32,6 +32,7 @@ _of = quorum.configuration_of
     quorum.configuration_of,
     faults=CHANGES,
     frequency=2.0,
+    seed=1,
 )
 def _learners_vote(members: Membership) -> Configuration:
     voters = tuple(member for member in members.members if member not in members.outgoing or member in members.voters)
@@ -47,6 +48,7 @@ def _learners_vote(members: Membership) -> Configuration:
     faults=("join", "leave", "replace-voters", "partition", "pause"),
     frequency=3.0,
     adjust_plan=at_least_two_voters,
+    seed=3,
 )
 def _new_half_only(members: Membership) -> Configuration:
     counted = _of(members)
@@ -59,6 +61,7 @@ def _new_half_only(members: Membership) -> Configuration:
     "a configuration stays in effect after its log entry is truncated",
     ConfigurationHistory.truncate,
     adjust_plan=cut_off_during_change,
+    seed=5,
 )
 def _keep_truncated(self: ConfigurationHistory, first: Index) -> bool:
     return False
@@ -87,6 +90,7 @@ def _change_before_first_commit(state: RaftState, leader: Leader) -> str | None:
     reconfiguration.blocked_reason,
     faults=CHANGES,
     frequency=3.0,
+    seed=1,
 )
 def _two_changes_at_once(state: RaftState, leader: Leader) -> str | None:
     changing = state.configurations.latest_index > state.commit or state.configuration.is_joint
@@ -158,6 +162,7 @@ register(
         "the cluster version is raised as soon as the leader supports it",
         ((joining._common_version, _version_of_leader), (reconfiguration._newest_known_version, _version_of_leader)),
         faults=("crash", "transfer"),
+        seed=2,
     )
 )
 

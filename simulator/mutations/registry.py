@@ -32,7 +32,7 @@ class Mutation(NamedTuple):
     frequency: float = 1.0
     adjust_plan: Callable[[FaultPlan], FaultPlan] = _unchanged
     seed: int = 0
-    """First seed known to expose the bug, at which the search starts.
+    """A seed known to expose the bug, at which the search starts.
 
     After a change to the protocol, the search may find and report a later seed.
     """

@@ -49,6 +49,7 @@ _on_append_response = replication.on_append_response
     Invariant.LEADER_APPEND_ONLY,
     "a leader replaces its last entry when a follower rejects an append",
     replication.on_append_response,
+    seed=1,
 )
 def _drop_own_tail(state: RaftState, response: AppendResponse, now: Instant) -> None:
     leader = state.role
@@ -76,6 +77,7 @@ def _always_matches(self: Log, index: Index, term: Term) -> bool:
     Invariant.LEADER_COMPLETENESS,
     "a leader commits entries of earlier terms by counting replicas",
     replication.advance_commit,
+    seed=1,
 )
 def _commit_old_terms(state: RaftState, now: Instant) -> None:
     _commit_by_counting(state, state.log.stable, None)
@@ -89,7 +91,7 @@ _on_append_entries = replication.on_append_entries
     Invariant.STATE_MACHINE_SAFETY,
     "a follower commits entries that it has not compared with the leader's",
     replication.on_append_entries,
-    seed=6,
+    seed=9,
 )
 def _commit_past_agreed(state: RaftState, append: AppendEntries, now: Instant) -> None:
     _on_append_entries(state, append, now)
@@ -102,6 +104,7 @@ def _commit_past_agreed(state: RaftState, append: AppendEntries, now: Instant) -
     Invariant.LIVENESS,
     "a leader does not retry from an earlier index when a follower rejects an append",
     Progress.record_rejected,
+    seed=1,
 )
 def _ignore_rejection(self: Progress, previous: Index, agreed_at_most: Index) -> bool:
     return True
@@ -119,7 +122,9 @@ def _apply_twice(self: Driver) -> None:
     _apply(self)
 
 
-@mutation("apply-with-gaps", Invariant.STATE_MACHINE_SAFETY, "the first entry of a batch is skipped", Driver._apply)
+@mutation(
+    "apply-with-gaps", Invariant.STATE_MACHINE_SAFETY, "the first entry of a batch is skipped", Driver._apply, seed=1
+)
 def _skip_one(self: Driver) -> None:
     if len(self._to_apply) > 1:
         self._to_apply = self._to_apply[1:]
@@ -134,6 +139,7 @@ def _skip_one(self: Driver) -> None:
     Invariant.DURABLE_BEFORE_REPLY,
     "a member sends messages before the disk write that they depend on is synced",
     RaftState.send,
+    seed=1,
 )
 def _send_at_once(self: RaftState, outgoing: Outgoing) -> None:
     self._release(outgoing)
@@ -144,6 +150,7 @@ def _send_at_once(self: RaftState, outgoing: Outgoing) -> None:
     Invariant.DURABLE_BEFORE_REPLY,
     "a follower acknowledges entries before they are synced",
     replication._acknowledge,
+    seed=1,
 )
 def _acknowledge_at_once(state: RaftState, append: AppendEntries, agreed: Index) -> None:
     state.send(replication._success(state, append, agreed))
@@ -157,6 +164,7 @@ _follow = RaftState.become_follower
     Invariant.DURABLE_BEFORE_REPLY,
     "a member adopts a higher term without writing it to disk",
     RaftState.become_follower,
+    seed=1,
 )
 def _adopt_without_writing(self: RaftState, term: Term, leader: MemberId | None, now: Instant) -> None:
     changed = self.outbox.hard_state_changed
@@ -179,6 +187,7 @@ def _commit_unsynced(state: RaftState, now: Instant) -> None:
     Invariant.DURABLE_BEFORE_REPLY,
     "a disk write of entries that were later truncated marks their replacements as synced",
     Log._invalidate_writes_after,
+    seed=2,
 )
 def _forget_nothing_unsynced(self: Log, keep: Index) -> None:
     self._written = min(self._written, keep)

@@ -25,6 +25,7 @@ from simulator.mutations.registry import mutation
     faults=("crash", "pause", "break"),
     frequency=2.0,
     adjust_plan=duplicated_snapshots,
+    seed=1,
 )
 def _accept_any_snapshot(state: RaftState, chunk: SnapshotChunk, now: Instant) -> None:
     if chunk.term < state.term or isinstance(state.role, Leader):
@@ -49,6 +50,7 @@ def _accept_any_snapshot(state: RaftState, chunk: SnapshotChunk, now: Instant) -
     snapshots._answer,
     faults=("crash", "partition", "slow-network", "lossy"),
     frequency=2.0,
+    seed=1,
 )
 def _acknowledge_at_once(state: RaftState, chunk: SnapshotChunk, size: int, *, installed: bool) -> None:
     state.send(
@@ -75,6 +77,7 @@ _open_sessions = StateSnapshot._sessions_frames
     StateSnapshot._sessions_frames,
     faults=("crash", "partition", "break"),
     frequency=2.0,
+    seed=2,
 )
 def _without_replies(self: StateSnapshot) -> Iterator[Any]:
     for frame in _open_sessions(self):
@@ -91,6 +94,7 @@ _install = StateMachine.install
     "a restored state keeps the client sessions that it had before",
     StateMachine.install,
     faults=("crash", "partition"),
+    seed=2,
 )
 def _keep_sessions(self: StateMachine, restoring: SnapshotRestore) -> None:
     sessions = self.sessions
