@@ -26,6 +26,7 @@ from raftq_k8s.raft.messages import (
     VoteResponse,
 )
 from raftq_k8s.raft.output import (
+    NO_OUTPUT,
     ConfirmedRead,
     FailedRead,
     LoadChunk,
@@ -173,6 +174,8 @@ class Node:
         if self.consensus is None:
             return
         output = self.consensus.take_output()
+        if output is NO_OUTPUT:
+            return
         if output.write is not None:
             assert output.receipt is not None
             self.disk.under_way.append((output.receipt, output.write))
@@ -248,6 +251,8 @@ class Cluster:
 
     def take(self, chosen: Callable[[Message], bool] = lambda _: True) -> list[Message]:
         """Remove messages from the network."""
+        if not self.wire:
+            return []
         taken = [message for message in self.wire if chosen(message)]
         self.wire = [message for message in self.wire if not chosen(message)]
         return taken
@@ -273,11 +278,14 @@ class Cluster:
     def settle(self) -> None:
         """Write and deliver until nothing is left to do at this moment."""
         for _ in range(5000):
-            for node in self.live:
+            busy = []
+            for node in self.nodes.values():
                 node.collect()
-            self.sync()
+                if (node.disk.under_way or node.loads) and node.consensus is not None and not node.slow_disk:
+                    busy.append(node)
+            for node in busy:
+                node.sync()
             delivered = self.deliver()
-            busy = [node for node in self.live if not node.slow_disk and (node.disk.under_way or node.loads)]
             if not delivered and not busy:
                 return
         raise AssertionError("messages go round in circles")
@@ -297,11 +305,12 @@ class Cluster:
 
     def advance(self, milliseconds: float) -> None:
         until = self.now + milliseconds
+        self.note_leaders()
         while self.now < until:
             self.now = min(until, self.now + STEP)
             for node in self.live:
                 node.core.tick(self.now)
-                self.note_leaders()
+            self.note_leaders()
             self.settle()
             self.note_leaders()
 
@@ -315,11 +324,11 @@ class Cluster:
                 return
 
     def note_leaders(self) -> None:
-        for node in self.live:
-            leadership = node.core.state.leadership
-            if leadership.role == "leader":
-                first = self.leaders.setdefault(leadership.term, node.name)
-                assert first == node.name, f"{first} and {node.name} both led term {leadership.term}"
+        for node in self.nodes.values():
+            if node.consensus is not None and isinstance(node.consensus.state.role, Leader):
+                term = node.consensus.state.term
+                first = self.leaders.setdefault(term, node.name)
+                assert first == node.name, f"{first} and {node.name} both led term {term}"
 
     # ---------------------------------------------------------------------------------------------------------- helpers
 
