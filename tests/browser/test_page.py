@@ -449,7 +449,7 @@ async def test_page_behind_a_buffering_proxy_polls_and_says_so(cluster, page):
     await runner.cleanup()
 
 
-async def test_page_asks_for_the_token_until_it_is_right(browser, page, tmp_path):
+async def test_page_asks_for_the_token_until_it_is_right(page, tmp_path):
     (tmp_path / "token").write_text("sesame")
     async with labelled_cluster(tmp_path, "--token-file", str(tmp_path / "token"), "--auth-reads", "on") as (
         cluster,
