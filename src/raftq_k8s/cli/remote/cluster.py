@@ -438,5 +438,6 @@ def _describe_pod(pod: Pod) -> MemberView:
         "volume_full": False,
         "other_clusters": {},
         "durations": {},
+        "certificates": {},
     }
     return msgspec.convert(unknown | known, MemberView)
