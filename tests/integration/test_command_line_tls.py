@@ -16,7 +16,9 @@ pytestmark = pytest.mark.slow
 async def test_commands_follow_the_addresses_of_members_with_tls(tmp_path):
     certificate = HttpCertificate(tmp_path / "tls")
     ca = str(certificate.ca)
-    async with PatientCluster(tmp_path, arguments=["--profile", "fast", *certificate.arguments(only=True)]) as cluster:
+    async with PatientCluster(
+        tmp_path, arguments=["--profile", "steady", *certificate.arguments(only=True)]
+    ) as cluster:
         await cluster.all_ready()
         urls = {agent.name: f"https://localhost:{agent.http_port}" for agent in cluster.agents}
         async with Client(list(urls.values()), ca_file=ca) as client:

@@ -15,7 +15,7 @@ from tests.support.waiting import until
 
 async def test_hardened_agents_query_each_other_and_archive_a_rolled_back_volume(tmp_path):
     certificate = HttpCertificate(tmp_path / "tls")
-    arguments = ["--profile", "fast", *certificate.arguments(only=True), "--auth-reads", "on"]
+    arguments = ["--profile", "steady", *certificate.arguments(only=True), "--auth-reads", "on"]
     for option in "token-file", "admin-token-file", "metrics-token-file":
         (tmp_path / option).write_text(f"secret-of-{option}")
         arguments += [f"--{option}", str(tmp_path / option)]

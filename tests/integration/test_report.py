@@ -17,7 +17,14 @@ async def test_report_has_everything_but_secrets(tmp_path, snapshot):
     (tmp_path / "peers").write_text(PEERS)
     (closed_port,) = free_ports(1)
     settings = [
-        *("--profile", "fast", "--token-file", str(tmp_path / "token"), "--peer-secret-file", str(tmp_path / "peers")),
+        *(
+            "--profile",
+            "steady",
+            "--token-file",
+            str(tmp_path / "token"),
+            "--peer-secret-file",
+            str(tmp_path / "peers"),
+        ),
         *("--application-webhook", f"http://me:{HOOK}@127.0.0.1:{closed_port}/{HOOK}?key={HOOK}"),
     ]
     async with PatientCluster(tmp_path, arguments=settings) as cluster:

@@ -223,7 +223,7 @@ def can_serve(pod):
     [
         range(50),
         pytest.param(range(50, 1000), marks=pytest.mark.slow),
-        *(pytest.param(range(first, first + 4750), marks=pytest.mark.long) for first in range(1000, 20_000, 4750)),
+        *(pytest.param(range(first, first + 500), marks=pytest.mark.long) for first in range(1000, 20_000, 500)),
     ],
     ids=str,
 )
