@@ -5,6 +5,7 @@ Only the module of the requested command is imported, because most command modul
 
 import sys
 from collections.abc import Sequence
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated, Any, cast
@@ -96,9 +97,15 @@ def run(arguments: Sequence[str]) -> int:
     return code
 
 
+@cache  # the tests run thousands of commands in one process
+def _build_parser(command: str) -> Any:
+    parser = typer.main.get_command(load_application(command))
+    _replace_help(parser)
+    return parser
+
+
 def _run_command(arguments: Sequence[str]) -> int:
-    application = typer.main.get_command(load_application(next(iter(without_options(arguments)), "")))
-    _replace_help(application)
+    application = _build_parser(next(iter(without_options(arguments)), ""))
     arguments = cluster_options_first(application, arguments)
     path = command_path(application, arguments)
     select(read_selection(application, arguments))

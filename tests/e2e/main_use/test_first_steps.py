@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 import yaml
 
+from raftq_k8s.release import commit
 from tests.support import processes, timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import CHART, Access, Image, helm, kubectl
@@ -83,7 +84,8 @@ class Terminal:
         self._environment = inherited | {
             "PATH": f"{folder}:{os.environ['PATH']}",
             "NAMESPACE": release.namespace,
-            "BUILD_ARGS": shlex.join(faults.build_options),
+            # With the commit of the image under test, the build finds the layers of that image in the cache.
+            "BUILD_ARGS": shlex.join([*faults.build_options, "--build-arg", f"COMMIT={commit() or ''}"]),
             "PLAIN_HTTP": "1",
         }
 
