@@ -14,7 +14,8 @@ Rules:
  2. *Better successor.* `choose_successor` says which members would be an improvement. Without one, the leader stays. A
     leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
     member again soon because of a full volume. For closed ports, the successor must be able to serve, and must
-    have just reported a listener on at least one of them.
+    have just reported a listener on at least one of them. If it fails to take over, an unready leader also tries
+    the other members.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
     Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, an unready
     leader therefore does not hand over to a pod that *resigned*, by a transfer, in the last `ROLE_CHANGE_S`. An
@@ -186,13 +187,25 @@ def decide_handover(
     in_back_off = back_off_left_s(handover_ages_s) > 0
     staying = [peer for peer in peers if not (peer.pod and peer.pod.terminating)]
     refusal = None
-    for cause in find_causes(leader):
+    causes = find_causes(leader)
+    for cause in causes:
         decision = _decide_for(cause, leader, staying, in_back_off)
         if isinstance(decision, HandOver):
+            if rests_on_closed_port(cause, leader) and TransferCause.POD_NOT_READY in causes:
+                alternative = _decide_for(TransferCause.POD_NOT_READY, leader, staying, in_back_off)
+                return _least_recently_tried(decision, alternative, staying)
             return decision
         if cause is not TransferCause.PREFERENCE and refusal in (None, KeepLeadership(StayReason.API_UNAVAILABLE)):
             refusal = decision
     return refusal
+
+
+def _least_recently_tried(first: HandOver, second: HandOver | KeepLeadership, peers: Sequence[Peer]) -> HandOver:
+    """Return `first`, unless its successor has failed to take over more recently than that of `second`."""
+    if isinstance(second, KeepLeadership):
+        return first
+    since_attempt_s = {peer.name: peer.since_attempt_s for peer in peers}
+    return max(first, second, key=lambda handover: since_attempt_s[handover.successor])
 
 
 def _decide_for(

@@ -25,6 +25,17 @@ def decide(*peers, handovers=(), **leader):
     return decide_handover(LeaderHealth(**{"pod": UNREADY, **leader}), peers, handovers)
 
 
+@pytest.mark.parametrize(
+    ("pod", "since_attempt_s", "successor"),
+    [(UNREADY, math.inf, "raftq-1"), (UNREADY, 1.0, "raftq-2"), (READY, 1.0, "raftq-1")],
+)
+def test_only_an_unready_leader_looks_beyond_a_listener_that_failed_to_take_over(pod, since_attempt_s, successor):
+    ports = frozenset({8080})
+    listener = Peer(name="raftq-1", pod=READY, open_ports=ports, since_attempt_s=since_attempt_s)
+    silent = Peer(name="raftq-2", pod=READY, answered=False)
+    assert decide(listener, silent, pod=pod, closed_ports=ports).successor == successor
+
+
 def test_stalled_leader_that_may_step_aside_needs_no_back_off():
     decision = decide(A, pod=READY, steps_aside=True, handovers=[1.0])
     assert decision == HandOver("raftq-1", "disk-stalled", adds_back_off=False)
