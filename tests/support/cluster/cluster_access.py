@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.support import processes, timeouts
+from tests.support.deploy.rendered_chart import FAST_HELM
 from tests.support.environment import user_variable
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import Unanswered
@@ -58,7 +59,8 @@ class Place(NamedTuple):
 
 def run(*words: str | Path, feed: str | None = None, timeout_s: float = timeouts.COMMAND_S) -> str:
     """Output of a command. Ctrl-C does not reach it, because it may be undoing a fault."""
-    done = processes.run([str(word) for word in words], input=feed, capture_output=True, text=True, timeout=timeout_s)
+    env = os.environ | FAST_HELM if words[0] == "kubectl" else None  # this halves its processor time
+    done = processes.run([*map(str, words)], input=feed, env=env, capture_output=True, text=True, timeout=timeout_s)
     if done.returncode:
         raise CommandFailed(f"{' '.join(map(str, words))}\n{done.stdout}{done.stderr}")
     return done.stdout

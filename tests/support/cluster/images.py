@@ -1,6 +1,5 @@
 """Build the images that the cluster tests need, and load them into the nodes of the test cluster or of kind."""
 
-import os
 from functools import cache
 from pathlib import Path
 
@@ -39,16 +38,6 @@ def derived(folder: Path) -> Image:
 
 
 def _build(folder: Path, tag: str, *arguments: str) -> Image:
-    """Build and load an image, unless the folder E2E_BUILT_IMAGES records that this CI run has already done so."""
-    if not (records := os.environ.get("E2E_BUILT_IMAGES")):
-        return _build_and_load(folder, tag, *arguments)
-    record = Path(records, f"{tag}.image")
-    if not record.exists():
-        record.write_text(_build_and_load(folder, tag, *arguments).name)
-    return Image.parse(record.read_text())
-
-
-def _build_and_load(folder: Path, tag: str, *arguments: str) -> Image:
     options = [word for argument in arguments for word in ("--build-arg", argument)]
     faults = cluster_faults.find()
     if isinstance(faults, Faults):
