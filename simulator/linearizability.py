@@ -7,7 +7,7 @@ would give the response that the client received, and continues, backtracking fr
 each key has its own history. An operation without a response may take effect at any time after it began, or never.
 
 The search takes time exponential in the number of concurrent operations. The order of the Raft log is therefore tried
-first, which takes one pass and usually succeeds.
+first, which takes one pass and usually succeeds. The most common violation, a stale read, needs no search either.
 """
 
 from collections.abc import Sequence
@@ -91,6 +91,8 @@ def _log_order(operation: KeyOperation) -> tuple[int, bool, Instant]:
 def is_linearizable(operations: Sequence[KeyOperation]) -> bool | None:
     """Whether any order explains every answer; `None` when the search was given up for too many concurrent
     operations."""
+    if _has_stale_read(operations):
+        return False
     begun = sorted(operations, key=lambda operation: operation.invoked)
     answered = sum(1 << place for place, operation in enumerate(begun) if operation.returned != FOREVER)
     seen: set[tuple[int, bytes | None]] = set()
@@ -112,6 +114,19 @@ def is_linearizable(operations: Sequence[KeyOperation]) -> bool | None:
             except ImpossibleAnswer:
                 continue
             branches.append((done | 1 << place, first, after))
+    return False
+
+
+def _has_stale_read(operations: Sequence[KeyOperation]) -> bool:
+    """Return whether a get has read a value that had certainly been overwritten before the get began."""
+    reads = [each for each in operations if each.kind is OperationKind.GET and each.returned != FOREVER]
+    possible_writes = [each for each in operations if each.kind is not OperationKind.GET]
+    certain_writes = [each for each in possible_writes if each.kind is not OperationKind.CAS or each.succeeded]
+    for read in reads:
+        sources = (each for each in possible_writes if each.value == read.value and each.invoked <= read.returned)
+        written_by = max((each.returned for each in sources), default=-FOREVER)
+        if any(written_by < each.invoked and each.returned < read.invoked for each in certain_writes):
+            return True
     return False
 
 

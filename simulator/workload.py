@@ -162,7 +162,10 @@ class OperationHistory:
     def check(self) -> None:
         for key, operations in self._operations.items():
             relevant = [operation for operation in operations if self._may_have_effect(operation)]
-            if not (is_explained_by_log_order(relevant) or is_linearizable(relevant)):
+            verdict = is_explained_by_log_order(relevant) or is_linearizable(relevant)
+            if verdict is None:  # this fails a simulation too, but does not count as catching a mutation
+                raise RuntimeError(f"the log does not explain the responses for {key}, and other orders are too many")
+            if not verdict:
                 raise Violation(
                     Invariant.LINEARIZABILITY,
                     f"no order of the operations on {key} agrees with their timing and their responses",

@@ -1,5 +1,8 @@
 """Tests that the linearizability checker accepts valid histories and rejects invalid ones."""
 
+import random
+
+from simulator import linearizability
 from simulator.linearizability import KeyOperation, OperationKind, is_explained_by_log_order, is_linearizable
 
 
@@ -34,6 +37,32 @@ def test_sequential_operations_are_linearizable() -> None:
 
 def test_stale_read_is_found() -> None:
     assert is_linearizable([put("a", 0, 1), put("b", 2, 3), get("a", 4, 5)]) is False
+
+
+def test_stale_read_is_found_after_too_many_concurrent_writes_to_search() -> None:
+    writes = [put(str(writer), 0, 1) for writer in range(30)]
+    assert is_linearizable([*writes, put("b", 2, 3), get("7", 4, 5)]) is False
+
+
+def random_operation(rng: random.Random) -> KeyOperation:
+    began = rng.randrange(8)
+    ended = began + rng.randrange(3)
+    return rng.choice(
+        [
+            put(rng.choice("ab"), began, rng.choice([ended, None])),
+            delete(began, rng.choice([ended, None])),
+            cas(rng.choice("ab"), rng.choice("ab"), began, ended, rng.random() < 0.5),
+            get(rng.choice(["a", "b", None]), began, ended),
+        ]
+    )
+
+
+def test_shortcut_for_stale_reads_agrees_with_the_search(monkeypatch) -> None:
+    rng = random.Random(0)
+    histories = [[random_operation(rng) for _ in range(5)] for _ in range(2000)]
+    stale = list(filter(linearizability._has_stale_read, histories))
+    monkeypatch.setattr(linearizability, "_has_stale_read", lambda operations: False)
+    assert set(map(is_linearizable, stale)) == {False}
 
 
 def test_read_of_a_value_never_written_is_found() -> None:

@@ -6,6 +6,7 @@ For each invariant, these tests use at least one mutation that is exposed within
 
 import pytest
 
+from simulator import workload
 from simulator.faults import swarm_plan
 from simulator.invariants import Invariant
 from simulator.mutations import MUTATIONS, apply_mutation
@@ -41,6 +42,12 @@ FIRST_SEED = 17
 @pytest.mark.slow
 def test_mutation_is_caught(name: str) -> None:
     assert run_mutation(name, max_seeds=MAX_SEEDS).caught_by is not None
+
+
+def test_abandoned_search_fails_a_simulation_but_proves_no_violation(monkeypatch) -> None:
+    monkeypatch.setattr(workload, "is_explained_by_log_order", lambda operations: False)
+    monkeypatch.setattr(workload, "is_linearizable", lambda operations: None)
+    assert simulate(swarm_plan(0, duration=1_000.0)).violation.invariant is Invariant.NO_EXCEPTION
 
 
 def test_every_invariant_has_two_mutations_and_one_is_tested_here() -> None:
