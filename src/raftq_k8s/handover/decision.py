@@ -15,7 +15,7 @@ Rules:
     leader that is neither broken nor drained hands over only to a member that can serve, and does not try the same
     member again soon because of a full volume. For closed ports, the successor must be able to serve, and must
     have just reported a listener on at least one of them. If it fails to take over, an unready leader also tries
-    the other members.
+    the members that have not answered.
  3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
     Also, an application may be Ready only while it leads. Until some pod has been Ready as a follower, an unready
     leader therefore does not hand over to a pod that *resigned*, by a transfer, in the last `ROLE_CHANGE_S`. An
@@ -192,7 +192,8 @@ def decide_handover(
         decision = _decide_for(cause, leader, staying, in_back_off)
         if isinstance(decision, HandOver):
             if rests_on_closed_port(cause, leader) and TransferCause.POD_NOT_READY in causes:
-                alternative = _decide_for(TransferCause.POD_NOT_READY, leader, staying, in_back_off)
+                may_listen = [peer for peer in staying if not peer.answered or leader.closed_ports & peer.open_ports]
+                alternative = _decide_for(TransferCause.POD_NOT_READY, leader, may_listen, in_back_off)
                 return _least_recently_tried(decision, alternative, staying)
             return decision
         if cause is not TransferCause.PREFERENCE and refusal in (None, KeepLeadership(StayReason.API_UNAVAILABLE)):

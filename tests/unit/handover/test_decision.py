@@ -36,6 +36,12 @@ def test_only_an_unready_leader_looks_beyond_a_listener_that_failed_to_take_over
     assert decide(listener, silent, pod=pod, closed_ports=ports).successor == successor
 
 
+def test_listener_that_failed_to_take_over_is_preferred_to_a_member_that_reports_no_listener():
+    ports = frozenset({8080})
+    listener = Peer(name="raftq-1", pod=READY, open_ports=ports, since_attempt_s=1.0)
+    assert decide(listener, Peer(name="raftq-2", pod=READY), closed_ports=ports).successor == "raftq-1"
+
+
 def test_stalled_leader_that_may_step_aside_needs_no_back_off():
     decision = decide(A, pod=READY, steps_aside=True, handovers=[1.0])
     assert decision == HandOver("raftq-1", "disk-stalled", adds_back_off=False)
