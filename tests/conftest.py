@@ -1,7 +1,5 @@
 import gc
-import os
 import signal
-import sys
 from collections.abc import Generator
 
 import pytest
@@ -15,6 +13,7 @@ pytest_plugins = [
     "tests.support.skips",
     "tests.support.snapshots",
     "tests.support.suites",
+    "tests.support.worker_sessions",
 ]
 
 environment.hide_user_variables()
@@ -42,16 +41,6 @@ for _number, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.S
     if signal.getsignal(_number) == signal.SIG_IGN:
         signal.signal(_number, _handler)
 processes.kill_groups_on(signal.SIGTERM, signal.SIGHUP)
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Give each parallel worker a session of its own, as each agent has.
-
-    Linux divides the processors among sessions first ("autogroup"). In one session, all workers and their subprocesses
-    would together get the share of one busy agent. After Ctrl-C, the main process stops its workers.
-    """
-    if sys.platform == "linux" and hasattr(config, "workerinput"):
-        os.setsid()
 
 
 def pytest_collection_finish() -> None:
