@@ -13,7 +13,7 @@ from itertools import takewhile
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftq_k8s.handover import decision, health_history, transfer_target
@@ -270,7 +270,10 @@ def test_leader_without_the_api_hands_over_before_kubernetes_marks_its_node(clus
 
 
 def check_outage_of_the_whole_api(seed):
-    """The members lose the API together, and the leader regains it up to a second after the others."""
+    """The members lose the API together, and the leader regains it up to a second after the others.
+
+    If no request of a member has failed by then, the agents cannot tell this from an outage of the leader alone.
+    """
     rng = random.Random(seed)
     cluster = Cluster([SimulatedPod(f"raftq-{n}", rng.randrange(10)) for n in range(3)], 1, 1)
     cluster.api_is_frozen = rng.random() < 0.5
@@ -278,16 +281,22 @@ def check_outage_of_the_whole_api(seed):
     for pod in cluster.pods:
         pod.api_lost_at = cluster.now
     cluster.run(rng.randrange(1, 28), healthy)
-    for pod in cluster.pods[1:]:
+    leader, *followers = cluster.pods
+    unaware = [pod for pod in followers if not pod.contact.is_failing]
+    for pod in followers:
         pod.api_lost_at = math.inf
-    cluster.run(not cluster.api_is_frozen, healthy)
-    cluster.leader.api_lost_at = math.inf
+    excused = []
+    if not cluster.api_is_frozen:
+        cluster.run(1, healthy)
+        excused = [cluster.now] if cluster.leader in unaware else []
+    leader.api_lost_at = math.inf
     cluster.run(20, healthy)
-    assert cluster.handovers == [], "handed over although all members had lost the API"
+    assert cluster.handovers == excused, "handed over although all members had lost the API"
 
 
 @given(st.integers())
-def test_outage_of_the_whole_api_moves_nothing(seed):
+@example(292)  # the outage ends just as the leader asks an unaware member
+def test_outage_of_the_whole_api_moves_nothing_while_it_lasts(seed):
     check_outage_of_the_whole_api(seed)
 
 
