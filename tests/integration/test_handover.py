@@ -89,7 +89,7 @@ async def test_requested_transfer_and_shutdown_choose_a_ready_pod(cluster):
     unready, ready = (pod for pod in PODS if pod != first)
     cluster.api.set_ready(unready, False)
     await cluster.wait_routed({unready})
-    assert (await cluster.request(first, "/v1/transfer", "POST", json={}))["leader"] == ready
+    assert await cluster.transfer(first) == ready
     await until(lambda: cluster.api.labelled() == {ready}, "the label")
     assert (await cluster.causes(unready))[-1] == "requested"
 
@@ -138,7 +138,7 @@ async def test_member_that_never_leads_is_no_successor(cluster):
 async def test_transfer_and_drain_skip_a_member_that_never_leads(cluster):
     first = await cluster.wait_routed()
     (other,) = {"raftq-1", "raftq-2"} - {first}
-    assert (await cluster.request(first, "/v1/transfer", "POST", json={}))["leader"] == other
+    assert await cluster.transfer(first) == other
     await until(lambda: cluster.api.labelled() == {other}, "the label")
     await cluster.request(other, "/v1/drain", "POST")
     await until(lambda: cluster.api.labelled() == {first}, "the label")

@@ -55,9 +55,14 @@ class ThreeAgents:
 
         await until(blocked, f"the leader to stay because of {reason}", every_s=0.05)
 
+    async def transfer(self, pod, **body):
+        """Ask this agent for a transfer, and return the new leader."""
+        response = await self.request(pod, "/v1/transfer", "POST", json=body)
+        assert "leader" in response, response
+        return response["leader"]
+
     async def make_leader(self, pod):
-        response = await self.request(pod, "/v1/transfer", "POST", json={"to": pod})
-        assert response.get("leader") == pod, response
+        assert await self.transfer(pod, to=pod) == pod
         await until(lambda: self.api.labelled() == {pod}, f"the label on {pod}")
 
     async def causes(self, pod):
