@@ -31,6 +31,7 @@ RELEASED = (
     "a568595f",
     "78002907",
     "c26f0544",
+    "f98a58de",
 )
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
