@@ -4,17 +4,15 @@ Only rules that allow one pod for each node or zone are considered: host ports a
 memory are not, because the scheduler can preempt other pods. The result is therefore an upper bound.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftq_k8s.cli.adopt.checks.proposal import ProposedAdoption, lasting_containers
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.cli.label_selectors import holds, selects
+from raftq_k8s.cli.label_selectors import selects
+from raftq_k8s.cli.node_rules import labels_of, may_run_on, required_terms
 
 _HOSTNAME: Final = "kubernetes.io/hostname"
-_REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"
-_TEMPORARY_TAINTS: Final = "node.kubernetes.io/"
-"""Prefix of the taints that Kubernetes puts on a node while it is cordoned, unreachable or short of resources."""
 
 
 class RoomLimit(NamedTuple):
@@ -29,7 +27,7 @@ class RoomLimit(NamedTuple):
 def depends_on_nodes(pod: Manifest) -> bool:
     """Return whether any check of a pod's `spec` needs the list of nodes, which can be large."""
     has_claims = any("persistentVolumeClaim" in each for each in pod.get("volumes") or ())
-    return has_claims or bool(pod.get("hostNetwork") or _host_ports(pod) or _required(pod, "podAntiAffinity"))
+    return has_claims or bool(pod.get("hostNetwork") or _host_ports(pod) or required_terms(pod, "podAntiAffinity"))
 
 
 def has_room_for_port(proposal: ProposedAdoption) -> bool:
@@ -47,12 +45,12 @@ def find_node_limits(proposal: ProposedAdoption) -> Iterator[RoomLimit]:
         cause = f"the hostPort {ports[0]} allows only one pod on each node"
         remedy = "remove the hostPort (with hostNetwork, the containerPort), or let the pods run on more nodes"
         yield RoomLimit(count_nodes(proposal), cause, remedy)
-    for term in _required(pod, "podAntiAffinity"):
+    for term in required_terms(pod, "podAntiAffinity"):
         if not _repels_own_pods(term, proposal):
             continue
         key = term["topologyKey"]
         nodes = _eligible_nodes(proposal)
-        values = {_labels_of(each).get(key) for each in nodes}
+        values = {labels_of(each).get(key) for each in nodes}
         if key == _HOSTNAME:
             count = count_nodes(proposal)
         elif None in values:  # the rule does not apply on nodes without the label
@@ -72,19 +70,13 @@ def count_nodes(proposal: ProposedAdoption) -> int | None:
         return 1
     if nodes := _eligible_nodes(proposal):
         return len(nodes)
-    listed = [_listed_nodes(term) for term in _required(pod, "nodeAffinity")]
+    listed = [_listed_nodes(term) for term in required_terms(pod, "nodeAffinity")]
     return len({name for names in listed for name in names}) if listed and all(listed) else None
 
 
 def _host_ports(pod: Manifest) -> list[int]:
     field = "containerPort" if pod.get("hostNetwork") else "hostPort"
     return [port[field] for each in lasting_containers(pod) for port in each.get("ports") or () if port.get(field)]
-
-
-def _required(pod: Manifest, kind: str) -> Sequence[Manifest]:
-    """Return the required terms of a pod's `nodeAffinity` or `podAntiAffinity`."""
-    found = ((pod.get("affinity") or {}).get(kind) or {}).get(_REQUIRED) or ()
-    return found["nodeSelectorTerms"] if isinstance(found, dict) else found
 
 
 def _repels_own_pods(term: Manifest, proposal: ProposedAdoption) -> bool:
@@ -108,35 +100,6 @@ def _listed_nodes(term: Manifest) -> list[str]:
 
 
 def _eligible_nodes(proposal: ProposedAdoption) -> list[Manifest]:
-    pod = proposal.pod
-    tolerations = proposal.admitted_pod.get("tolerations") or ()
-    terms = _required(pod, "nodeAffinity")
-    return [
-        node
-        for node in proposal.found.nodes
-        if pod.get("nodeName") in (None, "", node["metadata"]["name"])
-        and selects({"matchLabels": pod.get("nodeSelector")}, _labels_of(node))
-        and (not terms or any(_matches(term, node) for term in terms))
-        and all(_is_tolerated(taint, tolerations) for taint in (node.get("spec") or {}).get("taints") or ())
-    ]
-
-
-def _matches(term: Manifest, node: Manifest) -> bool:
-    results = [holds(each, _labels_of(node)) for each in term.get("matchExpressions") or ()]
-    results += [holds(each, {"metadata.name": node["metadata"]["name"]}) for each in term.get("matchFields") or ()]
-    return bool(results) and all(results)
-
-
-def _is_tolerated(taint: Manifest, tolerations: Sequence[Manifest]) -> bool:
-    if taint["effect"] == "PreferNoSchedule" or taint["key"].startswith(_TEMPORARY_TAINTS):
-        return True
-    return any(
-        each.get("effect") in (None, "", taint["effect"])
-        and each.get("key") in (None, "", taint["key"])
-        and (each.get("operator", "Equal") != "Equal" or each.get("value", "") == taint.get("value", ""))
-        for each in tolerations
-    )
-
-
-def _labels_of(node: Manifest) -> dict[str, str]:
-    return node["metadata"].get("labels") or {}
+    pod = {**proposal.pod, "tolerations": proposal.admitted_pod.get("tolerations")}
+    named = (node for node in proposal.found.nodes if pod.get("nodeName") in (None, "", node["metadata"]["name"]))
+    return [node for node in named if may_run_on(pod, node)]
