@@ -80,7 +80,8 @@ def _may_suit_minikube(spec: Object, nodes: Sequence[Object]) -> bool:
     return (
         spec.get("replicas", 1) == 1
         or sum(not node["spec"].get("taints") for node in nodes) < 2
-        or any(pod.get(field) for field in ("nodeSelector", "affinity", "initContainers"))
+        or any(pod.get(field) for field in ("nodeSelector", "initContainers"))
+        or any((pod.get("affinity") or {}).get(kind) for kind in ("nodeAffinity", "podAffinity"))
         or any((each.get("securityContext") or {}).get("runAsUser") == 0 for each in (pod, *pod["containers"]))
     )
 

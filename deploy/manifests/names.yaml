@@ -18,6 +18,8 @@ nameReference:
         kind: StatefulSet
       - path: spec/template/spec/topologySpreadConstraints/labelSelector/matchLabels/app.kubernetes.io\/instance
         kind: StatefulSet
+      - path: spec/template/spec/affinity/podAntiAffinity/preferredDuringSchedulingIgnoredDuringExecution/podAffinityTerm/labelSelector/matchLabels/app.kubernetes.io\/instance
+        kind: StatefulSet
       - path: spec/volumeClaimTemplates/metadata/labels/app.kubernetes.io\/instance
         kind: StatefulSet
       - path: rules/resourceNames

@@ -553,6 +553,16 @@ spec:
             matchLabels:
               app.kubernetes.io/name: raftq
               app.kubernetes.io/instance: "raftq"
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: raftq
+                  app.kubernetes.io/name: raftq
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       containers:
         - name: agent
           image: "localhost/raftq:0.12.0"

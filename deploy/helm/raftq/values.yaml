@@ -380,7 +380,9 @@ topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
     whenUnsatisfiable: ScheduleAnyway
-# Affinity of the pods.
+# Affinity of the pods. The chart adds a preferred anti-affinity, which spreads the pods over nodes that have no zone
+# label. It does not if you set a preferred rule here, or if `topologySpreadConstraints` has no constraint for
+# `kubernetes.io/hostname` without a `labelSelector`.
 affinity: {}
 # Node selector of the pods.
 nodeSelector: {}

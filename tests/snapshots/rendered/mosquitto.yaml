@@ -593,6 +593,16 @@ spec:
           matchLabels:
             app.kubernetes.io/name: raftq
             app.kubernetes.io/instance: raftq
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: raftq
+                  app.kubernetes.io/name: raftq
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       containers:
       - name: agent
         image: localhost/raftq:VERSION
@@ -757,7 +767,7 @@ spec:
           timeoutSeconds: 2
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?agent=1
             port: proxy-metrics
           periodSeconds: 2
           timeoutSeconds: 5

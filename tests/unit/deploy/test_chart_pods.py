@@ -118,6 +118,40 @@ def test_pods_spread_over_zones_and_nodes_but_start_anyway(deployment: Deploymen
         assert selected(each["labelSelector"]["matchLabels"], chart.pod()["metadata"]["labels"])
 
 
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+POOL = {"matchExpressions": [{"key": "pool", "operator": "Exists"}]}
+DATABASE = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "database"}}}
+
+
+@pytest.mark.parametrize(
+    "mine",
+    [{}, {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [POOL]}}, "podAntiAffinity": {REQUIRED: [DATABASE]}}],
+    ids=["default", "required rules"],
+)
+def test_pods_prefer_separate_nodes_whatever_labels_the_nodes_have(deployment: Deployment, mine: dict) -> None:
+    pod = deployment.template(affinity=mine).pod()
+    affinity = pod["spec"]["affinity"]
+    [rule] = affinity["podAntiAffinity"][PREFERRED]
+    assert rule["podAffinityTerm"]["topologyKey"] == "kubernetes.io/hostname"
+    assert selected(rule["podAffinityTerm"]["labelSelector"]["matchLabels"], pod["metadata"]["labels"])
+    assert affinity == mine | {"podAntiAffinity": mine.get("podAntiAffinity", {}) | {PREFERRED: [rule]}}
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"affinity": {"nodeAffinity": {PREFERRED: [{"weight": 1, "preference": POOL}]}}},
+        {"affinity": {"podAffinity": {PREFERRED: [{"weight": 1, "podAffinityTerm": DATABASE}]}}},
+        {"topologySpreadConstraints": [{"topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway"}]},
+        {"topologySpreadConstraints": []},
+    ],
+    ids=["preferred nodes", "preferred neighbors", "racks", "no spreading"],
+)
+def test_chart_adds_no_preference_that_could_outweigh_the_users(deployment: Deployment, values: dict) -> None:
+    assert deployment.template(**values).pod()["spec"].get("affinity") == values.get("affinity")
+
+
 def test_a_constraint_keeps_the_selector_that_it_brings(deployment: Deployment) -> None:
     mine = {
         "topologyKey": "rack",

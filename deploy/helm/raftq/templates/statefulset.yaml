@@ -75,7 +75,7 @@ spec:
           {{- end }}
         {{- end }}
       {{- end }}
-      {{- with .Values.affinity }}
+      {{- with include "raftq.affinity" . | fromYaml }}
       affinity:
         {{- toYaml . | nindent 8 }}
       {{- end }}

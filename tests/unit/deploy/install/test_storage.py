@@ -26,6 +26,7 @@ def check(cluster, chart=(), wanted=None, nodes=3, pod=None, is_first=True, **sp
 
 
 MINIKUBE = storage_class("standard", "k8s.io/minikube-hostpath")
+PREFERENCE = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100}]}
 FAST = storage_class("fast", default="false")
 BOUND = [item("PersistentVolumeClaim", f"data-raftq-{n}", volumeName="v") for n in (1, 2, 3)]
 RESERVED = [item("PersistentVolume", "v", claimRef={"namespace": "shop", "name": f"data-raftq-{n}"}) for n in range(3)]
@@ -60,6 +61,7 @@ def test_pods_that_can_get_volumes_pass_silently(cluster, options, capsys):
         (BOUND, {}, "StorageClass"),
         (RESERVED[:2], {}, "StorageClass"),
         ([MINIKUBE], {}, "storage-provisioner-rancher"),
+        ([MINIKUBE], {"pod": {"affinity": {"podAntiAffinity": PREFERENCE}}}, "storage-provisioner-rancher"),
     ],
 )
 def test_first_installation_without_usable_volumes_is_refused(cluster, options, named):
@@ -74,6 +76,7 @@ def test_first_installation_without_usable_volumes_is_refused(cluster, options, 
         {"wanted": ""},
         {"replicas": 1},
         {"pod": {"nodeSelector": {"kubernetes.io/hostname": "minikube"}}},
+        {"pod": {"affinity": {"nodeAffinity": PREFERENCE}}},
         {"pod": {"securityContext": {"runAsUser": 0}}},
     ],
 )

@@ -63,3 +63,31 @@ because claim templates are immutable.
 {{- end -}}
 {{- toYaml $claims -}}
 {{- end -}}
+
+{{- /*
+The pods' affinity. The scheduler ignores all soft spread constraints on a node that lacks the label of any of them,
+such as a zone, so an anti-affinity repeats the constraint for nodes. It is left out if the user's affinity has a
+preference, because the scheduler adds up preferences, and this one could outweigh the user's.
+*/}}
+{{- define "raftq.affinity" -}}
+{{- $affinity := .Values.affinity | default dict | deepCopy }}
+{{- $preferred := "preferredDuringSchedulingIgnoredDuringExecution" }}
+{{- $spreads := false }}
+{{- range .Values.topologySpreadConstraints }}
+{{- if and (eq .topologyKey "kubernetes.io/hostname") (not .labelSelector) }}
+{{- $spreads = true }}
+{{- end }}
+{{- end }}
+{{- range $affinity }}
+{{- if get (. | default dict) $preferred }}
+{{- $spreads = false }}
+{{- end }}
+{{- end }}
+{{- if $spreads }}
+{{- $selector := dict "matchLabels" (include "raftq.selector" . | fromYaml) }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- $rules := list (dict "weight" 100 "podAffinityTerm" $term) }}
+{{- $_ := set $affinity "podAntiAffinity" (set ($affinity.podAntiAffinity | default dict) $preferred $rules) }}
+{{- end }}
+{{- toYaml $affinity }}
+{{- end }}
