@@ -15,6 +15,7 @@ from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.doctor.release.issue import LOST_VOLUME_GUIDE
 from raftq_k8s.cli.status import describe_document, describe_slow_disks, describe_stalled_disks
 from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
@@ -48,7 +49,10 @@ _STARTUP_S = 60.0
 """Seconds after an agent's start in which stalls are not reported, because the pod's other containers start too."""
 _READ_LOGS = "read the agents' logs"
 FIX_TLS = "fix the TLS problem that is described above; an invalid certificate also stops traffic through the proxy"
-REPAIR_VOLUME = "repair the volume before you restart or upgrade a healthy pod; see docs/runbooks/RaftqSlowDisk.md"
+REPAIR_VOLUME = (
+    "repair the volume before you restart or upgrade a healthy pod (see docs/runbooks/RaftqSlowDisk.md); if only one "
+    f"volume hangs and it does not return, see {LOST_VOLUME_GUIDE}"
+)
 
 
 class MemberTiming(NamedTuple):
@@ -343,9 +347,8 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
                 "a member that waits for its disk cannot accept a restarted voter, so see the check disks first; "
                 f"then {advice}"
             )
-        elif cluster.tolerates >= 0:  # removing a member requires a quorum
-            remove = place.raftq(f"members remove {away[0]}")
-            advice += f"; if {away[0]} and its volume are permanently lost, remove the member with: {remove}"
+        elif cluster.tolerates >= 0:  # replacing or removing a member requires a quorum
+            advice += f"; {_advise_on_loss(away[0], cluster, place)}"
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
         return Finding.error("voters", f"{found}; {_describe_tolerance(cluster)}", advice)
     if voters == 2:
@@ -357,6 +360,18 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     return Finding.ok(
         "voters", f"all {voters} voters are connected" if voters > 1 else "the cluster has a single voter"
     )
+
+
+def _advise_on_loss(voter: MemberId, cluster: ClusterView, place: KubeContext) -> str:
+    """Return the remedy for a lost voter. A StatefulSet recreates its pod, and a scale-down removes it anyway."""
+    runs_in_pods = cluster.label is not None or any(each.pod_ready is not None for each in cluster.members)
+    if runs_in_pods:
+        return (
+            f"if the node or volume of {voter} is permanently lost, see {LOST_VOLUME_GUIDE}; for other causes, see "
+            "docs/runbooks/RaftqMemberDown.md"
+        )
+    remove = place.raftq(f"members remove {voter}")
+    return f"if {voter} and its volume are permanently lost, remove the member with: {remove}"
 
 
 def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:

@@ -61,6 +61,7 @@ from raftq_k8s.cli.doctor.release.pod_monitor import MONITORING
 from raftq_k8s.cli.doctor.release.rollout import excuse_voters
 from raftq_k8s.cli.doctor.release.snapshot import runs_agent
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
+from raftq_k8s.cli.doctor.shared_node import SPREAD, check_spread, find_crowded_nodes
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.status import draw_verdict
@@ -78,6 +79,7 @@ if TYPE_CHECKING:
 
 _CHECK_TIMEOUT_S = 15.0
 _ENDPOINTS_TIMEOUT_S = 8.0
+_NODES_TIMEOUT_S = 8.0
 
 _Check: TypeAlias = tuple[str, Awaitable[Sequence[Finding]]]
 _Routes: TypeAlias = list[endpoints.ServiceEndpoints] | Finding | None
@@ -125,16 +127,16 @@ def doctor(
     also covers your Services. The findings follow, worst first, each problem with
     its remedy. The command changes nothing.
 
-    The command checks the leader, repeated elections, the voters, replication, slow
-    and stalled disks, clocks, the leader label, event loop stalls, the document's
-    size, writes that were refused for their token, routing to the leader,
-    certificates, singletons, leader Services and Kubernetes Leases. In an agent's
-    pod, it also checks the agent's settings, volume, DNS, peers and RBAC
-    permissions. With a kubeconfig, it also explains why pods do not start, and
-    checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's CPU and
-    connection limits, and whether a Prometheus selects the PodMonitor and the
-    PrometheusRule. The exit code is 1 if traffic reaches no Ready leader, or any
-    check reports an error.
+    The command checks the leader, repeated elections, the voters and their spread
+    over nodes, replication, slow and stalled disks, clocks, the leader label, event
+    loop stalls, the document's size, writes that were refused for their token,
+    routing to the leader, certificates, singletons, leader Services and Kubernetes
+    Leases. In an agent's pod, it also checks the agent's settings, volume, DNS,
+    peers and RBAC permissions. With a kubeconfig, it also explains why pods do not
+    start, and checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's
+    CPU and connection limits, and whether a Prometheus selects the PodMonitor and
+    the PrometheusRule. The exit code is 1 if traffic reaches no Ready leader, or
+    any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -301,6 +303,7 @@ def _cluster_checks(
     place: KubeContext,
 ) -> Iterator[_Check]:
     yield "cluster", check_cluster(view, client, place)
+    yield SPREAD, _check_spread(view, client.remote)
     yield "routing", _check_routing(view, routes, known, place)
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         read_pod = None if client.remote is None else client.remote.read_pod
@@ -310,6 +313,15 @@ def _cluster_checks(
         yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)
+
+
+async def _check_spread(view: ClusterView, remote: "RemoteCluster | None") -> list[Finding]:
+    usable: set[str] = set()
+    if remote is not None and find_crowded_nodes(view):
+        with suppress(KubeError, TimeoutError):  # many users may not list nodes, and the list can be large
+            async with asyncio.timeout(_NODES_TIMEOUT_S):
+                usable = await remote.read_usable_nodes()
+    return check_spread(view, usable)
 
 
 async def _check_routing(

@@ -34,7 +34,7 @@ from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import Pod, Service
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
-from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.resources import NODES, PODS
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.util.agent_address import SET_TOKEN
@@ -218,6 +218,14 @@ class RemoteCluster(AbstractResolver):
             return await self._wait_for(self._api.in_namespace(namespace).get(PODS.raw, name))
         except KubeError:
             return None
+
+    async def read_usable_nodes(self) -> set[str]:
+        """Return the names of the nodes to which an agent's pod could move. Raises `KubeError`."""
+        from raftq_k8s.cli.doctor.shared_node import find_usable_nodes
+
+        nodes = await self._wait_for(self._api.list(NODES))
+        pods = await self._wait_for(list_installed(self._api, PODS.raw, self._release))
+        return {name for pod in pods for name in find_usable_nodes(pod["spec"], nodes)}
 
     async def forward(self, pod: str, port: int) -> int | None:
         """Forward a loopback port to any port of a pod, and return it. Return `None` if the account may not do that."""

@@ -188,6 +188,14 @@ def test_removal_of_a_voter_is_advised_only_with_a_quorum(tolerates, is_advised)
     assert ("members remove" in voters.advice) == is_advised
 
 
+@pytest.mark.parametrize(("tolerates", "is_advised"), [(0, True), (-1, False)])
+def test_lost_voter_of_a_statefulset_is_replaced_instead_of_removed(tolerates, is_advised):
+    seen = cluster(by_member={0: {"pod_ready": True}, 2: AWAY}, tolerates=tolerates)
+    [voters] = [finding for finding in check_members(seen, reports()) if finding.check == "voters"]
+    assert "members remove" not in voters.advice
+    assert ("#one-volume-is-lost" in voters.advice) == is_advised
+
+
 def test_view_from_the_pods_reports_the_missing_label_and_no_duration():
     leader = next(check_members(cluster(leader=None, version=None), {}))
     assert (leader.state, "label" in leader.found, "0 s" in leader.found) == (Severity.ERROR, True, False)

@@ -330,6 +330,18 @@ def doctor_problems(api, capsys, *pods, services=(), slices=()):
     return code, [each for each in found if each["state"] in ("error", "warning")]
 
 
+@pytest.mark.parametrize(("nodes", "state"), [(3, "warning"), (1, "ok"), (None, "ok")], ids=["3", "1", "forbidden"])
+def test_doctor_warns_of_a_shared_node_only_if_it_sees_other_nodes(api, capsys, nodes, state):
+    api.allowed = set()
+    api.pods = [pod(f"raftq-{n}", "follower" if n else "leader") for n in range(3)]
+    if nodes:
+        status = {"conditions": [condition("Ready", "True")]}
+        api.lists["nodes"] = [{"metadata": {"name": f"worker-{n + 1}"}, "status": status} for n in range(nodes)]
+    assert run(["-n", "shop", "doctor", "--json"]) == 0
+    [found] = [each for each in json.loads(capsys.readouterr().out)["findings"] if each["check"] == "spread"]
+    assert (found["state"], "worker-1" in found["found"]) == (state, True)
+
+
 def service(name, **selector):
     return {"metadata": metadata(name), "spec": {"selector": selector, "ports": [{"name": "web", "targetPort": 8080}]}}
 

@@ -20,6 +20,7 @@ from raftq_k8s.cli.doctor.release.gates import check_gates
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.doctor.release.issue import (
+    LOST_VOLUME_GUIDE,
     UPGRADE,
     WAIT_FOR_POD,
     WAITS,
@@ -273,7 +274,7 @@ def _check_pod(release: ReleaseObjects, pod: Pod, *, is_new: bool) -> Iterator[I
     if lost := check_node(pod):
         yield lost
     elif pod.metadata.deletion_timestamp is not None:
-        advice = "wait for the pod to terminate; if its node is lost, see docs/guarantees.md#pod-and-node-failures"
+        advice = f"wait for the pod to terminate; if its node is lost or its volume hangs, see {LOST_VOLUME_GUIDE}"
         yield Issue(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
     elif unscheduled := check_scheduling(pod):
         yield unscheduled

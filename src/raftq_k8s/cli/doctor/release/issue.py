@@ -20,6 +20,8 @@ Such a problem is reported only if no more specific problem was found.
 
 WAIT_FOR_POD = "wait a moment, and run raftq doctor again"
 
+LOST_VOLUME_GUIDE = "docs/recovery.md#one-volume-is-lost"
+
 UPGRADE = "Then upgrade the Helm release with that file."
 
 _MAX_QUOTE = 400

@@ -16,7 +16,7 @@ import re
 from collections.abc import Sequence
 
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
-from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
+from raftq_k8s.cli.doctor.release.issue import LOST_VOLUME_GUIDE, WAITS, Issue, quote
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StorageClass
 
 _REJECTED = re.compile(
@@ -25,6 +25,8 @@ _REJECTED = re.compile(
 _OUT_OF_RANGE = re.compile(r"(?:usage|ratio) per (?:Container|Pod) is|must be less than or equal to \S+ limit")
 """Matches the refusals that a LimitRange causes."""
 _NO_VOLUME = r"persistent volumes to bind|enough free storage"
+_TIED_VOLUME = r"volume node affinity|PersistentVolume's node affinity|nodeinfo not found|\[VolumeBinding\]"
+"""Matches how the versions of the scheduler say that a pod's volume restricts it to certain nodes."""
 _SET_RESOURCES = (
     "correct the resources of the containers. For those that raftq sidecar adds, use its option --resources, as in "
     "--resources limits.cpu=1,limits.memory=256Mi"
@@ -124,7 +126,7 @@ def _check_binding(
     if claim.status.phase == "Bound":
         return None
     if claim.status.phase == "Lost":
-        return Issue("volume", "the PVC's PersistentVolume no longer exists", "see docs/recovery.md#one-volume-is-lost")
+        return Issue("volume", "the PVC's PersistentVolume no longer exists", f"see {LOST_VOLUME_GUIDE}")
     wanted = claim.spec.storage_class_name
     event = next(iter(events), None)
     message = "" if event is None else event.message
@@ -226,8 +228,9 @@ _CURES = (
         r"node affinity/selector",
         "correct the Helm values nodeSelector and affinity, or add the required labels to the nodes",
     ),
+    (_TIED_VOLUME, "bring back the node that has the volume, or add a node in the volume's zone"),
     (
-        rf"volume node affinity|PersistentVolume's node affinity|{_NO_VOLUME}",
+        _NO_VOLUME,
         "no eligible node can get a volume for the pod. Add a node in the volume's zone. Alternatively, provide a "
         "volume or more storage in a zone that has nodes, or request a smaller size",
     ),
@@ -254,7 +257,7 @@ def check_node(pod: Pod) -> Issue | None:
         "node",
         f"the pod's node {pod.spec.node_name} is not ready or cannot be reached",
         f"check the node ({ANY_CLUSTER.kubectl(f'describe node {pod.spec.node_name}')}); the pod recovers when the "
-        "node does. If the node is lost permanently, see docs/guarantees.md#pod-and-node-failures",
+        f"node does. If the node is lost permanently, see {LOST_VOLUME_GUIDE}",
     )
 
 
@@ -280,6 +283,8 @@ def check_scheduling(pod: Pod) -> Issue | None:
         (cure for pattern, cure in _CURES if re.search(pattern, reasons)),
         f"inspect the pod's Events: {ANY_CLUSTER.kubectl('describe pod POD')}",
     )
+    if re.search(_TIED_VOLUME, reasons):  # any other reason may concern only nodes that cannot mount the volume
+        advice = f"if the pod's volume was lost with its node, see {LOST_VOLUME_GUIDE}. Otherwise, {advice}"
     return Issue("node", f"the pod cannot be scheduled on any node: {reasons}", advice)
 
 

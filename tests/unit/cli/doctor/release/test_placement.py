@@ -256,6 +256,19 @@ def test_reasons_of_the_scheduler_lead_to_an_advice(message, reasons, advice, sn
     snapshot(f"{found} → {advised}")
 
 
+@pytest.mark.parametrize(
+    ("reasons", "is_tied"),
+    [
+        ("1 node(s) had untolerated taint(s), 2 node(s) didn't match PersistentVolume's node affinity", True),
+        ("1 Insufficient cpu, 2 node(s) had volume node affinity conflict", True),
+        ('nodeinfo not found for node name "worker-1"', True),
+        ("3 Insufficient cpu", False),
+    ],
+)
+def test_volume_that_may_be_lost_with_its_node_leads_to_its_replacement(reasons, is_tied):
+    assert ("#one-volume-is-lost" in only(findings([unscheduled_pod(0, reasons)]))) == is_tied
+
+
 def test_pods_with_the_same_reasons_are_named_together(snapshot):
     messages = [
         "0/3 nodes are available: 1 Too many pods, 2 Insufficient cpu.",

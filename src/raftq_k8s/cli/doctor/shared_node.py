@@ -1,0 +1,60 @@
+"""Decides whether the loss of a single node would cost the quorum, and whether the user could prevent that."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Set
+from typing import Any
+
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.node_rules import may_run_on
+from raftq_k8s.raft.quorum import majority
+from raftq_k8s.verdict.facts import ClusterView
+
+SPREAD = "spread"
+_GUIDE = "docs/install.md#survive-the-loss-of-a-node"
+
+
+def find_crowded_nodes(cluster: ClusterView) -> dict[str, list[str]]:
+    """Return the nodes that run more voters than may fail, each with the names of those voters.
+
+    A cluster of one or two voters has none, because no placement would help it.
+    """
+    return {node: names for node, names in _voters_by_node(cluster).items() if 0 < _spare(cluster) < len(names)}
+
+
+def find_usable_nodes(pod: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Return the names of the nodes that would accept a pod with this `spec` now, if they have room for it."""
+    return {node["metadata"]["name"] for node in nodes if _accepts_pods(node) and may_run_on(pod, node)}
+
+
+def check_spread(cluster: ClusterView, usable: Set[str]) -> list[Finding]:
+    """Report each crowded node. That is only a note unless enough nodes are `usable` or already run a voter."""
+    findings = []
+    known = {*usable, *_voters_by_node(cluster)}
+    for node, names in find_crowded_nodes(cluster).items():
+        found = (
+            f"the node {node} runs {len(names)} of {cluster.voters} voters ({', '.join(names)}), so its loss would "
+            "cost the quorum"
+        )
+        if len(known) * _spare(cluster) >= cluster.voters:
+            findings.append(Finding.warning(SPREAD, found, f"move pods to other nodes, one at a time; see {_GUIDE}"))
+        else:
+            findings.append(Finding.ok(SPREAD, found, f"in production, spread the pods over more nodes; see {_GUIDE}"))
+    return findings
+
+
+def _spare(cluster: ClusterView) -> int:
+    return cluster.voters - majority(cluster.voters)
+
+
+def _voters_by_node(cluster: ClusterView) -> dict[str, list[str]]:
+    voters = defaultdict[str, list[str]](list)
+    for member in cluster.members:
+        if member.kind == "voter" and member.node and member.role != "away":  # an absent voter may have moved
+            voters[member.node].append(member.name)
+    return voters
+
+
+def _accepts_pods(node: Mapping[str, Any]) -> bool:
+    conditions = (node.get("status") or {}).get("conditions") or ()
+    is_ready = any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
+    return is_ready and not (node.get("spec") or {}).get("unschedulable")
