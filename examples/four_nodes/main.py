@@ -12,10 +12,11 @@ import socket
 import sys
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, web
+from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, web
 
 from raftq_k8s import NotLeader, RaftNode, Raftq, RaftqOptions, UnknownEvent
 
@@ -72,15 +73,18 @@ class Program:
     def __init__(self, port: int, session: ClientSession) -> None:
         self.port = port
         self.session = session
+        self.requests: set[asyncio.Task[bool]] = set()
         # Exactly one node creates the cluster. `bootstrap` is ignored if the node already has saved state.
         self.raft = Raftq(RaftqOptions(persist_agent=JsonFiles(), bootstrap=port == FIRST_PORT))
         self.raft.subscribe("log", lambda message: log(message["message"]))
         for sent, received in WIRES.items():
+            self.raft.subscribe(sent, partial(self.send, received))
 
-            async def carry(message: dict[str, Any], received: str = received) -> None:
-                await self.post(message["destination"]["id"], received, message, message["timeout"])
-
-            self.raft.subscribe(sent, carry)
+    def send(self, action: str, message: dict[str, Any]) -> None:
+        """Send a Raft message without waiting for the response, because the next message waits for this listener."""
+        request = asyncio.create_task(self.post(message["destination"]["id"], action, message, message["timeout"]))
+        self.requests.add(request)  # asyncio keeps only a weak reference to a task
+        request.add_done_callback(self.requests.discard)
 
     async def post(self, port: int | str, action: str, message: Any, timeout_ms: float) -> bool:
         """Send an event to another process, and return whether it was accepted. That process may not be running."""
@@ -124,6 +128,7 @@ class Program:
         await asyncio.gather(*[self.post(other.id, "ackNode", away, 200) for other in self.raft.get_followers()])
         await self.raft.dispatch("serviceCrashed", {"reason": reason})
         await self.raft.destroy()
+        await asyncio.gather(*self.requests)
 
 
 def listen() -> socket.socket:
@@ -145,7 +150,8 @@ async def main(listening: socket.socket) -> int:
     stop_reasons: asyncio.Queue[str] = asyncio.Queue()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop_reasons.put_nowait, number.name)
-    async with ClientSession() as session:
+    # Without a shared limit on connections, the requests to a frozen node cannot delay those to the others.
+    async with ClientSession(connector=TCPConnector(limit=0)) as session:
         program = Program(listening.getsockname()[1], session)
         program.raft.failure.add_done_callback(lambda failure: stop_reasons.put_nowait(str(failure.exception())))
         app = web.Application(client_max_size=1 << 20)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -129,6 +130,22 @@ def test_a_leader_that_leaves_hands_over_and_all_may_stop_at_once(four: FourNode
     for _ in range(4):
         four.start()
     four.until_all_have({"colour": "blue"})
+
+
+def test_frozen_follower_delays_no_listener(four: FourNodes) -> None:
+    for _ in range(4):
+        four.start()
+    four.until_all_vote()
+    frozen = four.processes.pop(max(four.processes.keys() - {four.leader()}))
+    frozen.send_signal(signal.SIGSTOP)
+    try:
+        for number in range(20):
+            four.replicate({"n": number})
+            four.until_all_have({"n": number})
+    finally:
+        frozen.kill()
+        frozen.wait()
+    assert "create_task" not in four.logs()
 
 
 def test_what_is_no_message_is_answered_so_and_ends_nothing(four: FourNodes) -> None:
