@@ -49,10 +49,7 @@ async def main() -> None:
 
     await network.pop(first).destroy()
     second = await elected.get()
-    node = network[second]
-    while not (leadership := node.leadership()).established:  # wait until it has applied all earlier commits
-        await node.next_leadership(leadership)
-    print("the next leader has", node.get_data())
+    print("the next leader has", network[second].get_data())
 
     for node in network.values():
         await node.destroy()

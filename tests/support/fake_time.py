@@ -2,6 +2,7 @@
 deterministic."""
 
 import asyncio
+import functools
 import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -50,3 +51,13 @@ def run(test: Coroutine[Any, Any, T]) -> T:
 def clock() -> float:
     """Time of the running loop in milliseconds."""
     return asyncio.get_running_loop().time() * 1000.0
+
+
+def in_fake_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Make an asynchronous test run with simulated time."""
+
+    @functools.wraps(test)
+    def run_test(**fixtures: Any) -> None:
+        run(test(**fixtures))
+
+    return run_test

@@ -1,33 +1,31 @@
 """The event bus through which a node and its application notify each other.
 
 The node does not wait for the listeners of the events that it emits. A listener must not block the event loop, though.
-The following rules apply to `emit`. In contrast, `dispatch` waits for the listeners and raises their exceptions.
+In contrast to `emit`, `dispatch` waits for the listeners and raises their exceptions.
 
-Each listener has its own queues, one per destination if the event has destinations. A queue delivers one message at a
-time, and is bounded: if a listener is too slow, the oldest messages are dropped. For `roleChanged`, only the latest
-message is kept, so that a busy listener receives the current role. A delivery that takes longer than 5 times the
-message's timeout is cancelled. Exceptions raised by listeners are logged.
+Each listener has its own queues (see `delivery.py`), one per destination if the event has destinations. For
+`roleChanged`, only the latest message is kept, so that a busy listener receives the current role.
 """
 
 import asyncio
 import inspect
-import logging
-from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from enum import StrEnum
 from typing import Annotated, TypeAlias, TypeVar
 
 import msgspec
 
+from raftq_k8s.eventbus.delivery import DeliveryQueue, RareWarnings
+from raftq_k8s.eventbus.delivery import Listener as Listener
+from raftq_k8s.models.node import RaftRole
 from raftq_k8s.node import arguments
 from raftq_k8s.node.errors import BadMessage, UnknownEvent
 from raftq_k8s.raft.types import MemberId, Milliseconds
+from raftq_k8s.util.coroutines import calling_task
 
 _T = TypeVar("_T")
 _Time: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] | float
 """Peers ignore a message that contains an integer outside of this range."""
-
-_log = logging.getLogger(__name__)
 
 
 class RaftEvent(StrEnum):
@@ -112,51 +110,13 @@ def parse_message(event: RaftEvent, message: object, shape: type[_T]) -> _T:
         raise BadMessage(f"invalid {event} message: {error}") from None
 
 
-Listener: TypeAlias = Callable[..., Awaitable[None] | None]
-"""Callback for an event. An ordinary function is called on the event loop and must not block. A coroutine function is
-awaited, so it may wait for I/O."""
-
 Unsubscribe: TypeAlias = Callable[[], None]
 
-_DELIVERY_TIMEOUTS = 5
-"""A call to a listener is cancelled after this many times the message's timeout."""
+_DEMOTION_TIMEOUT_S = 5.0
+"""How long a stopped node waits for its `roleChanged` listeners."""
 
 _QUEUE_LIMITS = {RaftEvent.ROLE_CHANGED: 1, RaftEvent.LOG: 1000}
 _MESSAGE_QUEUE_LIMIT = 64
-
-
-class _DeliveryQueue:
-    """Delivers messages to one listener, in order, in a task of its own."""
-
-    def __init__(self, event: RaftEvent, listener: Listener) -> None:
-        self._event = event
-        self._listener = listener
-        limit = _QUEUE_LIMITS.get(event, _MESSAGE_QUEUE_LIMIT)
-        self._messages: deque[tuple[object, Milliseconds | None]] = deque(maxlen=limit)
-        self._filled = asyncio.Event()
-        self._task = asyncio.create_task(self._deliver_all(), name=f"raftq {event}")
-
-    def put(self, message: object, timeout_ms: Milliseconds | None) -> None:
-        self._messages.append((message, timeout_ms))
-        self._filled.set()
-
-    def close(self) -> None:
-        self._task.cancel()
-
-    async def _deliver_all(self) -> None:
-        while True:
-            await self._filled.wait()
-            self._filled.clear()
-            while self._messages:
-                await self._deliver(*self._messages.popleft())
-
-    async def _deliver(self, message: object, timeout_ms: Milliseconds | None) -> None:
-        timeout_s = None if timeout_ms is None else _DELIVERY_TIMEOUTS * timeout_ms / 1000.0
-        try:
-            async with asyncio.timeout(timeout_s):
-                await _call(self._listener, message)
-        except Exception as error:  # a failing listener of the application must not stop the node
-            _log.warning("a listener for the event %s failed or timed out: %r", self._event, error)
 
 
 async def _call(listener: Listener, message: object) -> None:
@@ -166,35 +126,38 @@ async def _call(listener: Listener, message: object) -> None:
 
 
 class _Subscription:
-    def __init__(self, event: RaftEvent, listener: Listener) -> None:
+    def __init__(self, event: RaftEvent, listener: Listener, warnings: RareWarnings) -> None:
         self._event = event
+        self._warnings = warnings
         self.listener = listener
-        self._queues: dict[MemberId | None, _DeliveryQueue] = {}
+        self.queues: dict[MemberId | None, DeliveryQueue] = {}
 
     def put(self, message: object, destination: MemberId | None, timeout_ms: Milliseconds | None) -> None:
-        queue = self._queues.get(destination)
+        queue = self.queues.get(destination)
         if queue is None:
-            queue = self._queues[destination] = _DeliveryQueue(self._event, self.listener)
+            limit = _QUEUE_LIMITS.get(self._event, _MESSAGE_QUEUE_LIMIT)
+            queue = self.queues[destination] = DeliveryQueue(self._event, self.listener, limit, self._warnings)
         queue.put(message, timeout_ms)
 
-    def close(self) -> None:
-        for queue in self._queues.values():
-            queue.close()
-        self._queues.clear()
+    def close(self, caller: object) -> None:
+        for queue in self.queues.values():
+            queue.close(caller)
+        self.queues.clear()
 
 
 class EventBus:
     def __init__(self) -> None:
+        self._warnings = RareWarnings()
         self._subscriptions: dict[RaftEvent, list[_Subscription]] = {event: [] for event in RaftEvent}
 
     def subscribe(self, event: RaftEvent, listener: Listener) -> Unsubscribe:
-        subscription = _Subscription(event, listener)
+        subscription = _Subscription(event, listener, self._warnings)
         self._subscriptions[event].append(subscription)
 
         def unsubscribe() -> None:
             if subscription in self._subscriptions[event]:
                 self._subscriptions[event].remove(subscription)
-                subscription.close()
+                subscription.close(calling_task())
 
         return unsubscribe
 
@@ -222,9 +185,34 @@ class EventBus:
             if isinstance(result, BaseException):
                 raise result
 
-    def close(self) -> None:
-        """Remove all listeners, and cancel deliveries in progress."""
+    def warn_of_malformed(self, event: RaftEvent, error: BadMessage) -> None:
+        """Report an invalid Raft message that the application has dispatched as if `event` had emitted it."""
+        self._warnings.warn(
+            "malformed",
+            f"ignored a {RECEIVED_AS[event]} event: {error}; dispatch only the unchanged messages of {event} under "
+            "that name, and if you subscribe in a loop, bind the name with functools.partial",
+        )
+
+    async def close(self, caller: object = None) -> None:
+        """Let the `roleChanged` listeners handle the demotion. Then remove all listeners, and cancel their calls.
+
+        A call that handles `LEADER` is cancelled first. A call in the task `caller` is neither awaited nor cancelled.
+        """
+        queues = [queue for each in self._subscriptions[RaftEvent.ROLE_CHANGED] for queue in each.queues.values()]
+        for queue in queues:
+            if queue.current is RaftRole.LEADER and queue.task is not None and queue.task is not caller:
+                queue.task.cancel()
+        try:
+            async with asyncio.timeout(_DEMOTION_TIMEOUT_S):
+                for queue in queues:
+                    await queue.join(caller)
+        except TimeoutError:
+            self._warnings.warn(
+                "demotion",
+                f"cancelling a roleChanged listener that is still running {_DEMOTION_TIMEOUT_S:g} s after destroy(); "
+                "run long work in a task of its own",
+            )
         for subscriptions in self._subscriptions.values():
             for subscription in subscriptions:
-                subscription.close()
+                subscription.close(caller)
             subscriptions.clear()

@@ -93,6 +93,8 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
 
     The format of the first 0.1.0 release is accepted too. Raises `BadMessage` if the dict is malformed or inconsistent.
     """
+    if isinstance(payload, str | bytes):
+        raise BadMessage(f"invalid {event} message: it is text, not a dictionary; decode its JSON first")
     try:
         if legacy_codec.is_earlier(payload):
             payload = legacy_codec.decode_earlier(event, payload)

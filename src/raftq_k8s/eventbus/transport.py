@@ -5,7 +5,7 @@ A node emits its messages as events. The application carries them to the other n
 There are no connections, so handshakes are messages too. A node sends its hello to every known peer until the peer
 answers, and repeats it periodically while the peer is silent. Two nodes count as connected while each has accepted the
 other and messages keep arriving. A peer that stays silent is reported as a lost connection, and the handshake starts
-again.
+again. A removed member gets no further hellos, unless it sends one or the application announces its name again.
 
 A handshake response identifies the process that it accepts or rejects. Otherwise, a late rejection that was meant for
 this node's previous process could exclude the current one from the cluster.
@@ -29,7 +29,7 @@ from raftq_k8s.eventbus.legacy_codec import reads_only_earlier
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.transport import PeerMessage, Receiver
 from raftq_k8s.raft.membership import Identity, Rejection
-from raftq_k8s.raft.messages import AppendEntries, SnapshotChunk
+from raftq_k8s.raft.messages import AppendEntries, JoinResponse, SnapshotChunk
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 
 _MAX_PEERS = 256
@@ -39,6 +39,8 @@ _MAX_PEERS = 256
 class _EventBusPeer(msgspec.Struct, eq=False):
     node: RaftNode
     present: bool = True
+    is_returning: bool = False
+    """Whether the peer was announced after its removal, and has not been accepted since."""
     last_heard_at: Instant = 0.0
     accepted: Identity | None = None
     """Identity of the peer's process whose handshake this node last accepted.
@@ -68,11 +70,13 @@ class EventBusTransport:
         term: Callable[[], Term],
         log: Callable[[str], None],
         clock: Callable[[], Instant],
+        is_removed: Callable[[MemberId], bool],
     ) -> None:
         self._emit = emit
         self._term = term
         self._log = log
         self._clock = clock
+        self._is_removed = is_removed
         self._max_message_bytes = options.max_message_bytes
         self._timeout_ms = options.minimum_election_time
         self._silence_timeout_ms = 2 * options.maximum_election_time
@@ -83,6 +87,7 @@ class EventBusTransport:
     def peer_discovered(self, node: RaftNode) -> None:
         peer = self._peer_named(node.id)
         peer.node = node
+        peer.is_returning = self._is_removed(node.id)
         peer.present = True
         if not peer.connected:
             self._send_hello(peer)
@@ -118,7 +123,14 @@ class EventBusTransport:
                 peer = self._peers.get(sender.member)
                 if peer is not None and peer.accepted == sender:
                     peer.last_heard_at = self._clock()
+                    if isinstance(message, JoinResponse) and message.leader and message.leader != destination:
+                        self._meet_leader(message.leader)
                 receiver.receive(sender, (message,))
+
+    def _meet_leader(self, leader: MemberId) -> None:
+        """Connect a joining node to the leader, because the application may have announced only a follower."""
+        if leader not in self._peers and len(self._peers) < _MAX_PEERS:
+            self.peer_discovered(_node_now(leader))
 
     async def start(self, receiver: Receiver) -> None:
         self._receiver = receiver
@@ -174,7 +186,10 @@ class EventBusTransport:
             await asyncio.sleep(self._timeout_ms / 1000.0)
 
     def _handshake_task_ended(self, task: "asyncio.Task[None]") -> None:
-        if self._receiver is not None and not task.cancelled() and (error := task.exception()) is not None:
+        if task.cancelled():  # if the program exits without `destroy()`, further messages would start new tasks
+            self._peers.clear()
+            self._receiver = None
+        elif self._receiver is not None and (error := task.exception()) is not None:
             self._receiver.failed(error)
 
     def _add_members(self) -> None:
@@ -195,7 +210,8 @@ class EventBusTransport:
         return self._peers[name]
 
     def _send_hello(self, peer: _EventBusPeer) -> None:
-        if self._receiver is not None and peer.present:
+        is_gone = peer.accepted is None and not peer.is_returning and self._is_removed(peer.node.id)
+        if self._receiver is not None and peer.present and not is_gone:
             earlier = peer.next_hello_earlier if peer.accepted is None else peer.reads_only_earlier
             peer.next_hello_earlier = not earlier
             self._send(peer, HandshakeRequest(self._receiver.hello()), earlier)
@@ -236,6 +252,7 @@ class EventBusTransport:
         rejection = result.result()
         if rejection is None and peer.accepted != sender:
             peer.accepted = sender
+            peer.is_returning = False
             peer.last_heard_at = self._clock()
             peer.reads_only_earlier = earlier
             if respond:

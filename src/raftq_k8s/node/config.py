@@ -60,7 +60,7 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     """Options of a `Raftq` node. All times are in milliseconds."""
 
     heartbeat: Milliseconds = 100
-    """Interval between the leader's heartbeats."""
+    """Interval between the leader's heartbeats. A quarter of `minimum_election_time` is used if that is shorter."""
     minimum_election_time: Milliseconds = 200
     """Lower bound of the random election timeout."""
     maximum_election_time: Milliseconds = 800

@@ -13,7 +13,7 @@ from raftq_k8s.node.transport import PeerMessage, Transport
 from raftq_k8s.raft.membership import Hello, Identity, Rejection
 from raftq_k8s.raft.output import LoadChunk, LoadEntries, PeerAccepted
 from raftq_k8s.raft.types import Instant, MemberId
-from raftq_k8s.storage.volume import Volume
+from raftq_k8s.storage.volume import OpenVolume
 
 DriverEvent: TypeAlias = Callable[[Instant], None]
 """A queued call of a `Driver` method. It takes the current time as its only argument."""
@@ -99,7 +99,7 @@ class VolumeIO:
     """
 
     def __init__(
-        self, volume: Volume, driver: Driver, clock: Callable[[], Instant], wake: Callable[[], object]
+        self, volume: OpenVolume, driver: Driver, clock: Callable[[], Instant], wake: Callable[[], object]
     ) -> None:
         self._volume = volume
         self._driver = driver

@@ -23,12 +23,12 @@ from raftq_k8s.node.actions import Actions, Token
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.driver_io import DriverEvent, PeerIO, VolumeIO, set_result
 from raftq_k8s.node.proposals import Proposal
-from raftq_k8s.node.status import RaftRole, role_of
+from raftq_k8s.node.status import RaftRole, announced_role
 from raftq_k8s.node.transport import ProposalRejected, Transport
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected
 from raftq_k8s.raft.types import Instant, Milliseconds
-from raftq_k8s.storage.volume import Volume
+from raftq_k8s.storage.volume import OpenVolume
 
 MAX_TURN_MS: Milliseconds = 10.0
 """Time limit, in milliseconds, for uninterrupted work.
@@ -59,16 +59,13 @@ class RunningNode:
     def __init__(
         self,
         driver: Driver,
-        volume: Volume,
+        volume: OpenVolume,
         transport: Transport,
         clock: Callable[[], Instant],
         event_bus: EventBus,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """Prepare to run `driver`. The `volume` must already be open.
-
-        After a fatal error, the node stops and calls `failed`.
-        """
+        """Prepare to run `driver`. After a fatal error, the node stops and calls `failed`."""
         self.driver = driver
         self.clock = clock
         self.is_stopped = False
@@ -276,7 +273,7 @@ class RunningNode:
 
     def _leadership_changed(self) -> None:
         _wake_all(self.leadership_waiters)
-        role = role_of(self.driver.leadership)
+        role = announced_role(self.driver.leadership)
         if role != self._role:
             self._role = role
             self._event_bus.emit(RaftEvent.ROLE_CHANGED, role)

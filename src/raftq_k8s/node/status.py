@@ -28,6 +28,11 @@ def role_of(leadership: LeadershipState) -> RaftRole:
     return _ROLES[leadership.role]
 
 
+def announced_role(leadership: LeadershipState) -> RaftRole:
+    """Return the role that the application is told. A new leader is a candidate until it has all earlier writes."""
+    return RaftRole.CANDIDATE if leadership.role == "leader" and not leadership.established else role_of(leadership)
+
+
 NO_LEADERSHIP = LeadershipState("follower", NO_TERM, None, established=False)
 """Leadership state of a node that does not take part in a cluster yet."""
 

@@ -1,4 +1,4 @@
-"""A `Volume` that uses storage provided by the application. The node's whole state is stored as one value.
+"""A volume that uses storage provided by the application. The node's whole state is stored as one value.
 
 The application supplies two coroutine functions, `persist` and `restore`. The value is JSON-compatible. Its fields
 `term`, `votedFor` and `data` are for human readers, and `raft` holds everything that a node must not forget. Every
@@ -30,6 +30,9 @@ from raftq_k8s.storage.volume import TAIL_BYTES, DiskSpace, VolumeState, VolumeU
 _T = TypeVar("_T")
 
 FORMAT_VERSION = 2
+
+_CANCELLED_START_S = 5.0
+"""How long a cancelled start waits for a `persist` call that has already begun."""
 
 
 class RaftPersistentData(TypedDict):
@@ -110,27 +113,21 @@ class _PersistedStateFormat1(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class PersistAgentVolume:
-    """A `Volume` that stores the node's state through the application's `persist` and `restore` coroutines.
+    """A volume that stores the node's state through the application's `persist` and `restore` coroutines.
 
-    The coroutines run on the event loop `loop`. Call `write`, `load` and `read_snapshot` on that loop. Call `open` and
-    `close` on another thread, because they block.
+    Call all methods on the node's event loop. A thread that waited for a coroutine could not be cancelled, and could
+    occupy the thread pool that the coroutine needs.
     """
 
     location = "the persist agent"
 
     def __init__(
-        self,
-        member: MemberId,
-        persist: PersistFunction,
-        restore: RestoreFunction,
-        get_applied_data: GetAppliedData,
-        loop: asyncio.AbstractEventLoop,
+        self, member: MemberId, persist: PersistFunction, restore: RestoreFunction, get_applied_data: GetAppliedData
     ) -> None:
         self._member = member
         self._persist = persist
         self._restore = restore
         self._get_applied_data = get_applied_data
-        self._loop = loop
         self._state = VolumeState(member, Incarnation(""))
         self._data: tuple[Index, Any] = (NO_INDEX, {})
         self._pending: list[Future[None]] = []
@@ -142,10 +139,11 @@ class PersistAgentVolume:
         self._persist_task: asyncio.Task[None] | None = None
         self._failure: WriteFailed | None = self._not_open()
 
-    def open(self) -> Restored:
-        return asyncio.run_coroutine_threadsafe(self._open(), self._loop).result()
+    async def open(self, is_stopped: Callable[[], bool] = lambda: False) -> Restored:
+        """Restore the state, and persist it with the next generation. Raises `VolumeUnusable`.
 
-    async def _open(self) -> Restored:
+        If the node `is_stopped` once `restore` has returned, nothing is persisted, and the volume stays closed.
+        """
         try:
             found = await self._restore()
         except Exception as error:  # any error of the application
@@ -164,14 +162,27 @@ class PersistAgentVolume:
             self._state = _volume_state(state)
             self._data = (state.data_index, found["data"])
         restored = self._state.open(TAIL_BYTES)
+        if is_stopped():
+            return restored
         try:
-            await self._persist(self._persistent_data())
+            await self._persist_start()
         except Exception as error:
             raise VolumeUnusable(
                 f"the state of {self._member} could not be persisted: the persist agent raised {error!r}"
             ) from error
         self._failure = None
         return restored
+
+    async def _persist_start(self) -> None:
+        persisting = asyncio.ensure_future(self._persist(self._persistent_data()))
+        try:
+            await asyncio.shield(persisting)
+        except asyncio.CancelledError:
+            # Cancelling the call would not stop its thread or request, which could then overwrite a later start.
+            await asyncio.wait([persisting], timeout=_CANCELLED_START_S)
+            raise
+        finally:
+            persisting.cancel()
 
     def write(self, write: Write) -> "Future[None]":
         future: Future[None] = Future()
@@ -182,7 +193,7 @@ class PersistAgentVolume:
             return future
         self._pending.append(future)
         if self._persist_task is None:
-            self._persist_task = self._loop.create_task(self._persist_all(), name="raftq-persist")
+            self._persist_task = asyncio.create_task(self._persist_all(), name="raftq-persist")
         return future
 
     def load(self, first: Index, last: Index, max_bytes: int) -> "Future[tuple[Entry, ...]]":
@@ -197,13 +208,11 @@ class PersistAgentVolume:
         """
         changed(DiskSpace())
 
-    def close(self) -> None:
-        asyncio.run_coroutine_threadsafe(self._close(), self._loop).result()
-
-    async def _close(self) -> None:
+    async def close(self) -> None:
+        """Reject further writes, and wait for the pending ones."""
         self._failure = self._failure or self._not_open()
         if self._persist_task is not None:
-            await self._persist_task
+            await asyncio.shield(self._persist_task)
 
     def _apply(self, write: Write) -> None:
         try:

@@ -73,18 +73,11 @@ class DiskSpace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Bytes that the database can occupy in total: `free_bytes` plus the space that the database currently uses."""
 
 
-class Volume(Protocol):
-    """Stable storage of one member."""
+class OpenVolume(Protocol):
+    """The operations that a running node needs from its storage."""
 
     location: str
     """Description of the volume's location, for use in messages. It is usually a directory."""
-
-    def open(self) -> Restored:
-        """Lock the volume and return its content. The call blocks, and raises `VolumeUnusable` on failure.
-
-        Each call increments the volume's generation on stable storage. The first call on a blank volume also gives it a
-        random ID (its incarnation).
-        """
 
     def write(self, write: Write) -> "Future[None]":
         """Queue a write and return immediately. The future completes when the data is on stable storage.
@@ -113,6 +106,17 @@ class Volume(Protocol):
 
     def watch_disk_space(self, changed: Callable[[DiskSpace], None]) -> None:
         """Call `changed` now and whenever the disk space changes. The calls may come from any thread."""
+
+
+class Volume(OpenVolume, Protocol):
+    """Stable storage of one member."""
+
+    def open(self) -> Restored:
+        """Lock the volume and return its content. The call blocks, and raises `VolumeUnusable` on failure.
+
+        Each call increments the volume's generation on stable storage. The first call on a blank volume also gives it a
+        random ID (its incarnation).
+        """
 
     def close(self) -> None:
         """Complete the queued writes and unlock the volume. The call blocks. Calling it a second time is safe."""

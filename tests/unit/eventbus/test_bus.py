@@ -40,7 +40,7 @@ def test_52_slow_listener_gets_the_latest_role() -> None:
         proceed.set()
         await until(lambda: len(received) == 2)
         assert received == [RaftRole.CANDIDATE, RaftRole.LEADER]
-        bus.close()
+        await bus.close()
 
     run(scenario())
 
@@ -95,7 +95,7 @@ def test_hanging_destination_delays_no_other() -> None:
         await until(lambda: clock() - before > 5_000)
         bus.emit(RaftEvent.SYNC_DATA, "b2", B, 200)
         await until(lambda: received == ["b1", "b2"])
-        bus.close()
+        await bus.close()
 
     run(scenario())
 
@@ -114,7 +114,7 @@ def test_52_queue_of_a_slow_listener_drops_the_oldest() -> None:
         proceed.set()
         await until(lambda: 999 in received)
         assert received == list(range(936, 1_000))
-        bus.close()
+        await bus.close()
 
     run(scenario())
 
@@ -130,7 +130,7 @@ def test_unsubscribed_listener_gets_no_events() -> None:
         bus.emit(RaftEvent.LOG, 2)
         await bus.dispatch(RaftEvent.LOG, 3)
         assert received == [1]
-        bus.close()
+        await bus.close()
 
     run(scenario())
 

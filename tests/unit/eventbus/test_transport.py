@@ -43,7 +43,7 @@ class Node:
         self.sent: list[tuple[RaftEvent, dict[str, Any]]] = []
         self.log: list[str] = []
         self.failures: list[BaseException] = []
-        self.transport = EventBusTransport(OPTIONS, self.emit, lambda: Term(3), self.log.append, clock)
+        self.transport = EventBusTransport(OPTIONS, self.emit, lambda: Term(3), self.log.append, clock, lambda _: False)
 
     def hello(self) -> Hello:
         return hello(identity(A))

@@ -43,6 +43,7 @@ READ_ONLY = {
     "consensus",
     "hello",
     "leadership",
+    "is_removed",
     "members",
     "status",
     "wake_at",

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s.raft.persistence import HardState, Restored, Write
+from raftq_k8s.raft.persistence import HardState, Write
 from raftq_k8s.raft.types import Index, MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.storage.persist_agent import PersistAgentVolume, RaftPersistentData
@@ -55,13 +55,7 @@ class Store:
 
 def volume_on(store: Store, member: MemberId = MEMBER, shown: tuple[int, Any] = (0, {})) -> PersistAgentVolume:
     index, data = shown
-    return PersistAgentVolume(
-        member, store.persist, store.restore, lambda: (Index(index), data), asyncio.get_running_loop()
-    )
-
-
-async def opened(volume: PersistAgentVolume) -> Restored:
-    return await asyncio.to_thread(volume.open)
+    return PersistAgentVolume(member, store.persist, store.restore, lambda: (Index(index), data))
 
 
 async def written(volume: PersistAgentVolume, *writes: Write) -> None:
@@ -72,13 +66,13 @@ async def written(volume: PersistAgentVolume, *writes: Write) -> None:
 async def test_writes_are_restored_from_json() -> None:
     store = Store()
     volume = volume_on(store)
-    first = await opened(volume)
+    first = await volume.open()
     await written(volume, Write(BOOTSTRAP_RECORD, VOTED, PEERS, entries=entries(1, 9)))
     await written(volume, snapshot(6, b"\x00 a snapshot \xff"), compaction(4))
-    await asyncio.to_thread(volume.close)
+    await volume.close()
 
     again = volume_on(store)
-    found = await opened(again)
+    found = await again.open()
     assert (found.incarnation, found.generation) == (first.incarnation, 2)
     assert (found.bootstrap_record, found.hard_state, found.base) == (BOOTSTRAP_RECORD, VOTED, 4)
     assert found.known_processes == PEERS
@@ -90,15 +84,15 @@ async def test_writes_are_restored_from_json() -> None:
 async def test_whole_numbers_of_milliseconds_are_restored() -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     await written(volume, Write(hard_state=HardState(VOTED.term, None, 200)))
-    assert (await opened(volume_on(store))).hard_state.longest_refusal_period == 200.0
+    assert (await volume_on(store).open()).hard_state.longest_refusal_period == 200.0
 
 
 async def test_persisted_data_has_contract_fields() -> None:
     store = Store()
     volume = volume_on(store, shown=(5, {"colour": "blue"}))
-    await opened(volume)
+    await volume.open()
     await written(volume, Write(hard_state=VOTED))
     data = json.loads(store.text or "")
     assert (data["term"], data["votedFor"], data["data"]) == (VOTED.term, VOTED.vote, {"colour": "blue"})
@@ -107,16 +101,16 @@ async def test_persisted_data_has_contract_fields() -> None:
 async def test_data_keeps_old_document_until_log_is_applied() -> None:
     store = Store()
     volume = volume_on(store, shown=(5, {"colour": "blue"}))
-    await opened(volume)
-    await asyncio.to_thread(volume.close)
-    await opened(volume_on(store))
+    await volume.open()
+    await volume.close()
+    await volume_on(store).open()
     assert json.loads(store.text or "")["data"] == {"colour": "blue"}
 
 
 async def test_write_completes_after_persist_and_waiting_writes_are_combined() -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     store.gate.clear()
     futures = [volume.write(log(index, index)) for index in range(1, 6)]
     await asyncio.sleep(0)
@@ -129,7 +123,7 @@ async def test_write_completes_after_persist_and_waiting_writes_are_combined() -
 async def test_incomplete_snapshot_is_not_persisted() -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     await written(volume, chunk(1, 0, b"x" * 1000), chunk(1, 1000, b"y"))
     assert store.times == 1
 
@@ -137,7 +131,7 @@ async def test_incomplete_snapshot_is_not_persisted() -> None:
 async def test_failed_persist_is_final() -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     await written(volume, log(1, 1))
     store.failure = OSError(28, "No space left on device")
     with pytest.raises(WriteFailed, match="No space left"):
@@ -145,20 +139,20 @@ async def test_failed_persist_is_final() -> None:
     store.failure = None
     with pytest.raises(WriteFailed, match="No space left"):
         await written(volume, log(3, 3))
-    assert (await opened(volume_on(store))).entries == [*entries(1, 1)]
+    assert (await volume_on(store).open()).entries == [*entries(1, 1)]
 
 
 async def test_cancelled_persist_fails_all_writes() -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     store.failure = asyncio.CancelledError()
     async with asyncio.timeout(2):
         with pytest.raises(WriteFailed, match="CancelledError"):
             await written(volume, log(1, 1))
         with pytest.raises(WriteFailed, match="CancelledError"):
             await written(volume, log(1, 1))
-        await asyncio.to_thread(volume.close)
+        await volume.close()
 
 
 async def test_failed_restore_prevents_start() -> None:
@@ -169,7 +163,7 @@ async def test_failed_restore_prevents_start() -> None:
 
     store.restore = torn  # type: ignore[method-assign]
     with pytest.raises(VolumeUnusable, match="Expecting value"):
-        await opened(volume_on(store))
+        await volume_on(store).open()
     assert store.times == 0
 
 
@@ -190,41 +184,41 @@ async def test_changed_data_is_refused(
 ) -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     await written(volume, Write(hard_state=VOTED, entries=entries(1, 3)))
-    await asyncio.to_thread(volume.close)
+    await volume.close()
     store.changed(change)
     with pytest.raises(VolumeUnusable) as raised:
-        await opened(volume_on(store))
+        await volume_on(store).open()
     assert named in str(raised.value)
     message_snapshot(str(raised.value).replace(repr(raised.value.__cause__), "CAUSE"))
 
 
 async def test_state_of_another_member_is_refused(message_snapshot: Callable[..., None]) -> None:
     store = Store()
-    await opened(volume_on(store))
+    await volume_on(store).open()
     with pytest.raises(VolumeUnusable) as raised:
-        await opened(volume_on(store, MemberId("raftq-1")))
+        await volume_on(store, MemberId("raftq-1")).open()
     message_snapshot(raised.value)
 
 
 async def test_close_persists_pending_writes_and_rejects_later_ones(message_snapshot: Callable[..., None]) -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     last = volume.write(log(1, 1))
-    await asyncio.to_thread(volume.close)
+    await volume.close()
     assert last.done()
     with pytest.raises(WriteFailed) as raised:
         await written(volume, log(2, 2))
     message_snapshot(raised.value)
-    assert (await opened(volume_on(store))).entries == [*entries(1, 1)]
+    assert (await volume_on(store).open()).entries == [*entries(1, 1)]
 
 
 async def test_log_gap_is_rejected_by_persist_agent_volume(message_snapshot: Callable[..., None]) -> None:
     store = Store()
     volume = volume_on(store)
-    await opened(volume)
+    await volume.open()
     with pytest.raises(WriteFailed) as raised:
         await written(volume, log(3, 3))
     message_snapshot(raised.value)

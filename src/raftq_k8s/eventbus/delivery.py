@@ -1,0 +1,140 @@
+"""Delivers the events that a node emits to one listener, one message at a time.
+
+A queue is bounded: if its listener is too slow, the oldest messages are dropped. A call that takes longer than 5 times
+the message's timeout is cancelled. Whatever a call raises is logged, and the listener still gets the later messages.
+
+A queue has a task only while it has messages. A listener that handles or causes the cancellation of that task
+therefore neither ends its subscription nor keeps the program from exiting.
+"""
+
+import asyncio
+import inspect
+import logging
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeAlias
+
+from raftq_k8s.raft.types import Milliseconds
+
+Listener: TypeAlias = Callable[..., Awaitable[None] | None]
+"""Callback for an event. An ordinary function is called on the event loop and must not block. A coroutine function is
+awaited, so it may wait for I/O."""
+
+_DELIVERY_TIMEOUTS = 5
+"""A call to a listener is cancelled after this many times the message's timeout."""
+_LATE_TIMEOUTS = 0.5
+"""A listener counts as too slow if a message has waited for this share of its timeout."""
+_REPEAT_S = 60.0
+
+_CURE = "let the listener start its work with asyncio.create_task, and return without awaiting it"
+
+_log = logging.getLogger("raftq_k8s.eventbus.bus")  # applications configure their logging with this name
+
+
+class RareWarnings:
+    """Logs each kind of warning at most once a minute, because its cause can recur with every message."""
+
+    def __init__(self) -> None:
+        self._quiet_until: dict[str, float] = {}
+
+    def warn(self, kind: str, text: str, error: BaseException | None = None) -> None:
+        now = asyncio.get_running_loop().time()
+        if now >= self._quiet_until.get(kind, -math.inf):
+            self._quiet_until[kind] = now + _REPEAT_S
+            _log.warning("%s", text, exc_info=error)
+
+
+class _Delivery(NamedTuple):
+    message: object
+    timeout_s: float | None
+    """Only Raft messages have a timeout."""
+    queued_at: float
+
+
+class DeliveryQueue:
+    def __init__(self, event: str, listener: Listener, limit: int, warnings: RareWarnings) -> None:
+        """Keep up to `limit` messages. A limit of 1 means that only the latest message matters."""
+        self.task: asyncio.Task[None] | None = None
+        self.current: object = None
+        """The message that the listener is handling, if any."""
+        self._event = event
+        self._listener = listener
+        self._limit = limit
+        self._warnings = warnings
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[_Delivery] = deque(maxlen=limit)
+
+    def put(self, message: object, timeout_ms: Milliseconds | None) -> None:
+        if len(self._waiting) == self._limit > 1:
+            burst = "" if timeout_ms is None else "submit fewer simultaneous writes on a follower, or "
+            self._warnings.warn(
+                "dropped",
+                f"dropped a {self._event} event, because {self._limit} are waiting for its listener; {burst}{_CURE}",
+            )
+        self._waiting.append(_Delivery(message, None if timeout_ms is None else timeout_ms / 1000, self._loop.time()))
+        if self.task is None or self.task.done():
+            self._start()
+
+    async def join(self, caller: object) -> None:
+        """Wait until the listener has handled all messages, unless it runs in the task `caller`."""
+        while self.task is not None and self.task is not caller and (self._waiting or not self.task.done()):
+            await asyncio.wait([self.task])
+
+    def close(self, caller: object) -> None:
+        """Drop the waiting messages, and cancel the call in progress unless it runs in the task `caller`."""
+        self._waiting.clear()
+        if self.task is not None and self.task is not caller:
+            self.task.cancel()
+
+    def _start(self) -> None:
+        # With an eager task factory, `create_task` would call the listener in the middle of the node's work.
+        self.task = asyncio.Task(self._deliver_all(), loop=self._loop, name=f"raftq {self._event}")
+        if self._waiting[0].timeout_s is None:  # Raft messages are repeated, so the next one resumes their queue
+            self.task.add_done_callback(self._resume)
+
+    def _resume(self, ended: "asyncio.Task[None]") -> None:
+        if ended is self.task and self._waiting:
+            self._start()
+
+    async def _deliver_all(self) -> None:
+        task = self.task
+        assert task is not None
+        while self._waiting and not task.cancelling():
+            self.current, timeout_s, _ = self._waiting.popleft()
+            try:
+                await self._call(timeout_s)
+            except asyncio.CancelledError as error:
+                if task.cancelling():
+                    raise
+                self._report(error, timeout_s)  # the listener has awaited something else that was cancelled
+            except Exception as error:
+                self._report(error, timeout_s)
+            finally:
+                self.current = None
+
+    async def _call(self, timeout_s: float | None) -> None:
+        result = self._listener(self.current)
+        if not inspect.isawaitable(result):
+            return
+        if timeout_s is None:
+            await result
+            return
+        try:
+            async with asyncio.timeout(_DELIVERY_TIMEOUTS * timeout_s):
+                await result
+        finally:
+            waited_s = self._loop.time() - self._waiting[0].queued_at if self._waiting else 0.0
+            if waited_s > _LATE_TIMEOUTS * timeout_s:
+                self._warnings.warn(
+                    "slow",
+                    f"a listener for the event {self._event} is too slow: a Raft message has waited "
+                    f"{waited_s * 1000:.0f} ms for it, which can cause elections; {_CURE}",
+                )
+
+    def _report(self, error: BaseException, timeout_s: float | None) -> None:
+        text = f"a listener for the event {self._event} failed or timed out: {error!r}"
+        if timeout_s is None:
+            _log.warning("%s", text, exc_info=error)
+        else:
+            self._warnings.warn(f"{self._event} {type(error)}", text, error)

@@ -1,0 +1,95 @@
+"""The event `replicateData`, which replaces the whole document.
+
+The caller has usually built the new document from `get_data()`. These rules keep it from erasing acknowledged writes:
+
+1. A call succeeds only in the term in which it was made. It is never forwarded to a successor.
+2. A new leader may lack writes of earlier terms until it is established. A call that was made before that moment waits
+   for it, and fails if the document has changed meanwhile.
+3. Calls enter the log in the order in which they were made, whether or not they had to wait.
+"""
+
+import asyncio
+from typing import NamedTuple, Protocol
+
+from raftq_k8s.node import errors
+from raftq_k8s.node.config import RaftqOptions
+from raftq_k8s.raft.output import LeadershipState
+from raftq_k8s.raft.types import NO_TERM, Term
+from raftq_k8s.state import commands
+from raftq_k8s.state.json_text import InvalidJson, encode_value, validate_document
+from raftq_k8s.state.machine import StateMachine
+
+_ELECTION_TIMEOUTS = 10
+"""How long a call waits for its write to be committed, as a multiple of the maximum election timeout."""
+
+
+class _ReplicatingNode(Protocol):
+    options: RaftqOptions
+    state: StateMachine
+
+    def leadership(self) -> LeadershipState: ...
+
+    async def next_leadership(self, seen: LeadershipState) -> LeadershipState: ...
+
+    async def submit(
+        self, command: commands.ReplaceDocument, timeout_s: float | None, *, only_in: Term | None = None
+    ) -> errors.SubmitResult: ...
+
+
+class CallerView(NamedTuple):
+    """The node's leadership state and the revision of its document at the moment of a call."""
+
+    leadership: LeadershipState
+    revision: int
+
+
+class DocumentReplacer:
+    def __init__(self, node: _ReplicatingNode) -> None:
+        self._node = node
+        self._in_order = asyncio.Lock()
+        self._term = NO_TERM
+        self._inherited_revision = 0
+        """Revision of the document after this node was established in `_term`, and before it submitted any call."""
+
+    async def replace(self, data: object, view: CallerView) -> None:
+        """Replace the document, and wait for the commit. Raises `NotLeader` and the errors of `Raftq.submit`."""
+        try:
+            text = validate_document(encode_value(data))
+        except (TypeError, ValueError, RecursionError, InvalidJson) as error:
+            raise errors.BadMessage(f"replicateData requires a JSON value as its message: {error}") from None
+        if view.leadership.role != "leader":
+            raise errors.NotLeader(view.leadership.leader)
+        loop = asyncio.get_running_loop()
+        options = self._node.options
+        deadline = loop.time() + _ELECTION_TIMEOUTS * options.maximum_election_time / 1000.0
+        try:
+            async with asyncio.timeout_at(deadline), self._in_order:
+                await self._require_earlier_writes(view)
+            timeout_s = max(0.0, deadline - loop.time())
+            result = await self._node.submit(commands.ReplaceDocument(text), timeout_s, only_in=view.leadership.term)
+        except TimeoutError:
+            raise errors.NotLeaderYet from None
+        except errors.NoLeader:
+            raise errors.NotLeader(self._node.leadership().leader) from None
+        except errors.TooLarge:
+            raise errors.TooLarge(
+                f"cannot replicate the data: its {len(text)} bytes do not fit into one encoded message; raise "
+                f"max_message_bytes (now {options.max_message_bytes}) on all nodes, or write single keys with submit"
+            ) from None
+        if isinstance(result, commands.DocumentTooLarge):
+            raise errors.TooLarge(
+                f"cannot replicate the data: the document would exceed its size limit of {result.limit_bytes} bytes"
+            )
+
+    async def _require_earlier_writes(self, view: CallerView) -> None:
+        """Wait until the leader is established, and raise `NotLeaderYet` if the caller's document was out of date."""
+        if view.leadership.established:
+            return
+        leadership = await self._node.next_leadership(view.leadership)
+        if not leadership.established or leadership.term != view.leadership.term:
+            raise errors.WrongTerm(view.leadership.term)
+        if self._term != leadership.term:
+            self._term = leadership.term
+            self._inherited_revision = self._node.state.document.revision
+        if view.revision != self._inherited_revision:
+            raise errors.NotLeaderYet

@@ -1,0 +1,147 @@
+"""Nothing that a listener does silently ends it, and the mistakes of a listener get a warning."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from raftq_k8s import Applied, PutKey, RaftRole
+from tests.support.fake_time import clock, in_fake_time
+from tests.support.raft.library_network import LibraryNetwork
+
+
+async def await_cancelled_job():
+    job = asyncio.create_task(asyncio.sleep(99))
+    job.cancel()
+    await job
+
+
+async def cancel_own_task():
+    asyncio.current_task().cancel()
+    await asyncio.sleep(99)
+
+
+async def fail():
+    raise ValueError
+
+
+async def fail_in_task_group():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fail())
+
+
+@pytest.mark.parametrize("mishap", [await_cancelled_job, cancel_own_task, fail, fail_in_task_group])
+@in_fake_time
+async def test_listener_gets_the_role_that_waited_during_its_mishap(mishap, caplog):
+    roles = {}
+
+    async def on_role(node, role):
+        roles[node] = role
+        await asyncio.sleep(1)
+        await mishap()
+
+    async with LibraryNetwork(on_role=on_role) as network:
+        for _ in range(4):
+            await (await network.leader()).transfer_leadership(None, 5)
+            await asyncio.sleep(3)
+            assert roles == {node: node.get_role() for node in roles}
+    assert any(record.exc_info for record in caplog.records) == (mishap is not cancel_own_task)
+
+
+@in_fake_time
+async def test_listener_that_unsubscribes_itself_finishes_its_call():
+    async def once(role):
+        unsubscribe()
+        roles.append(await asyncio.sleep(0.1, role))
+
+    roles = []
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        unsubscribe = node.subscribe("roleChanged", once)
+        await node.transfer_leadership(None, 5)
+        await asyncio.sleep(1)
+    assert roles == [RaftRole.FOLLOWER]
+
+
+@in_fake_time
+async def test_cancelling_all_tasks_leaves_none_although_a_listener_handles_it():
+    async def on_role(node, role):
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(99 * (role is RaftRole.LEADER))
+
+    async with LibraryNetwork(on_role=on_role, awaits=True, round_trip_s=0.06) as network:
+        await network.leader()
+        await asyncio.sleep(0.3)
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:  # as `asyncio.run` does at its end
+            task.cancel()
+        await asyncio.sleep(0.1)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+@pytest.mark.parametrize(("demotion_s", "waited_ms"), [(0, 0), (4, 4000), (99, 5000)])
+@in_fake_time
+async def test_destroy_cancels_the_leaders_call_and_waits_for_the_demotion(demotion_s, waited_ms, caplog):
+    ended = {}
+
+    async def on_role(node, role):
+        try:
+            await asyncio.sleep({RaftRole.LEADER: 99, RaftRole.FOLLOWER: demotion_s}.get(role, 0))
+        finally:
+            ended[role] = clock()
+
+    async with LibraryNetwork("a", on_role=on_role):
+        await asyncio.sleep(2)
+        began = clock()
+    assert ended[RaftRole.LEADER] == began
+    assert ended[RaftRole.FOLLOWER] == clock() == pytest.approx(began + waited_ms)
+    assert len(caplog.records) == (demotion_s > 5)
+
+
+@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.create_task], ids=["directly", "in a task"])
+@in_fake_time
+async def test_listener_that_destroys_its_node_continues(wrap):
+    finished = asyncio.Event()
+
+    async def on_role(node, role):
+        if role is RaftRole.LEADER:
+            await wrap(node.destroy())
+            await asyncio.sleep(0.1)
+            finished.set()
+
+    async with LibraryNetwork("a", on_role=on_role):
+        assert await asyncio.wait_for(finished.wait(), 3)
+
+
+@pytest.mark.parametrize(
+    ("awaits", "round_trip_s", "warns"), [(True, 0.06, True), (True, 0.01, False), (False, 0.06, False)]
+)
+@in_fake_time
+async def test_only_a_listener_that_falls_behind_gets_a_warning(awaits, round_trip_s, warns, caplog):
+    async with LibraryNetwork(awaits=awaits, round_trip_s=round_trip_s):
+        await asyncio.sleep(15)
+    assert bool(caplog.messages) == ("create_task" in caplog.text) == warns
+    assert len(caplog.messages) <= 3
+
+
+@pytest.mark.parametrize(("writes", "is_too_many"), [(60, False), (200, True)])
+@in_fake_time
+async def test_burst_on_a_follower_succeeds_or_gets_one_warning(writes, is_too_many, caplog):
+    async with LibraryNetwork() as network:
+        node = await network.follower()
+        calls = [node.submit(PutKey(str(number), b"1"), 2) for number in range(writes)]
+        results = await asyncio.gather(*calls, return_exceptions=True)
+    assert all(isinstance(result, Applied) for result in results) != is_too_many
+    assert len(caplog.messages) == caplog.text.count("follower") == is_too_many
+
+
+@pytest.mark.parametrize(("mistake", "cure"), [("late binding", "functools.partial"), ("text", "JSON")])
+@in_fake_time
+async def test_each_node_warns_of_miswired_events_once_a_minute(mistake, cure, caplog):
+    network = LibraryNetwork("ab")
+    if mistake == "text":
+        network.decode = str
+    else:
+        network.wires = dict.fromkeys(network.wires, "dataResponseReceived")
+    async with network:
+        await asyncio.sleep(70)
+    assert [cure in message for message in caplog.messages] == [True] * 4

@@ -1,0 +1,134 @@
+"""A node is told that it leads, and may replace the document, only when it has every acknowledged write."""
+
+import asyncio
+import json
+import re
+from unittest import mock
+
+import pytest
+
+from raftq_k8s import NotLeader, Raftq, RaftRole, TooLarge
+from tests.support.fake_time import clock, in_fake_time
+from tests.support.paths import REPOSITORY
+from tests.support.raft.library_network import JsonStore, LibraryNetwork
+from tests.support.waiting import until
+
+
+def just_elected(node):
+    return node.leadership().role == "leader" and not node.leadership().established
+
+
+async def elected_after_restart(network):
+    await (await network.leader()).dispatch("replicateData", {"orders": 1})
+    await network.restart(network.names)
+    return await network.find(just_elected)
+
+
+@in_fake_time
+async def test_leader_is_announced_only_with_all_acknowledged_writes():
+    seen = []
+    async with LibraryNetwork(
+        round_trip_s=0.06, on_role=lambda node, role: seen.append((role, node.get_data()))
+    ) as net:
+        node = await elected_after_restart(net)
+        assert (node.get_role(), node.get_data()) == (RaftRole.CANDIDATE, {})
+        assert (node.status().role, node.get_leader()) == (RaftRole.LEADER, node.get_node().id)
+        await asyncio.sleep(1)
+        assert [data for role, data in seen if role is RaftRole.LEADER] == [{}, {"orders": 1}]
+
+
+@pytest.mark.parametrize("is_awaited_late", [False, True])
+@in_fake_time
+async def test_write_on_top_of_missing_data_is_refused(is_awaited_late):
+    async with LibraryNetwork(round_trip_s=0.06) as network:
+        node = await elected_after_restart(network)
+        call = node.dispatch("replicateData", node.get_data() | {"owner": "me"})
+        if is_awaited_late:  # as `wait_for` and `create_task` do, for a moment
+            await network.leader()
+        with pytest.raises(NotLeader):
+            await call
+        await node.read(5)
+        assert node.get_data() == {"orders": 1}
+
+
+@in_fake_time
+async def test_write_during_a_handover_is_not_forwarded():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        await node.dispatch("ackNode", {"id": node.get_node().id, "time": 0})
+        with pytest.raises(NotLeader):
+            await node.dispatch("replicateData", {"late": True})
+        await node.read(5)
+        assert node.get_data() == {}
+
+
+@pytest.mark.parametrize("names", ["a", "abc"])
+@in_fake_time
+async def test_early_and_later_writes_of_a_leader_that_lacks_nothing_take_effect_in_order(names):
+    async with LibraryNetwork(names, store=JsonStore(persist_s=0.03)) as network:
+        node = await network.find(just_elected)
+        network.store.persist_s = 0  # so that the first write is applied while others still wait
+        calls = [asyncio.create_task(node.dispatch("replicateData", {"n": n})) for n in range(50)]
+        await node.next_leadership(node.leadership())
+        await node.dispatch("replicateData", {"n": 50})
+        await asyncio.gather(*calls)
+        assert [json.loads(change.value)["n"] for change in node.state.changes.since(0)] == list(range(51))
+
+
+@in_fake_time
+async def test_early_write_is_refused_if_the_leader_is_cut_off():
+    async with LibraryNetwork(round_trip_s=0.06) as network:
+        node = await network.find(just_elected)
+        network.cut.add(node.get_node().id)
+        with pytest.raises(NotLeader):
+            await node.dispatch("replicateData", {})
+
+
+@in_fake_time
+async def test_successor_can_write_as_soon_as_the_transfer_returns():
+    async with LibraryNetwork(round_trip_s=0.06) as network:
+        node = await network.leader()
+        for key in "12345":
+            await node.dispatch("replicateData", node.get_data() | {key: True})
+            node = network.nodes[await node.transfer_leadership(None, 5)]
+            assert node.get_role() is RaftRole.LEADER
+        assert list(node.get_data()) == list("12345")
+
+
+@in_fake_time
+async def test_transfer_names_the_successor_within_its_timeout_without_a_confirmation():
+    async with LibraryNetwork(round_trip_s=0.06) as network:
+        node = await network.leader()
+        began = clock()
+        transfer = asyncio.create_task(node.transfer_leadership(None, 2))
+        await until(lambda: node.get_leader() not in (None, node.get_node().id))
+        successor = node.get_leader()
+        network.cut.add(node.get_node().id)
+        assert await transfer == successor
+        assert clock() - began == pytest.approx(2000, abs=5)
+
+
+@in_fake_time
+async def test_document_that_exceeds_a_message_names_the_option():
+    async with LibraryNetwork("a") as network:
+        with pytest.raises(TooLarge, match="max_message_bytes"):
+            await (await network.leader()).dispatch("replicateData", "x" * 50_000)
+
+
+@in_fake_time
+async def test_update_of_the_manual_keeps_concurrent_changes():
+    page = (REPOSITORY / "docs/optional/library.md").read_text()
+    [code] = re.findall(r"## Writes\n.*?```python\n(.*?)```", page, re.DOTALL)
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        program = {"asyncio": asyncio, "node": node}
+        exec(code, program)
+        await asyncio.gather(*(program["update"]({str(n): n}) for n in range(10)))
+        assert node.get_data() == {str(n): n for n in range(10)}
+
+
+async def test_mock_of_a_node_has_asynchronous_methods():
+    node = mock.create_autospec(Raftq, instance=True)
+    await node.dispatch("replicateData", {})
+    await node.destroy()
+    assert node.dispatch.await_count == node.destroy.await_count == 1
