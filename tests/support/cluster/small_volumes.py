@@ -9,6 +9,7 @@ import secrets
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import cycle
 from pathlib import Path
 
 from tests.support.cluster.cluster_access import Object, kubectl, run
@@ -59,8 +60,11 @@ class SmallVolumes:
 
 
 @contextmanager
-def small_volumes(count: int, *, freezable: bool = False) -> Iterator[SmallVolumes]:
-    """Create volumes, and remove them and their mounts at the end. Delete the pods that use them before then."""
+def small_volumes(count: int, *, freezable: bool = False, nodes: Sequence[str] = ()) -> Iterator[SmallVolumes]:
+    """Create volumes, and remove them and their mounts at the end. Delete the pods that use them before then.
+
+    With `nodes`, the volumes are local: they are tied to these nodes in turn, and bound when a pod is scheduled.
+    """
     storage_class = f"e2e-small-{secrets.token_hex(3)}"
     with tempfile.TemporaryDirectory(prefix=f"{storage_class}-") as parent, ExitStack() as undo:
         folders = [Path(parent, f"{storage_class}-{number}") for number in range(count)]
@@ -73,8 +77,11 @@ def small_volumes(count: int, *, freezable: bool = False) -> Iterator[SmallVolum
                 run("mount", "-t", "tmpfs", "-o", f"size={_SIZE_MIB}m,mode=755", storage_class, folder)
         names = [folder.name for folder in folders]
         undo.callback(kubectl, "delete", "persistentvolume", *names, "--wait=false", "--ignore-not-found")
-        volumes = {"apiVersion": "v1", "kind": "List", "items": [_volume(storage_class, each) for each in folders]}
-        kubectl("create", "--filename", "-", feed=json.dumps(volumes))
+        items = [_volume(storage_class, folder, node) for folder, node in zip(folders, cycle(nodes or [""]))]
+        if nodes:
+            undo.callback(kubectl, "delete", "storageclass", storage_class, "--ignore-not-found")
+            items.append(_local_class(storage_class))
+        kubectl("create", "--filename", "-", feed=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
         yield SmallVolumes(storage_class, folders)
 
 
@@ -89,13 +96,24 @@ def _unmount(folder: Path) -> None:
         run("umount", "--lazy", folder)
 
 
-def _volume(storage_class: str, folder: Path) -> Object:
-    any_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+def _local_class(name: str) -> Object:
+    return {
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": name},
+        "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    }
+
+
+def _volume(storage_class: str, folder: Path, node: str) -> Object:
+    rule: Object = {"operator": "In", "values": [node]} if node else {"operator": "Exists"}
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", **rule}]}
     spec = {
         "capacity": {"storage": f"{_SIZE_MIB}Mi"},
         "storageClassName": storage_class,
         "accessModes": ["ReadWriteOnce"],
         "local": {"path": str(folder)},
-        "nodeAffinity": {"required": {"nodeSelectorTerms": [any_node]}},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
     }
     return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": folder.name}, "spec": spec}
