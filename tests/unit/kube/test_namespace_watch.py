@@ -6,6 +6,8 @@ import gc
 import threading
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
@@ -144,6 +146,21 @@ async def test_next_watch_sends_the_new_token_although_the_old_one_is_still_acce
         api.end_watches(None)
         await api.until(lambda: api.tokens[sent:])
     assert set(api.tokens[sent:]) == {"Bearer new"}
+
+
+async def test_token_does_not_follow_a_redirect_to_another_origin(api, tmp_path):
+    token = tmp_path / "token"
+    token.write_text("secret")
+    received = set()
+
+    async def redirect(request):
+        received.add(request.headers.get("Authorization"))
+        return web.Response(status=302, headers={"Location": f"{api.url}{request.rel_url}"})
+
+    async with RawTestServer(redirect) as first, watching(KubeClientConfig(str(first.make_url("")), "test", token)):
+        await api.until(lambda: api.watches)
+    assert received == {"Bearer secret"}
+    assert not any(api.tokens)
 
 
 @pytest.mark.parametrize("status", [429, 503])
