@@ -103,6 +103,34 @@ async def test_sidecar_of_hardened_agents_leaves_its_frozen_leader_and_drains_on
         assert (await proxy.ended()).code == 0
 
 
+async def test_sidecar_is_ready_for_good_once_an_agent_without_a_quorum_has_answered(tmp_path):
+    agent = PatientCluster(tmp_path).agents[0]
+    agent.data.mkdir()
+    (metrics,) = free_ports(1)
+    sidecar = running_command(
+        *("proxy", "--json", "--close-after=1", "--follow-held-label", f"--metrics-listen={HOST}:{metrics}"),
+        *(f"--listen={HOST}:0", "--port=80", f"--server=http://{HOST}:{agent.http_port}"),
+    )
+
+    async def is_ready():
+        return (await get(metrics, "/readyz?agent=1")).status == 200
+
+    async with sidecar as proxy:
+        await until(lambda: get(metrics, "/livez"), "the proxy's probes")
+        assert not await is_ready()
+        agent.start()
+        try:
+            await until(is_ready, "a ready proxy")
+            assert b"raftq_proxy_leader_known 0\n" in (await get(metrics, "/metrics")).body
+        finally:
+            await agent.kill()
+        async with await asyncio.start_server(reject, HOST, agent.http_port), asyncio.timeout(60):
+            async for line in proxy.output:
+                if b"401" in line:
+                    break
+            assert await is_ready()
+
+
 async def tell_address(reader, writer):
     with contextlib.closing(writer):
         while await reader.readline():
@@ -248,6 +276,7 @@ async def test_proxy_without_a_leader_names_its_port_and_is_ready():
         assert await reader.read() == b""
         assert json.loads(await proxy.stdout.readline())["event"] == "leader-unknown"
         assert [(await get(metrics, path)).status for path in ("/readyz", "/livez", "/")] == [200, 200, 404]
+        assert (await get(metrics, "/readyz?agent=1")).status == 503  # a rejection is no answer
         assert b"raftq_proxy_leader_known 0\n" in (await get(metrics, "/metrics")).body
         proxy.terminate()
         assert await proxy.wait() == 0

@@ -11,7 +11,7 @@
         ports: [{name: proxy, containerPort: 17000}, {name: proxy-metrics, containerPort: 7481}]
         startupProbe:
           {httpGet: {path: /livez, port: 7481}, periodSeconds: 1, timeoutSeconds: 2, failureThreshold: 300}
-        readinessProbe: {httpGet: {path: /readyz, port: 7481}, periodSeconds: 2, timeoutSeconds: 5}
+        readinessProbe: {httpGet: {path: "/readyz?agent=1", port: 7481}, periodSeconds: 2, timeoutSeconds: 5}
         livenessProbe: {httpGet: {path: /livez, port: 7481}, timeoutSeconds: 5, failureThreshold: 6}
         lifecycle: {preStop: {sleep: {seconds: 5}}} # the drain time, after 2 seconds for the handover
         resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 512Mi}}

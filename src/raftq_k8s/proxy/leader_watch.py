@@ -102,6 +102,8 @@ class LeaderWatch:
         self._changed = ControlLoop(log)
         self._next_warning = -math.inf
         self._time = RunningTime(monotonic())
+        self.has_reached_agent = False
+        """Whether any agent has ever reported its leader, or that it knows none."""
 
     async def run(self, publish: Callable[[Destination | None], None]) -> None:
         """Call `publish` whenever the destination may have changed. This runs until it is cancelled."""
@@ -254,6 +256,7 @@ class LeaderWatch:
         raise Unreachable(f"{url} did not respond within {POLL_TIMEOUT_S:g} s")
 
     def _leader_reported(self, agent: str, leader: str | None, term: int) -> None:
+        self.has_reached_agent = True
         if self._errors.pop(agent, None):
             log.info("following the agent %s", agent)
         self._choice.leader_reported(agent, leader, term, self._now())

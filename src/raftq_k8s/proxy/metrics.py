@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from raftq_k8s.proxy.forwarder import DropReason, Forwarder
+from raftq_k8s.proxy.leader_watch import LeaderWatch
 
 _REQUEST_TIMEOUT_S = 5.0
 
@@ -49,14 +50,23 @@ def render_metrics(forwarders: Sequence[Forwarder]) -> str:
     return "\n".join(lines) + "\n"
 
 
-async def respond(forwarders: Sequence[Forwarder], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Answer one HTTP request. The probes ignore the leader, because readiness helps to decide which pod leads."""
+async def respond(
+    forwarders: Sequence[Forwarder], watch: LeaderWatch, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Answer one HTTP request. The probes ignore the leader, because readiness helps to decide which pod leads.
+
+    `/readyz?agent=1` stops a rollout of proxies that cannot follow any agent, as with an expired certificate. It is a
+    query because earlier images ignore queries, but would fail a probe of an unknown path.
+    """
     with closing(writer), suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         async with asyncio.timeout(_REQUEST_TIMEOUT_S):
             head = await reader.readuntil(b"\r\n\r\n")
+        needs_agent = head.startswith(b"GET /readyz?agent=1 ")
         match head.partition(b"?")[0].split()[:2]:
             case [b"GET", b"/metrics"]:
                 status, body = "200 OK", render_metrics(forwarders)
+            case [b"GET", b"/readyz"] if needs_agent and not watch.has_reached_agent:
+                status, body = "503 Service Unavailable", "no agent has answered yet; the proxy's log has the cause\n"
             case [b"GET", b"/readyz" | b"/livez"]:
                 status, body = "200 OK", "ok\n"
             case _:

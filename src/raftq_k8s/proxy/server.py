@@ -128,11 +128,6 @@ async def serve(
             with _explaining_failure(address):
                 bound = forwarders[port].listen(address)
             report(Listening(*bound, port))
-        if options.metrics is not None:
-            respond = partial(metrics.respond, list(forwarders.values()))
-            with _explaining_failure(options.metrics):
-                server = await asyncio.start_server(respond, options.metrics.host or None, options.metrics.port)
-            listeners.callback(server.close)
         async with HttpTransport(LastValidToken(token or None), resolver, trust) as transport:
             watch = LeaderWatch(
                 transport,
@@ -142,6 +137,11 @@ async def serve(
                 follows_held_label=options.follows_held_label,
                 by_name=resolver is not None,
             )
+            if options.metrics is not None:
+                respond = partial(metrics.respond, list(forwarders.values()), watch)
+                with _explaining_failure(options.metrics):
+                    server = await asyncio.start_server(respond, options.metrics.host or None, options.metrics.port)
+                listeners.callback(server.close)
             await run_until_first_ends(
                 watch.run(publish), slots.keep_sweeping(), memory.keep_checking(), drain_after_signal(), unread.wait()
             )

@@ -85,7 +85,7 @@ def proxy(common: Common, routes: Sequence[Route], drain_s: int) -> Manifest:
         "args": ["proxy", *routing.proxy_arguments(routes), *options],
         "ports": [*routing.proxy_ports(routes), {"name": "proxy-metrics", "containerPort": METRICS_PORT}],
         "startupProbe": _probe("/livez", "proxy-metrics", failureThreshold=300, periodSeconds=1, timeoutSeconds=2),
-        "readinessProbe": _probe("/readyz", "proxy-metrics", periodSeconds=2, timeoutSeconds=5),
+        "readinessProbe": _probe("/readyz?agent=1", "proxy-metrics", periodSeconds=2, timeoutSeconds=5),
         "livenessProbe": _probe("/livez", "proxy-metrics", timeoutSeconds=5, failureThreshold=6),
         "lifecycle": {"preStop": {"sleep": {"seconds": _HANDOVER_S + drain_s}}},
     }

@@ -57,7 +57,7 @@ leaderPorts has named adds that time, so that a move from proxy.ports to leaderP
   # A busy proxy may answer slowly. A failed probe would only move the leadership, and the load with it.
   readinessProbe:
     httpGet:
-      path: /readyz
+      path: /readyz?agent=1
       port: proxy-metrics
     periodSeconds: 2
     timeoutSeconds: 5
