@@ -135,15 +135,29 @@ groups:
       summary: The leader of raftq cluster {{ $labels.namespace }}/raftq keeps changing
     expr: |
       (
-        max by (namespace, cluster) (increase(raftq_leader_changes_total{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[15m])) >= 4
+        max by (namespace, cluster) (
+          increase(raftq_leader_changes_total{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[15m])
+          or count by (namespace, cluster) (count by (namespace, cluster, term) (
+            time() - last_over_time(raftq_leader_change_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason!="first"}[15m]) < 900
+          ))
+        ) >= 4
         unless on (namespace, cluster) (
-          max by (namespace, cluster) (increase(raftq_leader_changes_total{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[15m])) < 15
+          max by (namespace, cluster) (
+            increase(raftq_leader_changes_total{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[15m])
+            or count by (namespace, cluster) (count by (namespace, cluster, term) (
+              time() - last_over_time(raftq_leader_change_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason!="first"}[15m]) < 900
+            ))
+          ) < 15
           and on (namespace, cluster)
             time() - last_over_time(raftq_leader_change_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason="transfer"}[15m]) < 900
           unless on (namespace, cluster)
             time() - last_over_time(raftq_leader_change_timestamp_seconds{
               namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason!~"first|transfer|requested|shutdown|preference"
             }[15m]) < 900
+          unless on (namespace, cluster)
+            count by (namespace, cluster) (count by (namespace, cluster, term) (
+              time() - last_over_time(raftq_leader_change_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",reason!="first"}[1h]) < 3600
+            )) >= 20
         )
       )
       and on (cluster) (
@@ -355,14 +369,23 @@ groups:
       severity: warning
   - alert: RaftqMemberDown
     annotations:
-      description: For 10 minutes, at least one member has had no connection to one of the voters. Run `raftq status`
-        to see which member is affected.
+      description: For 10 minutes, at least one member has had no connection to one of the voters, or has kept losing
+        it. Run `raftq status` to see which member is affected.
       runbook_url: docs/runbooks/RaftqMemberDown.md
       summary: A voting member of raftq cluster {{ $labels.namespace }}/raftq is unreachable
     expr: |
       (
         min by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected",pod=""})) > time() - 150)) + 1
           < max by (namespace, cluster) ((raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"})) or timestamp(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter",pod=""})) > time() - 150))
+        or
+        min by (namespace, cluster) (
+          raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"}
+          and resets(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"}[45m]) >= 3
+          and changes(raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"}[10m]) > 0
+          and ignoring (kind) count_over_time(
+            (raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="connected"} + 1 < ignoring (kind) raftq_members{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",kind="voter"})[45m:30s]
+          ) >= 30
+        )
       )
       and on (cluster) (
         label_replace(vector(1), "cluster", "raftq", "", "")
@@ -486,8 +509,8 @@ groups:
       severity: critical
   - alert: RaftqNoReadyStandby
     annotations:
-      description: For 10 minutes, no follower that may lead has had a Ready pod and a healthy application. If the
-        leader's pod fails or is evicted, no healthy pod can take over its traffic.
+      description: For 10 minutes, no follower that may lead has had a steadily Ready pod and a healthy application.
+        If the leader's pod fails or is evicted, no healthy pod can take over its traffic.
       runbook_url: docs/runbooks/RaftqNoReadyStandby.md
       summary: The raftq cluster {{ $labels.namespace }}/raftq has no Ready standby pod
     expr: |
@@ -496,7 +519,13 @@ groups:
           (
             raftq_application_healthy{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} == 0
             or
-            raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}
+            (
+              min_over_time(raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[10m])
+              and resets(raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}[45m]) >= 3
+              and count_over_time((raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} == 0)[45m:30s]) >= 30
+              or raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}
+            )
+            and raftq_pod_ready{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"}
             and time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|"} < 60
           )
           and (raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~""} and (topk without (instance, raftq_cluster) (1, timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~""})) or timestamp(raftq_is_leader{namespace="raftq",raftq_cluster=~"raftq|",exported_cluster=~"raftq|",pod!~"",pod=""})) > time() - 150) == 0
