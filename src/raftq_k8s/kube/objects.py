@@ -415,6 +415,7 @@ class JobTemplate(msgspec.Struct, frozen=True):
 
 class CronJobSpec(msgspec.Struct, frozen=True, rename="camel"):
     suspend: bool = False
+    starting_deadline_seconds: int | None = None
     job_template: JobTemplate = JobTemplate()
 
 

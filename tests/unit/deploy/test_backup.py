@@ -195,13 +195,13 @@ def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
 
 @HISTORY.mark
 @pytest.mark.parametrize("files", [(), (chart_values_of("c26f0544", "everything-values"),)], ids=["default", "all"])
-def test_job_differs_from_that_of_0_10_0_only_by_its_wait(deployment: Deployment, files: tuple[Path, ...]) -> None:
+def test_job_differs_from_that_of_0_10_0_only_by_its_timing(deployment: Deployment, files: tuple[Path, ...]) -> None:
     released, current = (
         deployment.template(chart=chart, files=files, backup=ON_VOLUME, image={"tag": "same"})
         for chart in (source_of("c26f0544") / "deploy/helm/raftq", CHART)
     )
     saving_container(current)["env"].remove({"name": "RAFTQ_BACKUP_WAIT", "value": "150"})
-    assert current.one("CronJob")["spec"] == released.one("CronJob")["spec"]
+    assert current.one("CronJob")["spec"] == released.one("CronJob")["spec"] | {"startingDeadlineSeconds": 315360000}
 
 
 @pytest.mark.parametrize("helm", ["helm", "helm3"], indirect=True)
@@ -252,10 +252,12 @@ def test_values_that_would_break_the_pod_are_rejected(
 
 
 @pytest.mark.parametrize(
-    ("values", "suspend"),
-    [({"replicaCount": "0"}, True), ({"replicaCount": 0, "externalScaling": True}, None), ({}, None)],
+    ("values", "is_stopped"),
+    [({"replicaCount": "0"}, True), ({"replicaCount": 0, "externalScaling": True}, False), ({}, False)],
 )
-def test_suspend_is_set_only_for_a_cluster_that_helm_has_stopped(
-    deployment: Deployment, values: Object, suspend: bool | None
+def test_stop_changes_a_field_that_is_always_set_and_leaves_suspend_to_the_user(
+    deployment: Deployment, values: Object, is_stopped: bool
 ) -> None:
-    assert deployment.template(backup=ON_VOLUME, **values).one("CronJob")["spec"].get("suspend") is suspend
+    spec = deployment.template(backup=ON_VOLUME, **values).one("CronJob")["spec"]
+    assert spec["startingDeadlineSeconds"] == (0 if is_stopped else 10 * 365 * 86400)
+    assert "suspend" not in spec

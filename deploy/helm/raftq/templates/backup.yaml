@@ -12,10 +12,11 @@ metadata:
     app.kubernetes.io/component: backup
 spec:
   schedule: {{ $backup.schedule | quote }}
-  {{- /* Otherwise the field is omitted, so that an upgrade does not resume a CronJob that the user has suspended. */}}
-  {{- if include "raftq.isStopped" . }}
-  suspend: true
-  {{- end }}
+  {{- /*
+  No job can meet a deadline of 0, and one of ten years lets a missed backup run after the restart. The field is always
+  set, because Helm 3 never removes a field that a failed upgrade has added. `suspend` belongs to the user.
+  */}}
+  startingDeadlineSeconds: {{ if include "raftq.isStopped" . }}0{{ else }}315360000{{ end }}
   concurrencyPolicy: Forbid
   jobTemplate:
     metadata:

@@ -138,6 +138,13 @@ def test_cron_job_alone_can_show_that_backups_have_stopped(fields):
     assert [each.state for each in check(cronjobs=[cron_job(**fields)])] == [Severity.WARNING]
 
 
+@pytest.mark.parametrize(("deadline_s", "state"), [(0, Severity.WARNING), (315360000, Severity.OK)])
+def test_cron_job_that_helm_has_stopped_is_a_warning(deadline_s, state):
+    found = cron_job()
+    found["spec"]["startingDeadlineSeconds"] = deadline_s
+    assert [each.state for each in check(cronjobs=[found])] == [state]
+
+
 @pytest.mark.parametrize(
     ("candidate", "agent_labels", "is_checked"),
     [
