@@ -21,7 +21,6 @@ from raftq_k8s.models.node import RaftRole
 from raftq_k8s.node import arguments
 from raftq_k8s.node.errors import BadMessage, UnknownEvent
 from raftq_k8s.raft.types import MemberId, Milliseconds
-from raftq_k8s.util.coroutines import calling_task
 
 _T = TypeVar("_T")
 _Time: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] | float
@@ -139,15 +138,11 @@ class _Subscription:
             queue = self.queues[destination] = DeliveryQueue(self._event, self.listener, limit, self._warnings)
         queue.put(message, timeout_ms)
 
-    def close(self, caller: object) -> None:
-        for queue in self.queues.values():
-            queue.close(caller)
-        self.queues.clear()
-
 
 class EventBus:
     def __init__(self) -> None:
         self._warnings = RareWarnings()
+        self._finishing_caller: asyncio.Task[None] | None = None
         self._subscriptions: dict[RaftEvent, list[_Subscription]] = {event: [] for event in RaftEvent}
 
     def subscribe(self, event: RaftEvent, listener: Listener) -> Unsubscribe:
@@ -157,7 +152,8 @@ class EventBus:
         def unsubscribe() -> None:
             if subscription in self._subscriptions[event]:
                 self._subscriptions[event].remove(subscription)
-                subscription.close(calling_task())
+                for queue in subscription.queues.values():
+                    queue.close()
 
         return unsubscribe
 
@@ -193,26 +189,26 @@ class EventBus:
             "that name, and if you subscribe in a loop, bind the name with functools.partial",
         )
 
-    async def close(self, caller: object = None) -> None:
-        """Let the `roleChanged` listeners handle the demotion. Then remove all listeners, and cancel their calls.
+    def cancel_leader_calls(self) -> None:
+        """Cancel the calls that handle `LEADER`, except the one from which this method is called."""
+        for queue in self._queues_of(RaftEvent.ROLE_CHANGED):
+            if queue.current is RaftRole.LEADER and not queue.is_calling:
+                queue.cancel_call()
 
-        A call that handles `LEADER` is cancelled first. A call in the task `caller` is neither awaited nor cancelled.
+    async def close(self) -> None:
+        """Remove all listeners, and cancel their calls once the `roleChanged` listeners have handled the demotion.
+
+        A listener from which this method is called gets the same time to finish, but is not awaited.
         """
-        queues = [queue for each in self._subscriptions[RaftEvent.ROLE_CHANGED] for queue in each.queues.values()]
-        for queue in queues:
-            if queue.current is RaftRole.LEADER and queue.task is not None and queue.task is not caller:
-                queue.task.cancel()
-        try:
-            async with asyncio.timeout(_DEMOTION_TIMEOUT_S):
-                for queue in queues:
-                    await queue.join(caller)
-        except TimeoutError:
-            self._warnings.warn(
-                "demotion",
-                f"cancelling a roleChanged listener that is still running {_DEMOTION_TIMEOUT_S:g} s after destroy(); "
-                "run long work in a task of its own",
-            )
-        for subscriptions in self._subscriptions.values():
-            for subscription in subscriptions:
-                subscription.close(caller)
+        demotions = self._queues_of(RaftEvent.ROLE_CHANGED)
+        await asyncio.gather(*(queue.finish(_DEMOTION_TIMEOUT_S) for queue in demotions if not queue.is_calling))
+        for event, subscriptions in self._subscriptions.items():
+            for queue in self._queues_of(event):
+                if queue.is_calling:
+                    self._finishing_caller = asyncio.create_task(queue.finish(_DEMOTION_TIMEOUT_S))
+                else:
+                    queue.close()
             subscriptions.clear()
+
+    def _queues_of(self, event: RaftEvent) -> list[DeliveryQueue]:
+        return [queue for subscription in self._subscriptions[event] for queue in subscription.queues.values()]

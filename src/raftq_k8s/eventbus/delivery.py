@@ -13,6 +13,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from typing import NamedTuple, TypeAlias
 
 from raftq_k8s.raft.types import Milliseconds
@@ -27,7 +28,7 @@ _LATE_TIMEOUTS = 0.5
 """A listener counts as too slow if a message has waited for this share of its timeout."""
 _REPEAT_S = 60.0
 
-_CURE = "let the listener start its work with asyncio.create_task, and return without awaiting it"
+_CURE = "let the listener start its work with asyncio.create_task, and neither await nor return the task"
 
 _log = logging.getLogger("raftq_k8s.eventbus.bus")  # applications configure their logging with this name
 
@@ -52,18 +53,31 @@ class _Delivery(NamedTuple):
     queued_at: float
 
 
+_handled: ContextVar[_Delivery | None] = ContextVar("raftq delivery", default=None)
+"""The delivery on whose behalf the current code runs. The tasks of `wait_for` and `gather` inherit it."""
+
+
 class DeliveryQueue:
     def __init__(self, event: str, listener: Listener, limit: int, warnings: RareWarnings) -> None:
         """Keep up to `limit` messages. A limit of 1 means that only the latest message matters."""
-        self.task: asyncio.Task[None] | None = None
-        self.current: object = None
-        """The message that the listener is handling, if any."""
+        self._task: asyncio.Task[None] | None = None
+        self._current: _Delivery | None = None
         self._event = event
         self._listener = listener
         self._limit = limit
         self._warnings = warnings
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[_Delivery] = deque(maxlen=limit)
+
+    @property
+    def current(self) -> object:
+        """The message that the listener is handling, or `None`."""
+        return self._current and self._current.message
+
+    @property
+    def is_calling(self) -> bool:
+        """Whether the code that asks is part of the listener's call in progress."""
+        return self._current is not None and self._current is _handled.get()
 
     def put(self, message: object, timeout_ms: Milliseconds | None) -> None:
         if len(self._waiting) == self._limit > 1:
@@ -73,35 +87,46 @@ class DeliveryQueue:
                 f"dropped a {self._event} event, because {self._limit} are waiting for its listener; {burst}{_CURE}",
             )
         self._waiting.append(_Delivery(message, None if timeout_ms is None else timeout_ms / 1000, self._loop.time()))
-        if self.task is None or self.task.done():
-            self._start()
+        self._resume()
 
-    async def join(self, caller: object) -> None:
-        """Wait until the listener has handled all messages, unless it runs in the task `caller`."""
-        while self.task is not None and self.task is not caller and (self._waiting or not self.task.done()):
-            await asyncio.wait([self.task])
+    async def finish(self, timeout_s: float) -> None:
+        """Wait until the listener has handled all messages. After `timeout_s` seconds, warn and close the queue."""
+        self._resume()
+        try:
+            async with asyncio.timeout(timeout_s):
+                while self._task is not None and not self._task.done():
+                    await asyncio.wait([self._task])
+                    self._resume()
+        except TimeoutError:
+            _log.warning("cancelling a %s listener that still runs %g s after destroy()", self._event, timeout_s)
+            self.close()
 
-    def close(self, caller: object) -> None:
-        """Drop the waiting messages, and cancel the call in progress unless it runs in the task `caller`."""
+    def cancel_call(self) -> None:
+        """Cancel the call in progress, unless it is already cleaning up after a cancellation."""
+        if self._task is not None and not self._task.cancelling():
+            self._task.cancel()
+
+    def close(self) -> None:
+        """Drop the waiting messages, and cancel the call in progress unless it has asked for this itself."""
         self._waiting.clear()
-        if self.task is not None and self.task is not caller:
-            self.task.cancel()
+        if self._task is not None and self._task is not asyncio.current_task(self._loop):
+            self._task.cancel()
 
-    def _start(self) -> None:
+    def _resume(self) -> None:
+        if not self._waiting or (self._task is not None and not self._task.done()):
+            return
         # With an eager task factory, `create_task` would call the listener in the middle of the node's work.
-        self.task = asyncio.Task(self._deliver_all(), loop=self._loop, name=f"raftq {self._event}")
+        self._task = asyncio.Task(self._deliver_all(), loop=self._loop, name=f"raftq {self._event}")
         if self._waiting[0].timeout_s is None:  # Raft messages are repeated, so the next one resumes their queue
-            self.task.add_done_callback(self._resume)
-
-    def _resume(self, ended: "asyncio.Task[None]") -> None:
-        if ended is self.task and self._waiting:
-            self._start()
+            self._task.add_done_callback(lambda _: self._resume())
 
     async def _deliver_all(self) -> None:
-        task = self.task
+        task = self._task
         assert task is not None
         while self._waiting and not task.cancelling():
-            self.current, timeout_s, _ = self._waiting.popleft()
+            self._current = self._waiting.popleft()
+            _handled.set(self._current)
+            timeout_s = self._current.timeout_s
             try:
                 await self._call(timeout_s)
             except asyncio.CancelledError as error:
@@ -111,10 +136,17 @@ class DeliveryQueue:
             except Exception as error:
                 self._report(error, timeout_s)
             finally:
-                self.current = None
+                self._current = None
 
     async def _call(self, timeout_s: float | None) -> None:
+        began = self._loop.time()
         result = self._listener(self.current)
+        if timeout_s is not None and (blocked_s := self._loop.time() - began) > _LATE_TIMEOUTS * timeout_s:
+            self._warnings.warn(
+                "blocking",
+                f"a listener for the event {self._event} blocked the event loop for {blocked_s * 1000:.0f} ms, which "
+                "can cause elections; send the message with an asynchronous client, or on another thread",
+            )
         if not inspect.isawaitable(result):
             return
         if timeout_s is None:

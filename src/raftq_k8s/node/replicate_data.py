@@ -5,7 +5,7 @@ The caller has usually built the new document from `get_data()`. These rules kee
 1. A call succeeds only in the term in which it was made. It is never forwarded to a successor.
 2. A new leader may lack writes of earlier terms until it is established. A call that was made before that moment waits
    for it, and fails if the document has changed meanwhile.
-3. Calls enter the log in the order in which they were made, whether or not they had to wait.
+3. Calls enter the log in the order in which they start to run, whether or not they had to wait.
 """
 
 import asyncio
@@ -19,8 +19,10 @@ from raftq_k8s.state import commands
 from raftq_k8s.state.json_text import InvalidJson, encode_value, validate_document
 from raftq_k8s.state.machine import StateMachine
 
-_ELECTION_TIMEOUTS = 10
-"""How long a call waits for its write to be committed, as a multiple of the maximum election timeout."""
+
+def commit_timeout_s(options: RaftqOptions) -> float:
+    """Return how long a leader may take to commit an entry: 10 times the maximum election timeout."""
+    return 10 * options.maximum_election_time / 1000.0
 
 
 class _ReplicatingNode(Protocol):
@@ -61,7 +63,7 @@ class DocumentReplacer:
             raise errors.NotLeader(view.leadership.leader)
         loop = asyncio.get_running_loop()
         options = self._node.options
-        deadline = loop.time() + _ELECTION_TIMEOUTS * options.maximum_election_time / 1000.0
+        deadline = loop.time() + commit_timeout_s(options)
         try:
             async with asyncio.timeout_at(deadline), self._in_order:
                 await self._require_earlier_writes(view)

@@ -12,6 +12,7 @@ the failure is not mistaken for a first start.
 """
 
 import asyncio
+import logging
 import secrets
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -28,6 +29,8 @@ from raftq_k8s.release import release
 from raftq_k8s.storage.volume import TAIL_BYTES, DiskSpace, VolumeState, VolumeUnusable, WriteFailed
 
 _T = TypeVar("_T")
+
+_log = logging.getLogger(__name__)
 
 FORMAT_VERSION = 2
 
@@ -182,7 +185,8 @@ class PersistAgentVolume:
             await asyncio.wait([persisting], timeout=_CANCELLED_START_S)
             raise
         finally:
-            persisting.cancel()
+            if persisting.cancel():
+                _log.error("cancelled a persist call of %s; restart it only once that write has ended", self._member)
 
     def write(self, write: Write) -> "Future[None]":
         future: Future[None] = Future()

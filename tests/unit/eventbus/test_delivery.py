@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import time
 
 import pytest
 
 from raftq_k8s import Applied, PutKey, RaftRole
 from tests.support.fake_time import clock, in_fake_time
 from tests.support.raft.library_network import LibraryNetwork
+from tests.support.waiting import until
 
 
 async def await_cancelled_job():
@@ -97,19 +99,52 @@ async def test_destroy_cancels_the_leaders_call_and_waits_for_the_demotion(demot
     assert len(caplog.records) == (demotion_s > 5)
 
 
-@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.create_task], ids=["directly", "in a task"])
+@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.gather], ids=["directly", "in a task"])
+@pytest.mark.parametrize(("work_s", "handled"), [(1, [RaftRole.LEADER, RaftRole.FOLLOWER]), (10, [])])
 @in_fake_time
-async def test_listener_that_destroys_its_node_continues(wrap):
-    finished = asyncio.Event()
+async def test_listener_that_destroys_its_node_gets_time_to_finish(wrap, work_s, handled, caplog):
+    roles = []
+
+    async def shut_down(node):
+        await node.destroy()
+        await asyncio.sleep(work_s)
 
     async def on_role(node, role):
         if role is RaftRole.LEADER:
-            await wrap(node.destroy())
-            await asyncio.sleep(0.1)
-            finished.set()
+            await wrap(shut_down(node))
+        if role is not RaftRole.CANDIDATE:
+            roles.append(role)
 
     async with LibraryNetwork("a", on_role=on_role):
-        assert await asyncio.wait_for(finished.wait(), 3)
+        await asyncio.sleep(20)
+    assert roles == handled
+    assert len(caplog.records) == (not handled)
+
+
+@in_fake_time
+async def test_cancelled_and_repeated_destroy_interrupts_no_cleanup():
+    cleaned = []
+
+    async def on_role(node, role):
+        if role is RaftRole.LEADER:
+            try:
+                await asyncio.sleep(99)
+            finally:
+                cleaned.append(await asyncio.sleep(1, node))
+
+    async with LibraryNetwork("a", on_role=on_role) as network:
+        await asyncio.sleep(2)
+        node = await network.leader()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.destroy(), 0.1)
+    assert cleaned == [node]
+
+
+async def test_listener_that_blocks_gets_a_warning(caplog):
+    async with LibraryNetwork("ab") as network:
+        network.nodes["a"].subscribe("voteRequest", lambda _: time.sleep(0.11))
+        network.cut.add("b")
+        await until(lambda: "blocked" in caplog.text)
 
 
 @pytest.mark.parametrize(

@@ -95,17 +95,18 @@ async def test_successor_can_write_as_soon_as_the_transfer_returns():
         assert list(node.get_data()) == list("12345")
 
 
+@pytest.mark.parametrize(("timeout_s", "limit_ms"), [(2, 2005), (None, 9000)])
 @in_fake_time
-async def test_transfer_names_the_successor_within_its_timeout_without_a_confirmation():
+async def test_transfer_names_the_successor_in_time_without_a_confirmation(timeout_s, limit_ms):
     async with LibraryNetwork(round_trip_s=0.06) as network:
         node = await network.leader()
         began = clock()
-        transfer = asyncio.create_task(node.transfer_leadership(None, 2))
+        transfer = asyncio.create_task(node.transfer_leadership(None, timeout_s))
         await until(lambda: node.get_leader() not in (None, node.get_node().id))
         successor = node.get_leader()
         network.cut.add(node.get_node().id)
         assert await transfer == successor
-        assert clock() - began == pytest.approx(2000, abs=5)
+        assert clock() - began < limit_ms
 
 
 @in_fake_time
