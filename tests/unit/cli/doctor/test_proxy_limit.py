@@ -48,7 +48,7 @@ def remote(local_port):
     ],
 )
 async def test_proxy_is_reported_while_it_refuses_clients(forwarders, found):
-    async with await asyncio.start_server(partial(respond, forwarders), "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(partial(respond, forwarders, None), "127.0.0.1", 0) as server:
         findings = await check_proxies(remote(server.sockets[0].getsockname()[1]))
     assert [each.state for each in findings] == found
 
