@@ -24,16 +24,19 @@ PAST_THE_RULE_S = DISK_STALLED_S + STEADY_S
 
 
 @asynccontextmanager
-async def agents(folder, releases=(None, None, None), *, stale_address=False):
+async def agents(folder, releases=(None, None, None), *, stale_address=False, wrong_port=False):
     """Yield the disks and three agents, of which the first one leads.
 
-    With `stale_address`, the second one is not at its advertised address, like a new pod behind a DNS cache.
+    With `stale_address`, the second one is not at its advertised address, like a new pod behind a DNS cache. With
+    `wrong_port`, the others cannot reach its HTTP API at all.
     """
     cluster = PatientCluster(folder, arguments=("--profile", "steady"))
     for agent, release in zip(cluster.agents, releases, strict=True):
         run_by(agent, release)
     if stale_address:
         cluster.agents[1].arguments += ["--advertise-http", f"127.0.0.2:{cluster.agents[1].http_port}"]
+    if wrong_port:
+        cluster.agents[1].arguments += ["--advertise-http", f"127.0.0.1:{cluster.agents[1].raft_port}"]
     disks = StalledDisks(folder, cluster.agents)
 
     async def first_leads():
@@ -132,6 +135,26 @@ async def test_stall_of_a_majority_keeps_the_leader_and_every_member_ready(tmp_p
         disks.repair(*members[:hung])
         await write_everywhere("after", *members)
         assert await leadership(*members) == before
+
+
+@pytest.mark.long
+async def test_hung_leader_stays_beside_idle_followers_that_are_too_slow_for_an_election(tmp_path):
+    async with agents(tmp_path) as (disks, leader, *followers):
+        before = await leadership(leader, *followers)
+        disks.slow_down(8.0, *followers)
+        disks.hang(leader)
+        await wait_stalled(leader, for_s=2 * PAST_THE_RULE_S)
+        assert await leadership(leader, *followers) == before
+
+
+@pytest.mark.long
+async def test_hung_leader_that_cannot_query_a_follower_stays_but_transfers_on_request(tmp_path):
+    async with agents(tmp_path, wrong_port=True) as (disks, leader, silent, other):
+        disks.hang(leader)
+        await wait_stalled(leader)
+        assert (await status_of(other)).leader == leader.name
+        assert (await transfer(leader, to=silent.name)).status == 200
+        await write_everywhere("after", silent, other)
 
 
 @pytest.mark.long

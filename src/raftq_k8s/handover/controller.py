@@ -302,6 +302,7 @@ class HandoverController:
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
             lacks_quorum=self._disk_stall.lacks_quorum,
             steps_aside=self._disk_stall.steps_aside,
+            doubtful_disks=self._disk_stall.doubtful_disks,
             volume_full=self._node.status().volume_full,
             handed_back_by=self._full_volume.handed_back_by(self._clock()),
             preferred=None if self._preference is None else self._preference.due,

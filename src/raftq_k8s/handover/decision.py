@@ -83,6 +83,8 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """See `DiskStall.lacks_quorum`."""
     steps_aside: bool = False
     """Whether the others can replace this leader although its disk has stalled (see `disk_stall.py`)."""
+    doubtful_disks: frozenset[MemberId] = frozenset()
+    """See `DiskStall.doubtful_disks`."""
     volume_full: bool = False
     handed_back_by: frozenset[MemberId] = frozenset()
     """The members that have recently taken over because of this full volume, and have lost the leadership again."""
@@ -227,6 +229,8 @@ def _decide_for(
         peers = [peer for peer in peers if _can_replace_listener(peer, leader)]
     if cause is TransferCause.PREFERENCE:
         peers = [peer for peer in peers if peer.name == leader.preferred]
+    if cause is TransferCause.DISK_STALLED:
+        peers = [peer for peer in peers if peer.name not in leader.doubtful_disks]
     if cause is TransferCause.DISK_FULL and not leader.is_broken:
         peers = [peer for peer in peers if peer.name not in leader.handed_back_by]
     if _needs_serving_successor(cause, leader, peers):

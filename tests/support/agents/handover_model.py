@@ -20,6 +20,8 @@ from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor, resigned_members
 from raftq_k8s.models.node import DISK_BUSY_S, DISK_STALLED_S
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover, TransferCause
+from raftq_k8s.raft.membership import Member, Membership
+from raftq_k8s.raft.quorum import configuration_of
 from raftq_k8s.storage.sqlite import PROBE_INTERVAL_S
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30
@@ -57,8 +59,10 @@ class SimulatedPod:
     listens: bool | None = None
     """Whether the application's routed port has a listener. `None` if the agent does not check any port."""
     disk_hung_at: float = math.inf
-    operation_s: int = 1
+    operation_s: float = 1
     """The duration of each storage operation, on a disk that works."""
+    idle_s: float = 0
+    """The pause after each storage operation."""
     # The agent's memory
     disk_wait_s: float = 0
     stall: DiskStall = field(default_factory=DiskStall)
@@ -161,25 +165,34 @@ class Cluster:
         for pod in self.pods:
             pod.disk_hung_at = min(pod.disk_hung_at, self.now) if pod in hung else math.inf
 
+    def slow_down_disks(self, operations_s, idle_s):
+        """Give each pod's storage operations a duration. An infinite one is a hang."""
+        for pod, operation_s in zip(self.pods, operations_s, strict=True):
+            pod.operation_s, pod.idle_s = operation_s, idle_s
+        self.hang_disks(*(pod for pod in self.pods if pod.operation_s == math.inf))
+
     def _watch_disks(self):
         for pod in self.pods:
             if pod.disk_hung_at < math.inf:
                 pod.disk_wait_s = max(0, self.now - pod.disk_hung_at - min(pod.phase_s, PROBE_INTERVAL_S))
             else:
-                pod.disk_wait_s = (self.now + pod.phase_s) % pod.operation_s
-        voters = {pod.name: pod.name for pod in self.pods}
+                elapsed_s = (self.now + pod.phase_s) % (pod.operation_s + pod.idle_s)
+                pod.disk_wait_s = elapsed_s if elapsed_s < pod.operation_s else 0
+        configuration = configuration_of(Membership(tuple(Member(pod.name, pod.name) for pod in self.pods)))
         for pod in self.pods:
             others = (each for each in self.pods if each is not pod and not each.silent)
             answers = {each.name: PeerHealth(disk_wait_s=each.disk_wait_s, incarnation=each.name) for each in others}
-            pod.stall.observe(self.now, pod.disk_wait_s, voters, answers, leads=pod.leads)
+            connected = {each.name for each in self.pods if each is not pod}
+            pod.stall.observe(self.now, pod.disk_wait_s, configuration, connected, answers, leads=pod.leads)
             if pod.stall.steps_aside:
-                assert pod.disk_hung_at < math.inf, "stepped aside although its disk works"
+                has_stalled = pod.disk_hung_at < math.inf or pod.operation_s > DISK_STALLED_S
+                assert has_stalled, "stepped aside although its disk works"
                 assert self._majority_seems_to_write(), "stepped aside without a majority that can write"
 
     def _majority_seems_to_write(self):
         """No rule can know of a disk that has only just hung."""
         writing = [pod for pod in self.pods if self.now - pod.disk_hung_at < PROBE_INTERVAL_S + DISK_BUSY_S]
-        return 2 * len(writing) > len(self.pods)
+        return 2 * sum(pod.operation_s <= DISK_BUSY_S for pod in writing) > len(self.pods)
 
     def _probe(self, pod, works):
         if not pod.has_api:  # the kubelet cannot report
@@ -270,6 +283,7 @@ class Cluster:
             volume_full=pod.volume_full,
             lacks_quorum=pod.stall.lacks_quorum,
             steps_aside=pod.stall.steps_aside,
+            doubtful_disks=pod.stall.doubtful_disks,
             handed_back_by=pod.full_volume.handed_back_by(self.now),
             preferred=self.preferred and self.preferred.name,
             drained=pod.drained,

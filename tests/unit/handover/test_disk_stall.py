@@ -4,15 +4,18 @@ import pytest
 
 from raftq_k8s.handover.disk_stall import DiskStall
 from raftq_k8s.handover.peer_health import PeerHealth
+from raftq_k8s.raft.membership import Member, Membership
+from raftq_k8s.raft.quorum import configuration_of
 
-VOTERS = {"me": "i0", "a": "i1", "b": "i2"}
-A, B = PeerHealth(incarnation="i1"), PeerHealth(incarnation="i2")
+MEMBERS = tuple(Member(name, f"i{number}") for number, name in enumerate(["me", "a", "b", "c", "d"]))
+TWO, THREE, FIVE = (configuration_of(Membership(MEMBERS[:size])) for size in (2, 3, 5))
+A, B, C, D = (PeerHealth(incarnation=member.incarnation) for member in MEMBERS[1:])
 
 
-def observe(stall, seconds, *, leads=False, voters=VOTERS, **answers):
+def observe(stall, seconds, *, leads=False, voters=THREE, connected=frozenset(), **answers):
     """Observe a disk that has hung since second 0, and return whether the member steps aside in the last second."""
     for now in seconds:
-        stall.observe(now, now, voters, answers, leads=leads)
+        stall.observe(now, now, voters, connected, answers, leads=leads)
     return stall.steps_aside
 
 
@@ -45,25 +48,55 @@ def test_voter_counts_only_on_its_own_word_that_its_disk_works(others):
 )
 def test_voter_that_cannot_vote_blocks_other_transfers_but_an_earlier_release_does_not(answer, lacks_quorum):
     stall = DiskStall()
-    observe(stall, range(11), leads=True, a=A, b=PeerHealth.from_response(200, answer.headers()))
+    observe(stall, range(11), leads=True, connected={"a", "b"}, a=A, b=PeerHealth.from_response(200, answer.headers()))
+    assert stall.lacks_quorum is lacks_quorum
+
+
+@pytest.mark.parametrize(
+    ("others", "lacks_quorum"),
+    [
+        pytest.param({"connected": {"a", "b"}}, False, id="no HTTP"),
+        pytest.param({"a": A, "b": B._replace(disk_wait_s=3.0)}, False, id="slow"),
+        pytest.param({"connected": {"a"}, "a": A}, True, id="down"),
+    ],
+)
+def test_doubt_neither_starts_a_handover_nor_blocks_one(others, lacks_quorum):
+    stall = DiskStall()
+    assert not observe(stall, range(60), leads=True, **others)
     assert stall.lacks_quorum is lacks_quorum
 
 
 def test_half_of_the_voters_are_no_majority():
-    assert not observe(DiskStall(), range(60), voters={"me": "i0", "a": "i1"}, a=A)
+    assert not observe(DiskStall(), range(60), voters=TWO, a=A)
 
 
-def test_member_has_7_seconds_to_follow_the_others_out_of_a_common_stall():
+def test_joint_configuration_needs_a_majority_of_the_old_and_of_the_new_voters():
+    joint = configuration_of(Membership(voters=MEMBERS[2:], outgoing=MEMBERS[:3]))
+    assert not observe(DiskStall(), range(60), voters=joint, b=B, c=C, d=D)
+    assert observe(DiskStall(), range(60), voters=joint, a=A, b=B, c=C)
+
+
+@pytest.mark.parametrize("wait_s", [2.0, 10.0])
+def test_member_steps_aside_only_8_seconds_after_the_others_have_waited(wait_s):
     stall = DiskStall()
-    observe(stall, range(60), a=A, b=B._replace(disk_wait_s=10.0))
-    assert not observe(stall, range(60, 67), a=A, b=B)
-    assert observe(stall, [67], a=A, b=B)
+    observe(stall, range(60), a=A, b=B._replace(disk_wait_s=wait_s))
+    assert not observe(stall, range(60, 68), a=A, b=B)
+    assert observe(stall, [68], a=A, b=B)
 
 
-def test_slow_syncs_of_the_others_do_not_restart_that_time():
+def test_slow_disks_that_take_turns_are_no_quick_majority():
     stall = DiskStall()
-    observe(stall, range(10), a=A, b=B._replace(disk_wait_s=3.0))
-    assert observe(stall, [10], a=A, b=B)
+    observe(stall, range(7), voters=FIVE, a=A, b=B, c=C, d=D._replace(disk_wait_s=3.0))
+    assert not observe(stall, range(7, 14), voters=FIVE, a=A, b=B, c=C._replace(disk_wait_s=3.0), d=D)
+
+
+def test_member_waits_for_the_answer_of_every_voter_that_seems_to_be_up():
+    stall, quorum = DiskStall(), {"a": A, "b": B, "c": C}
+    assert stall.has_enough_answers(FIVE, set(quorum), quorum)
+    assert not stall.has_enough_answers(FIVE, {"a"}, {"a": A})
+    assert not stall.has_enough_answers(FIVE, {"d"}, quorum)
+    observe(stall, [2], voters=FIVE, d=D)
+    assert not stall.has_enough_answers(FIVE, set(quorum), quorum)
 
 
 def test_follower_stays_unready_through_a_second_failure_until_its_disk_returns():
@@ -71,7 +104,7 @@ def test_follower_stays_unready_through_a_second_failure_until_its_disk_returns(
     observe(stall, range(11), a=A, b=B)
     observe(stall, range(11, 60), a=A)
     assert stall.is_unready
-    stall.observe(60, 0.0, VOTERS, {}, leads=False)
+    stall.observe(60, 0.0, THREE, set(), {}, leads=False)
     assert not stall.is_unready
 
 
