@@ -63,7 +63,7 @@ class RaftConfig(msgspec.Struct, frozen=True):
     max_inflight_bytes: int = 1 << 19
     """Limit in bytes on the entries that a peer has not acknowledged yet. At this limit, the leader stops sending
     entries to that peer. Heartbeats wait behind these bytes, so the link must carry them well within an election
-    timeout.
+    timeout. See also `max_unsynced_bytes`.
     """
     max_chunk_bytes: int = 1 << 16
     """Maximum size in bytes of one chunk of a snapshot that is sent to a peer."""
@@ -139,6 +139,15 @@ class RaftConfig(msgspec.Struct, frozen=True):
         §4.2.3).
         """
         return self.minimum_election_timeout
+
+    @property
+    def max_unsynced_bytes(self) -> int:
+        """Bytes that a peer may hold beyond `max_inflight_bytes`, if it has received them and waits for its disk.
+
+        They delay no heartbeat, and let a slow disk store more with each sync. They do keep the link busy for longer,
+        for which an election timeout below 1 second leaves too little margin.
+        """
+        return 7 * self.max_inflight_bytes if self.minimum_election_timeout >= 1000 else 0
 
     @property
     def round_interval(self) -> Milliseconds:

@@ -64,8 +64,8 @@ class Progress:
     """The leader's replication state for one peer."""
 
     __slots__ = (
-        "_in_flight", "_in_flight_bytes", "_max_inflight", "_max_inflight_bytes", "_probe_sent", "load", "match_index",
-        "mode", "next_index", "snapshot",
+        "_in_flight", "_in_flight_bytes", "_max_inflight", "_max_inflight_bytes", "_probe_sent", "_unsynced",
+        "_unsynced_bytes", "load", "match_index", "mode", "next_index", "snapshot",
     )  # fmt: skip
 
     def __init__(self, next_index: Index, max_inflight: int, max_inflight_bytes: int) -> None:
@@ -81,29 +81,32 @@ class Progress:
         self._probe_sent = False
         self._max_inflight = max_inflight
         self._max_inflight_bytes = max_inflight_bytes
-        self._in_flight: deque[tuple[Index, int]] = deque()
-        """Appends that the peer has not acknowledged yet. Each is stored as the index of its last entry and its size in
-        bytes.
+        self._in_flight: deque[tuple[Index, int, int]] = deque()
+        """Appends that the peer has not acknowledged yet. Each is stored as the index of its last entry, its size in
+        bytes and the heartbeat round in which it was sent.
         """
         self._in_flight_bytes = 0
+        self._unsynced = 0
+        """Number of appends at the start of `_in_flight` that have arrived, and only wait for the peer's disk."""
+        self._unsynced_bytes = 0
 
     @property
     def may_send(self) -> bool:
         """Whether entries may be sent now."""
         if self.mode is ReplicationMode.REPLICATE:
-            return len(self._in_flight) < self._max_inflight and self._in_flight_bytes < self._max_inflight_bytes
+            return len(self._in_flight) < self._max_inflight and self.free_inflight_bytes > 0
         return self.mode is ReplicationMode.PROBE and not self._probe_sent
 
     @property
     def free_inflight_bytes(self) -> int:
-        return self._max_inflight_bytes - self._in_flight_bytes
+        return self._max_inflight_bytes - self._in_flight_bytes + self._unsynced_bytes
 
-    def record_sent(self, last: Index, size: int) -> None:
-        """Record that entries up to `last` were sent, with a total of `size` bytes."""
+    def record_sent(self, last: Index, size: int, round_: int) -> None:
+        """Record that entries up to `last` were sent in this heartbeat round, with a total of `size` bytes."""
         if self.mode is ReplicationMode.PROBE:
             self._probe_sent = True
         else:
-            self._in_flight.append((last, size))
+            self._in_flight.append((last, size, round_))
             self._in_flight_bytes += size
             self.next_index = Index(last + 1)
 
@@ -114,10 +117,23 @@ class Progress:
         if self.snapshot is not None and self.match_index < self.snapshot.metadata.index:
             return
         while self._in_flight and self._in_flight[0][0] <= self.match_index:
-            self._in_flight_bytes -= self._in_flight.popleft()[1]
+            _, size, _ = self._in_flight.popleft()
+            self._in_flight_bytes -= size
+            if self._unsynced:
+                self._unsynced -= 1
+                self._unsynced_bytes -= size
         self.mode = ReplicationMode.REPLICATE
         self.snapshot = None
         self._probe_sent = False
+
+    def record_received(self, round_: int, max_unsynced_bytes: int) -> None:
+        """Record that the peer has accepted an append of this round, so those of earlier rounds have left the link."""
+        while self._unsynced < len(self._in_flight):
+            _, size, sent_in_round = self._in_flight[self._unsynced]
+            if sent_in_round >= round_ or self._unsynced_bytes + size > max_unsynced_bytes:
+                return
+            self._unsynced += 1
+            self._unsynced_bytes += size
 
     def record_rejected(self, previous: Index, possible_match: Index) -> bool:
         """Handle the peer's rejection of an append by going back in the log. The next append starts at `possible_match
@@ -148,7 +164,7 @@ class Progress:
 
     def _clear_in_flight(self) -> None:
         self._in_flight.clear()
-        self._in_flight_bytes = 0
+        self._in_flight_bytes = self._unsynced = self._unsynced_bytes = 0
 
 
 class CatchUpRounds:

@@ -30,6 +30,11 @@ COMMIT_BROADCAST_DELAY: Milliseconds = 5.0
 
 If a new proposal arrives first, its append carries the commit index instead.
 """
+_MAX_PEERS_TO_SEND_AHEAD = 2
+"""Most peers with which `RaftConfig.max_unsynced_bytes` applies.
+
+The windows of more peers can already fill a shared link of 20 Mbit/s for long enough to cause an election.
+"""
 
 
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
@@ -92,7 +97,7 @@ def send_loaded_entries(state: RaftState, request: LoadEntries, entries: tuple[E
 
 def _send_entries(state: RaftState, leader: Leader, peer: MemberId, entries: tuple[Entry, ...]) -> None:
     _send(state, leader, peer, entries)
-    leader.progress[peer].record_sent(entries[-1].index, encoded_size(entries))
+    leader.progress[peer].record_sent(entries[-1].index, encoded_size(entries), leader.round)
 
 
 def _send(state: RaftState, leader: Leader, peer: MemberId, entries: tuple[Entry, ...]) -> None:
@@ -138,6 +143,8 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
     progress = leader.progress[response.source]
     if response.success:
         progress.record_acknowledged(response.index)
+        if len(state.peers) <= _MAX_PEERS_TO_SEND_AHEAD:
+            progress.record_received(response.round, state.config.max_unsynced_bytes)
         advance_commit(state, now)
     # In snapshot mode, a rejection only means that the peer still needs the snapshot.
     elif progress.mode is not ReplicationMode.SNAPSHOT:

@@ -41,6 +41,7 @@ class LeaderAndPeer(RuleBasedStateMachine):
         self.last = 10
         self.base = 0
         self.progress = Progress(Index(self.last + 1), MOST, MOST_BYTES)
+        self.round = 0
         self.peer_agrees = 4
         """Up to here the peer's log equals the leader's."""
         self.peer_last = 6
@@ -67,7 +68,11 @@ class LeaderAndPeer(RuleBasedStateMachine):
             assert progress.free_inflight_bytes > 0
             count = min(count, self.last - progress.next_index + 1)
             self.to_peer.append(Append(progress.next_index - 1, count))
-            progress.record_sent(Index(progress.next_index - 1 + count), size)
+            progress.record_sent(Index(progress.next_index - 1 + count), size, self.round)
+
+    @rule(data=st.data())
+    def hear_of_round(self, data: st.DataObject) -> None:
+        self.progress.record_received(data.draw(st.integers(0, self.round)), MOST_BYTES)
 
     def send_snapshot(self) -> None:
         self.progress.start_snapshot(SnapshotMetadata(Index(self.last), Term(1), MEMBERSHIP, 9, 9))
@@ -76,6 +81,7 @@ class LeaderAndPeer(RuleBasedStateMachine):
     @rule()
     def begin_round(self) -> None:
         """An empty append, and a lost snapshot chunk again."""
+        self.round += 1
         if self.progress.next_index <= self.base:
             self.send_snapshot()
         elif self.progress.snapshot is not None:
@@ -145,8 +151,10 @@ class LeaderAndPeer(RuleBasedStateMachine):
     def no_more_is_in_flight_than_may_be(self) -> None:
         in_flight = self.progress._in_flight
         assert len(in_flight) <= MOST
-        assert self.progress._in_flight_bytes == sum(size for _, size in in_flight)
-        assert sum(size for _, size in list(in_flight)[:-1]) < MOST_BYTES
+        sizes, unsynced = [size for _, size, _ in in_flight], self.progress._unsynced
+        assert self.progress._in_flight_bytes == sum(sizes)
+        assert self.progress._unsynced_bytes == sum(sizes[:unsynced]) <= MOST_BYTES
+        assert sum(sizes[unsynced:-1]) < MOST_BYTES
         assert (self.progress.snapshot is not None) == (self.progress.mode is ReplicationMode.SNAPSHOT)
         assert not (self.progress.mode is ReplicationMode.SNAPSHOT and self.progress.may_send)
 

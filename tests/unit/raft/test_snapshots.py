@@ -806,6 +806,50 @@ def test_burst_delays_heartbeats_by_less_than_an_election_timeout_at_100_mbit() 
     assert 0 < size / bytes_per_ms < config.minimum_election_timeout
 
 
+def after_burst_on_slow_disks(election_timeout: float, names: str = "abc") -> Cluster:
+    config = RaftConfig(minimum_election_timeout=election_timeout, maximum_election_timeout=2 * election_timeout)
+    cluster = Cluster(*names, settings=config)
+    cluster.elect("a")
+    cluster.advance(100)
+    for node in cluster.nodes.values():
+        node.slow_disk = node.name != "a"
+    for _ in range(60):
+        cluster.propose("a", bytes(100_000))
+    return cluster
+
+
+@pytest.mark.parametrize(("election_timeout", "entries"), [(400, 6), (1000, 42)])
+def test_slow_disk_gets_4_mib_for_one_sync_with_a_long_election_timeout(election_timeout: float, entries: int) -> None:
+    cluster = after_burst_on_slow_disks(election_timeout)
+    cluster.advance(2000)
+    log = cluster["b"].state.log
+    assert log.last_index - log.stable == entries
+    cluster.nodes["b"].slow_disk = False
+    cluster.advance(200)
+    assert len(cluster.nodes["b"].commands) == 60
+
+
+def test_window_does_not_grow_with_five_members() -> None:
+    cluster = after_burst_on_slow_disks(1000, "abcde")
+    cluster.advance(2000)
+    log = cluster["b"].state.log
+    assert log.last_index - log.stable == 6
+
+
+def test_long_election_timeout_puts_no_more_bytes_on_the_link_at_once() -> None:
+    cluster = after_burst_on_slow_disks(1000)
+    link: list[Message] = []
+    for _ in range(100):
+        link += cluster.take(lambda m: m.destination == "b")
+        assert sum(len(m.entries) for m in link if isinstance(m, AppendEntries)) <= 6
+        if link:
+            cluster.deliver([link.pop(0)])
+        cluster.now += 30
+        cluster["a"].tick(cluster.now)
+        cluster.settle_without(lambda m: m.destination == "b")
+    assert cluster["b"].state.log.last_index > 40
+
+
 def test_41_applied_entries_are_evicted_under_load() -> None:
     core = Cluster("a", settings=RaftConfig(cached_log_bytes=0)).elect("a")
     at_once = []
