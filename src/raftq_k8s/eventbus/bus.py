@@ -174,6 +174,8 @@ class EventBus:
         If any listeners fail, raise the exception of the one that subscribed first.
         """
         subscriptions = tuple(self._subscriptions[event])
+        if not subscriptions:
+            return
         results = await asyncio.gather(
             *(_call(subscription.listener, message) for subscription in subscriptions), return_exceptions=True
         )

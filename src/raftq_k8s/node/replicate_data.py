@@ -65,8 +65,10 @@ class DocumentReplacer:
         options = self._node.options
         deadline = loop.time() + commit_timeout_s(options)
         try:
-            async with asyncio.timeout_at(deadline), self._in_order:
-                await self._require_earlier_writes(view)
+            async with self._in_order:
+                if not view.leadership.established:
+                    async with asyncio.timeout_at(deadline):
+                        await self._require_earlier_writes(view)
             timeout_s = max(0.0, deadline - loop.time())
             result = await self._node.submit(commands.ReplaceDocument(text), timeout_s, only_in=view.leadership.term)
         except TimeoutError:
@@ -85,8 +87,6 @@ class DocumentReplacer:
 
     async def _require_earlier_writes(self, view: CallerView) -> None:
         """Wait until the leader is established, and raise `NotLeaderYet` if the caller's document was out of date."""
-        if view.leadership.established:
-            return
         leadership = await self._node.next_leadership(view.leadership)
         if not leadership.established or leadership.term != view.leadership.term:
             raise errors.WrongTerm(view.leadership.term)

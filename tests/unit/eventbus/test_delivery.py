@@ -76,8 +76,9 @@ async def test_cancelling_all_tasks_leaves_none_although_a_listener_handles_it()
         await asyncio.sleep(0.3)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:  # as `asyncio.run` does at its end
             task.cancel()
-        await asyncio.sleep(0.1)
-        assert asyncio.all_tasks() == {asyncio.current_task()}
+        for _ in range(100):
+            await asyncio.sleep(0.01)
+            assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
 @pytest.mark.parametrize(("demotion_s", "waited_ms"), [(0, 0), (4, 4000), (99, 5000)])
