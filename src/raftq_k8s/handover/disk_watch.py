@@ -10,7 +10,7 @@ from raftq_k8s.handover.disk_stall import DiskStall
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.successors import collect_answers
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.raft.membership import Member, Membership
+from raftq_k8s.raft.membership import Membership
 from raftq_k8s.raft.quorum import configuration_of
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util import log_markers
@@ -45,7 +45,7 @@ class DiskWatch:
     async def check(self) -> None:
         status = self._node.status()
         members = [each for each in self._node.members.statuses() if each.kind == "voter"]
-        configuration = configuration_of(Membership(tuple(Member(each.name, each.incarnation) for each in members)))
+        configuration = self._node.members.configuration or configuration_of(Membership(voters=()))
         connected = {each.name for each in members if each.connected and each.name != status.member}
         queries = {
             each.name: partial(self._ask, each.name, each.http_address)

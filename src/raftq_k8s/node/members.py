@@ -11,6 +11,7 @@ from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transport import ProposalUnknown
 from raftq_k8s.raft.membership import ConfigurationChange, Member, PromoteLearner, RemoveMember, ReplaceVoters
+from raftq_k8s.raft.quorum import Configuration
 from raftq_k8s.util.renamed import deprecated_aliases
 
 _EXPECTED_CHANGE = (
@@ -31,6 +32,13 @@ class Members:
         """
         running = self._running()
         return running.driver.members(running.clock()) if running else ()
+
+    @property
+    def configuration(self) -> Configuration | None:
+        """The latest configuration in the log, which defines the quorum. `None` before bootstrap."""
+        running = self._running()
+        consensus = running.driver.consensus if running else None
+        return None if consensus is None else consensus.state.configuration
 
     async def change(self, change: ConfigurationChange, timeout_s: float | None) -> None:
         """Change the membership, and wait until the change is committed.
