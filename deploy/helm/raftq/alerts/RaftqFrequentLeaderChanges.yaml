@@ -26,7 +26,7 @@ expr: |
       }[15m]) < 900
     unless on (namespace, cluster)
       count by (namespace, cluster) (count by (namespace, cluster, term) (
-        time() - last_over_time(raftq_leader_change_timestamp_seconds{$release,reason!="first"}[1h]) < 3600
+        time() - last_over_time(raftq_leader_change_timestamp_seconds{$release,reason!="first"}[2h]) < 7200
       )) >= 20
   )
 labels:

@@ -1,8 +1,8 @@
 alert: RaftqMemberDown
 # Every member counts its own connections to the other voters, so a leader change does not reset the alert.
 # The second part keeps the `for` timer running during the short runs of a crash loop. The kubelet waits up to 5 minutes
-# between them, and ends its back-off after a run of 10 minutes. Rollouts and drains stay below the 30 samples, which
-# are 15 minutes, and a single outage stays below the 3 losses, so its alert ends with it.
+# between them, and ends its back-off after a run of 10 minutes. A rollout or three drains stay below the 30 samples,
+# which are 15 minutes, and a single outage stays below the 3 losses, so its alert ends with it.
 expr: |
   min by (namespace, cluster) ($current(raftq_members{$release,kind="connected"})) + 1
     < max by (namespace, cluster) ($current(raftq_members{$release,kind="voter"}))
