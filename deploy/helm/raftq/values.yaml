@@ -132,8 +132,8 @@ monitoring:
 backup:
   # Create the CronJob NAME-backup. This needs `backup.upload`, `backup.volume` or both.
   enabled: false
-  # Schedule of the CronJob, in the time zone of the Kubernetes control plane. `replicaCount: 0` suspends it, unless
-  # `externalScaling` is true. Each of a job's three attempts waits up to 150 s for a leader.
+  # Schedule of the CronJob, in the time zone of the Kubernetes control plane. No job starts with `replicaCount: 0`,
+  # unless `externalScaling` is true. Each of a job's three attempts waits up to 150 s for a leader.
   schedule: "0 3 * * *"
   # Number of this raftq cluster's backups to keep in `backup.volume`. The job never deletes the files of another raftq
   # cluster, or uploaded files.

@@ -36,7 +36,8 @@ def check_spread(cluster: ClusterView, usable: Set[str]) -> list[Finding]:
             "cost the quorum"
         )
         if len(known) * _spare(cluster) >= cluster.voters:
-            findings.append(Finding.warning(SPREAD, found, f"move pods to other nodes, one at a time; see {_GUIDE}"))
+            advice = f"once all pods are Ready, move pods to other nodes, one at a time; see {_GUIDE}"
+            findings.append(Finding.warning(SPREAD, found, advice))
         else:
             findings.append(Finding.ok(SPREAD, found, f"in production, spread the pods over more nodes; see {_GUIDE}"))
     return findings

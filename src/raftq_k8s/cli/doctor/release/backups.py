@@ -73,7 +73,7 @@ def check_backups(seen: Backups, now: float) -> Iterator[Finding]:
             resume = ANY_CLUSTER.kubectl(f"""patch cronjob {name} --patch '{{"spec":{{"suspend":false}}}}'""")
             yield Finding.warning(BACKUP, f"{last}, and is suspended", with_commands("resume it:", [resume]))
         elif cron_job.spec.starting_deadline_seconds == 0:
-            advice = "the chart sets this while replicaCount is 0; restore replicaCount, and apply the values file"
+            advice = "the chart sets this while replicaCount is 0; restore replicaCount, or else remove the field"
             yield Finding.warning(BACKUP, f"{last}, and starts no job, because startingDeadlineSeconds is 0", advice)
         elif failure := _find_failure(cron_job, jobs, succeeded_at or 0.0, seen, now):
             details = with_commands("look at the details:", [ANY_CLUSTER.kubectl(failure.command)])
