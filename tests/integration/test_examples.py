@@ -24,4 +24,6 @@ def test_the_page_about_the_class_shows_lines_of_the_example() -> None:
         r"^```python\n(.*?)^```", (ROOT / "docs/optional/library.md").read_text(), re.MULTILINE | re.DOTALL
     )
     assert shown
-    assert all(part in EXAMPLE.read_text() for part in shown)
+    examples = EXAMPLE.read_text() + (ROOT / "examples/four_nodes/main.py").read_text()
+    [update] = [part for part in shown if part not in examples]
+    assert "async def update(" in update  # `test_replicate_data.py` runs this block
