@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.atomic_file import delete_forgotten
-from raftq_k8s.cli.common.output import fail
+from raftq_k8s.cli.common.output import warn
 from raftq_k8s.node.offline_recovery import read_backup_header, verify_backup
 from raftq_k8s.state.machine import SnapshotDamaged
 
@@ -76,7 +76,7 @@ class BackupFolder:
             try:
                 path.unlink(missing_ok=True)
             except OSError as error:
-                fail(f"warning: cannot delete {path}: {error.strerror}", 0)
+                warn(f"cannot delete {path}: {error.strerror}")
             else:
                 self.deleted.append(path)
 
@@ -108,4 +108,4 @@ def _is_valid(path: Path) -> bool:
 
 def _warn_of_unusable(path: Path, error: OSError | SnapshotDamaged) -> None:
     if not isinstance(error, FileNotFoundError):  # an overlapping run has deleted the file
-        fail(f"warning: {path} is ignored: {error.strerror if isinstance(error, OSError) else error}", 0)
+        warn(f"{path} is ignored: {error.strerror if isinstance(error, OSError) else error}")

@@ -19,11 +19,11 @@ from raftq_k8s.cli.common.output import (
     FittedTable,
     Panel,
     confirm,
-    fail,
     format_age,
     format_seconds,
     print_result,
     problem_paragraphs,
+    warn,
 )
 from raftq_k8s.cli.common.workload_namespace import (
     NamespaceOption,
@@ -87,7 +87,7 @@ async def list_elections(
     @cache
     def explain_once(shown: str) -> None:
         if namespace is None:
-            fail(f"without the API token, only the namespace {shown} is shown; select another with --in NAMESPACE", 0)
+            warn(f"without the API token, only the namespace {shown} is shown; select another with --in NAMESPACE")
 
     async def fetch() -> ElectionList:
         found = await read_elections(client, namespace, explain_once)
@@ -129,7 +129,7 @@ async def move(
         holder = await client.move_election(election.name, pod, namespace=election.namespace)
     print_result(as_json, {"holder": holder}, f"{election} now runs in {holder}")
     if holder == before:
-        fail(f"warning: {election} has not left its pod: make sure that another pod has a standby, and try again", 0)
+        warn(f"{election} has not left its pod: make sure that another pod has a standby, and try again")
 
 
 @elections.command(epilog="For example:  [bold]raftq elections release shop/scheduler[/]")

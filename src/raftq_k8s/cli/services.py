@@ -12,7 +12,16 @@ from rich.text import Text
 
 from raftq_k8s.cli.common.client_options import AsJson, CommandClient, client_command, switched_on_or
 from raftq_k8s.cli.common.live_view import LiveView
-from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
+from raftq_k8s.cli.common.output import (
+    Exit,
+    FittedTable,
+    Panel,
+    fail,
+    format_age,
+    print_result,
+    problem_paragraphs,
+    warn,
+)
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.workload_namespace import NamespaceOption, WorkloadName, explaining_namespaces, parse_workload
 from raftq_k8s.client import Client
@@ -138,17 +147,15 @@ def create(
     except (KubeError, InvalidService) as error:
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     if release := chosen.find_root().params.get("release"):
-        fail(
+        warn(
             f"--release {release} does not affect the leader Service, which belongs to whichever Helm release serves "
-            f"the namespace {service.namespace} (chart value leaderServices.namespaces)",
-            0,
+            f"the namespace {service.namespace} (chart value leaderServices.namespaces)"
         )
     if omitted := list(omitted_settings(existing)):
-        fail(
+        warn(
             f"the leader Service has the type ClusterIP, and these settings of {service} are not copied: "
             f"{'; '.join(omitted)}. Add the settings that your clients need to the leader Service. An address or a DNS "
-            f"name can belong to only one Service, so if you add one, remove it from {service}",
-            0,
+            f"name can belong to only one Service, so if you add one, remove it from {service}"
         )
     if apply:
         # If the Service has no namespace of its own, the global --namespace has named the Service's namespace.

@@ -20,7 +20,7 @@ from raftq_k8s.cli import backups
 from raftq_k8s.cli.backup_folder import BackupFile, BackupFolder
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.client_options import AsJson, CommandClient, client_command
-from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result
+from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result, warn
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.config.resolve import split_member_name
 from raftq_k8s.config.settings import ConfigError
@@ -108,11 +108,10 @@ async def _download(client: CommandClient, file: BinaryIO) -> backups.Download:
     source = await backups.choose_source(client)
     saved = await backups.download(client, source, file)
     if not saved.is_caught_up:
-        fail(
-            f"warning: {source.server} could not confirm that it has caught up with a leader, so this snapshot (up "
+        warn(
+            f"{source.server} could not confirm that it has caught up with a leader, so this snapshot (up "
             f"to revision {saved.header.index:,}) may lack writes or be empty. To find a member with newer data, "
-            f"run {selected().raftq('status')}",
-            0,
+            f"run {selected().raftq('status')}"
         )
     return saved
 
@@ -250,7 +249,7 @@ def show(
         raise typer.Exit(fail(f"{backups.input_name(path)}: {error}", Exit.FAILURE)) from None
     if document:
         if backups.count_keys(contents.state.document) == 0:
-            fail(f"warning: this document of cluster {contents.heading.cluster} is empty", 0)
+            warn(f"this document of cluster {contents.heading.cluster} is empty")
         sys.stdout.buffer.write(contents.state.document.whole()[0] + b"\n")
     elif json:
         print(json_module.dumps(_summarize(contents)))

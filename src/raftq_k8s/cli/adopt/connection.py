@@ -14,7 +14,7 @@ from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.adopt.snapshot import check_config_map, find_release
 from raftq_k8s.cli.common import client_options
-from raftq_k8s.cli.common.output import fail
+from raftq_k8s.cli.common.output import warn
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.models.elections import ElectionList
@@ -48,7 +48,7 @@ async def connect(
             agents = msgspec.structs.replace(agents, server=server, ca=config_map.source if config_map else tls.ca)
         if tls.self_signed:
             problem = f"the agents' certificate {SELF_SIGNED_PROBLEM}, including this singleton"
-            fail(f"warning: {problem}; {SELF_SIGNED_REMEDY}", 0)
+            warn(f"{problem}; {SELF_SIGNED_REMEDY}")
         if config_map is not None:
             if not tls.enabled:
                 raise CannotAdopt(

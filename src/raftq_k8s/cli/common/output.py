@@ -87,8 +87,17 @@ def _replace_signs(error: UnicodeError) -> tuple[str, int]:
 
 def fail(message: str, code: int) -> int:
     """Print a message as one line on standard error, and return `code` for use as the exit code."""
-    print(f"raftq: {' '.join(message.split())}", file=sys.stderr)
+    _print_message(message)
     return code
+
+
+def warn(message: str) -> None:
+    """Print a warning as one line on standard error."""
+    _print_message(f"warning: {message}")
+
+
+def _print_message(message: str) -> None:
+    print(f"raftq: {' '.join(message.split())}", file=sys.stderr)
 
 
 def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool, untouched: str = "nothing") -> int | None:

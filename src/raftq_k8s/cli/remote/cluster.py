@@ -23,7 +23,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raftq_k8s.cli.common.agent_access import AgentAccess
 from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
-from raftq_k8s.cli.common.output import fail
+from raftq_k8s.cli.common.output import warn
 from raftq_k8s.cli.common.suggestions import select, selected
 from raftq_k8s.cli.remote import port_forward
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_release_tls
@@ -286,11 +286,10 @@ class RemoteCluster(AbstractResolver):
 
         @cache
         def explain_once() -> None:
-            fail(
+            warn(
                 "your account lacks the permissions to connect to the agents' pods (see docs/rbac.md), so this "
                 "output is based only on the pods' metadata and status. A pod that is shown as the leader may have "
-                "lost its quorum and kept its label",
-                0,
+                "lost its quorum and kept its label"
             )
 
         async def describe_cluster() -> object:
