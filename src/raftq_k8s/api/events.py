@@ -120,6 +120,8 @@ class EventStream:
         If more than `max_unread_bytes` are already queued, disconnect the client instead. `data` is not copied, so all
         clients can share one buffer.
         """
+        if not data:  # an empty chunk would end the response
+            return
         transport = self._request.transport
         if transport is None or transport.is_closing():
             self.end()
@@ -202,8 +204,7 @@ class Broadcast:
         for first in range(0, len(streams), CLIENTS_PER_TURN):
             started = loop.time()
             for stream in streams[first : first + CLIENTS_PER_TURN]:
-                if data := events_for(stream):
-                    stream.send(data, max_unread_bytes)
+                stream.send(events_for(stream), max_unread_bytes)
             worked_s += loop.time() - started
             await asyncio.sleep(0)
         await asyncio.sleep(worked_s)

@@ -3,11 +3,11 @@
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 
 import pytest
-from aiohttp import ClientSession
+from aiohttp import ClientResponse, ClientSession
 from aiohttp.test_utils import make_mocked_request
 
 from raftq_k8s.api import events
@@ -26,17 +26,13 @@ EventFields = dict[str, str]
 class EventClient:
     """Reads a stream block by block; an event is a block with the field `event`."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self.writer = reader, writer
-        self.head = b""
-
-    async def connect(self, request: str) -> "EventClient":
-        self.writer.write(f"GET {request}\r\nHost: localhost\r\n\r\n".encode())
-        self.head = await self._until(b"\r\n\r\n")
-        return self
+    def __init__(self, response: ClientResponse) -> None:
+        self.response = response
 
     async def block(self) -> EventFields:
-        text = (await self._until(b"\n\n")).decode()
+        async with asyncio.timeout(10):
+            text = (await self.response.content.readuntil(b"\n\n")).decode()
+        assert text, "the stream has ended"
         return dict(line.split(": ", 1) for line in text.splitlines() if ": " in line)
 
     async def event(self) -> EventFields:
@@ -49,43 +45,21 @@ class EventClient:
 
     async def read_to_end(self) -> bytes:
         async with asyncio.timeout(10):
-            return await self._reader.read()
-
-    async def _until(self, end: bytes) -> bytes:
-        async with asyncio.timeout(10):
-            return await self._reader.readuntil(end)
+            return await self.response.content.read()
 
 
 @asynccontextmanager
-async def open_stream(api: HttpApi, path: str, *headers: str) -> AsyncIterator[EventClient]:
-    reader, writer = await asyncio.open_connection("127.0.0.1", api.port, limit=1 << 22)
-    try:
-        yield await EventClient(reader, writer).connect("\r\n".join((f"{path} HTTP/1.1", *headers)))
-    finally:
-        writer.close()
-
-
-class Counting(asyncio.Protocol):
-    """Counts the events that it receives."""
-
-    def __init__(self) -> None:
-        self.events = 0
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.close = transport.close
-        transport.write(b"GET /v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-
-    def data_received(self, data: bytes) -> None:
-        self.events += data.count(b"event: change")
+async def open_stream(api: HttpApi, path: str, headers: Mapping[str, str] | None = None) -> AsyncIterator[EventClient]:
+    async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}{path}", headers=headers) as response:
+        yield EventClient(response)
 
 
 @pytest.mark.usefixtures("any_aiohttp")
 async def test_each_change_is_an_event_with_its_revision_as_id(api: HttpApi, raftq: FakeRaftq) -> None:
     raftq.apply(PutKey("before", b"0"))
     async with open_stream(api, "/v1/events") as client:
-        assert b"Content-Type: text/event-stream\r\n" in client.head
-        assert b"X-Raftq-Applied-Index: 1\r\n" in client.head
+        assert client.response.headers["Content-Type"] == "text/event-stream"
+        assert client.response.headers["X-Raftq-Applied-Index"] == "1"
         assert await client.block() == {"retry": "1000"}
         assert await client.block() == {"id": "1"}
         raftq.apply(PutKey("a", b'{"b":\r\n 1}'))
@@ -113,14 +87,18 @@ async def test_transaction_is_one_event(api: HttpApi, raftq: FakeRaftq) -> None:
 
 @pytest.mark.parametrize(
     ("path", "headers"),
-    [("/v1/events?after=3", ()), ("/v1/events", ("Last-Event-ID: 3",)), ("/v1/events?after=1", ("Last-Event-ID: 3",))],
+    [
+        ("/v1/events?after=3", {}),
+        ("/v1/events", {"Last-Event-ID": "3"}),
+        ("/v1/events?after=1", {"Last-Event-ID": "3"}),
+    ],
 )
 async def test_resumed_stream_misses_and_repeats_nothing(
-    api: HttpApi, raftq: FakeRaftq, path: str, headers: tuple[str, ...]
+    api: HttpApi, raftq: FakeRaftq, path: str, headers: dict[str, str]
 ) -> None:
     for number in range(1, 501):
         raftq.apply(PutKey("a", b"%d" % number))
-    async with open_stream(api, path, *headers) as client:
+    async with open_stream(api, path, headers) as client:
         for revision in range(4, 501):
             assert (await client.event())["id"] == str(revision)
         raftq.apply(PutKey("a", b"0"))
@@ -218,6 +196,18 @@ async def test_prefix_filters_events(api: HttpApi, raftq: FakeRaftq) -> None:
         assert await client.change() == {"revision": 6, "changes": [{"document": {}}]}
 
 
+@pytest.mark.parametrize("other_writes", [1, events.CATCH_UP_EVENTS, 3 * events.CATCH_UP_EVENTS])
+async def test_stream_with_a_prefix_resumes_past_changes_of_other_keys(
+    api: HttpApi, raftq: FakeRaftq, other_writes: int
+) -> None:
+    for _ in range(other_writes):
+        raftq.apply(PutKey("other", b"1"))
+    async with open_stream(api, "/v1/events?after=0&prefix=a") as client:
+        await until(lambda: len(api._events) == 1)
+        raftq.apply(PutKey("a", b"1"))
+        assert (await client.event())["id"] == str(other_writes + 1)
+
+
 async def test_resuming_before_the_kept_history_is_410(api: HttpApi, raftq: FakeRaftq, http: ClientSession) -> None:
     for _ in range(MAX_CHANGES + 2):
         raftq.apply(PutKey("a", b"1"))
@@ -236,7 +226,7 @@ async def test_streams_end_when_a_snapshot_replaces_the_document(api: HttpApi, r
         raftq.state.document.applied_index = Index(50)
         raftq.set_status(applied_index=50)
         await client.read_to_end()
-        async with open_stream(api, "/v1/events?after=50") as other:  # who comes afterwards is event as ever
+        async with open_stream(api, "/v1/events?after=50") as other:
             raftq.apply(PutKey("a", b"1"))
             assert (await other.event())["id"] == "51"
 
@@ -311,7 +301,7 @@ async def test_number_of_streams_is_limited(raftq: FakeRaftq) -> None:
             await stack.enter_async_context(open_stream(api, path))
         await until(lambda: len(api._events) == 2)
         refused = await stack.enter_async_context(open_stream(api, "/v1/events"))
-        assert refused.head.startswith(b"HTTP/1.1 503 ")
+        assert refused.response.status == 503
     await until(lambda: len(api._events) == 0)
     assert api._events._changes._tasks == api._events._leaders._tasks == ()
     await api.close()
@@ -321,17 +311,17 @@ async def test_client_that_does_not_read_is_disconnected(
     api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(events, "MAX_UNREAD_BYTES", 1 << 17)
-    async with open_stream(api, "/v1/events") as stalled, open_stream(api, "/v1/events") as client:
-        transport = stalled.writer.transport
-        transport.pause_reading()  # type: ignore[attr-defined]
+    stalled, writer = await asyncio.open_connection("127.0.0.1", api.port)
+    writer.write(b"GET /v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    async with open_stream(api, "/v1/events") as client:
+        await until(lambda: len(api._events._changes) == 2)
         revision = 0
         while len(api._events._changes) == 2:
             raftq.apply(PutKey("a", b'"' + b"x" * 60_000 + b'"'))
             revision += 1
             assert (await client.event())["id"] == str(revision)
-        transport.resume_reading()  # type: ignore[attr-defined]
-        with suppress(ConnectionError):
-            await stalled.read_to_end()  # and that is its end
+    with closing(writer), suppress(ConnectionError):
+        await asyncio.wait_for(stalled.read(), 10)
 
 
 @pytest.mark.usefixtures("any_aiohttp")
@@ -400,7 +390,6 @@ async def test_many_streams_do_not_block_the_event_loop(raftq: FakeRaftq) -> Non
     """`python -m benchmarks streams` measures it with a thousand streams; this limit suits a slow, busy machine."""
     api = HttpApi(raftq, "127.0.0.1", 0)
     await api.start()
-    loop = asyncio.get_running_loop()
     busy: list[float] = []
 
     async def tick() -> None:
@@ -409,21 +398,25 @@ async def test_many_streams_do_not_block_the_event_loop(raftq: FakeRaftq) -> Non
             await asyncio.sleep(0.01)
             busy.append(time.thread_time() - before)
 
-    protocols: list[Counting] = []
-    for _ in range(200):
-        _, protocol = await loop.create_connection(Counting, "127.0.0.1", api.port)
-        protocols.append(protocol)
-    await until(lambda: len(api._events._changes) == len(protocols))
+    async def read_all_events() -> None:
+        async with open_stream(api, "/v1/events") as client:
+            received = b""
+            while b"key-199" not in received[-400:]:
+                received += await client.response.content.readany()
+                assert not client.response.content.at_eof()
+            assert received.count(b"event: change") == 200
+
+    readers = asyncio.gather(*(read_all_events() for _ in range(200)))
+    await until(lambda: len(api._events._changes) == 200)
     ticking = asyncio.create_task(tick())
     try:
         for number in range(200):
             raftq.apply(PutKey(f"key-{number}", b'"%s"' % (b"x" * 256)))
             await asyncio.sleep(0.005)
-        await until(lambda: all(protocol.events == 200 for protocol in protocols))
+        await asyncio.wait_for(readers, 30)
     finally:
         ticking.cancel()
-        for protocol in protocols:
-            protocol.close()
+        readers.cancel()
         await api.close()
     busy.sort()
     assert busy[int(len(busy) * 0.9)] < 0.1
