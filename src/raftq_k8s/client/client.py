@@ -15,6 +15,7 @@ from raftq_k8s.client.errors import ProblemDetails, RequestOutcomeUnknown, Reque
 from raftq_k8s.client.event_streams import resuming_events
 from raftq_k8s.client.fencing_token import FencingToken
 from raftq_k8s.client.http import HttpRequest, HttpResponse, key_path
+from raftq_k8s.client.leader_events import leader_changes
 from raftq_k8s.client.models import Change, Value, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety
 from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
@@ -204,8 +205,8 @@ class Client(WriteMethods):
         prefix are watched.
 
         If the connection breaks or the agent has no leader for 5 seconds, the watch resumes on the next address in
-        `servers`. While the cluster has no leader, the watch waits. Raises `Compacted` if the requested changes are no
-        longer kept, as after a recovery. If no server is available for `reconnect_timeout_s` seconds, the last
+        `servers`. While the cluster has no leader, the watch waits. Raises `Compacted` if no server has the requested
+        changes, as after a recovery. If no server is available for `reconnect_timeout_s` seconds, the last
         `ClientError` is raised. For the first connection, `timeout_s` applies instead if it is shorter.
         """
         query = ({} if after is None else {"after": str(after)}) | ({"prefix": prefix} if prefix else {})
@@ -243,22 +244,18 @@ class Client(WriteMethods):
     ) -> AsyncGenerator[models.LeaderInfo | None, None]:
         """Yield the current leader, and then each new leader. Yield `None` when no leader is known.
 
-        If the connection breaks, the watch resumes on the next address in `servers`. With several addresses, it also
-        leaves an agent that has no leader for 5 seconds. Raises `ClientError` if the request is rejected, or if no
-        server is available for `reconnect_timeout_s` seconds. For the first connection, `timeout_s` applies instead if
-        it is shorter.
+        If the connection breaks, the watch resumes on the next address in `servers`. After 5 seconds without a new
+        connection, it yields `None`, and later the leader again. With several addresses, it also leaves an agent that
+        has no leader for 5 seconds.
+
+        Raises `ClientError` if the request is rejected, or if no server is available for `reconnect_timeout_s` seconds.
+        For the first connection, `timeout_s` applies instead if it is shorter.
         """
-        previous: tuple[object, ...] = ()
         request = HttpRequest("GET", "/v1/leader/events", _REQUIRE_LEADER if len(self._endpoints) > 1 else {})
         events = resuming_events(self._transport, request, reconnect_timeout_s)
-        async with aclosing(events):
-            async for event in events:
-                if event.name != "leader":
-                    continue
-                seen = decode(event.data, _LeaderEvent)
-                if self._is_current(seen.term) and (seen.id, seen.term, seen.address) != previous:
-                    previous = seen.id, seen.term, seen.address
-                    yield None if seen.id is None else decode(event.data, models.LeaderInfo)
+        async with aclosing(events), aclosing(leader_changes(events, self._is_current)) as leaders:
+            async for leader in leaders:
+                yield leader
 
     def _is_current(self, term: int) -> bool:
         if term > self._highest_term:  # a call of `max` would let another thread run between the read and the write
@@ -419,9 +416,9 @@ class Client(WriteMethods):
         """Download a snapshot of the replicated state from one server. Use this as an async context manager.
 
         The snapshot contains what that server has applied, so it can lack the latest writes. If `server` is `None`, any
-        server may respond.
+        server may respond. Raises `Unavailable` if the server has applied nothing since its start.
         """
-        server = (await self._read("/v1/status")).server if server is None else self._url_of(server)
+        server = await self._find_server_with_data() if server is None else self._url_of(server)
         stream = self._transport.http.stream(server, HttpRequest("GET", "/v1/snapshot"), retries.STREAM_IDLE_TIMEOUT_S)
         try:
             async with aclosing(stream):
@@ -436,6 +433,15 @@ class Client(WriteMethods):
                         raise Unreachable(f"cannot download a snapshot: {server} responded with status {head.status}")
         except (http.RequestNotSent, http.NoResponse) as error:
             raise error.as_unreachable() from error
+
+    async def _find_server_with_data(self) -> str:
+        """Return the first server that has applied anything, or else the last one that responded."""
+        for _ in self._endpoints:
+            status = await self._read("/v1/status")
+            if decode(status.body, _Progress).applied_index:
+                break
+            self._endpoints.report_failure(status.server)
+        return status.server
 
     async def drain(self) -> None:
         """Prepare the first server in `servers` for shutdown.
@@ -520,10 +526,8 @@ class _ChangeEvent(msgspec.Struct):
     changes: list[_ChangeBody]
 
 
-class _LeaderEvent(msgspec.Struct):
-    id: str | None
-    term: int
-    address: str | None = None
+class _Progress(msgspec.Struct):
+    applied_index: int = 0
 
 
 def _change_set(text: bytes) -> models.ChangeSet:

@@ -2,6 +2,8 @@
 
 Each attempt has a connection of its own, so that a Service can route it to another pod. An agent that responds with
 `no-leader` works, and only waits for its cluster. The stream then waits too, without a time limit.
+
+Each agent keeps its own history of changes, so `Compacted` is raised only after every server has been tried.
 """
 
 import asyncio
@@ -10,6 +12,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from raftq_k8s.client import http, retries
+from raftq_k8s.client.errors import Compacted
 from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent
 from raftq_k8s.client.retries import (
     AttemptOutcome,
@@ -22,6 +25,9 @@ from raftq_k8s.client.retries import (
 )
 from raftq_k8s.client.shared_transport import SharedTransport
 from raftq_k8s.util.connection_errors import describe_error
+
+DISCONNECTED = http.ServerSentEvent("", b"")
+"""What `resuming_events` yields when an established stream has ended. A server's events always have a name."""
 
 _OPEN_TIMEOUT_S = 5.0
 """Seconds to wait for the headers of a response. An agent may first wait 2 seconds for its leader."""
@@ -51,8 +57,10 @@ async def resuming_events(
     failures = 0
     failed: dict[str, AttemptOutcome] = {}
     has_begun = False
+    compacted: Compacted | None = None
+    untried: list[str] = []
     while True:
-        server = endpoints.next(only_leader=False)
+        server = untried.pop(0) if compacted else endpoints.next(only_leader=False)
         resumed = request._replace(headers={**request.headers, "Last-Event-ID": last_id}) if last_id else request
         outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} closed the event stream")
         connected = False
@@ -60,6 +68,7 @@ async def resuming_events(
             async with aclosing(_read_events(transport.http, server, resumed)) as batches:
                 async for events, batch_id in batches:
                     connected = has_begun = True
+                    compacted = None
                     for event in events:
                         yield event
                     last_id = batch_id or last_id
@@ -69,7 +78,17 @@ async def resuming_events(
             outcome = PossiblyExecuted(str(error), error.timed_out)
         except _StreamUnavailable as error:
             outcome = error.outcome
+        except Compacted as error:
+            if not compacted:
+                compacted = error
+                untried = [other for other in endpoints if other != server]
+        if compacted:
+            if not untried:
+                raise compacted
+            continue
         endpoints.report_failure(server)
+        if connected:
+            yield DISCONNECTED
         failed[server] = outcome
         if not has_begun:
             retries.fail_if_none_is_trusted(endpoints, failed)

@@ -150,14 +150,27 @@ class HttpTransport:
     async def close(self) -> None:
         await self._http.close()
 
-    async def send(self, server: str, request: HttpRequest, timeout_s: float) -> HttpResponse:
-        """Send a request once and read the whole response. Raises `RequestNotSent` or `NoResponse`."""
+    async def send(
+        self, server: str, request: HttpRequest, timeout_s: float, read_until: float | None = None
+    ) -> HttpResponse:
+        """Send a request once and read the whole response. Raises `RequestNotSent` or `NoResponse`.
+
+        With `read_until`, a time of the event loop, each part of the response restarts `timeout_s`, up to that time.
+        """
+        now = asyncio.get_running_loop().time
+        chunks: list[bytes] = []
         try:
             # Avoid aiohttp's total timeout, which swallows a cancellation in the same turn of the event loop.
-            async with asyncio.timeout(timeout_s), self._response(server, request) as response:
-                body = await response.read()
-                return HttpResponse(server, response.status, _lower_case_names(response.headers), body)
+            async with asyncio.timeout(timeout_s) as timeout, self._response(server, request) as response:
+                async for chunk in response.content.iter_any():
+                    chunks.append(chunk)
+                    if read_until is not None and not response.content.is_eof():
+                        timeout.reschedule(min(now() + timeout_s, read_until))
+                return HttpResponse(server, response.status, _lower_case_names(response.headers), b"".join(chunks))
         except TimeoutError as error:
+            if chunks:
+                received = sum(map(len, chunks))
+                raise NoResponse(f"{server}: the timeout expired after {received:,} bytes of the response") from error
             raise NoResponse(describe_error(server, error)) from error
 
     async def stream(

@@ -5,9 +5,12 @@ Any request can then be retried. If an attempt's outcome is unknown, the request
 is safe, as for a read or a write in a session. A 5xx response that is not in raftq's error format has an unknown
 outcome, because it may come from a proxy that forwarded the request.
 
-One timeout covers all attempts of a call. If a request is safe to retry, each attempt gets only part of that time, so
-that one frozen server cannot use it all. After trying every server, the client backs off exponentially. The delays have
-jitter, so that the clients of a failed leader do not all retry at the same moment.
+One timeout covers all attempts of a call. If a request is safe to retry, a server may be silent for only part of that
+time, so that a frozen one cannot use it all. After trying every server, the client backs off exponentially. The delays
+have jitter, so that the clients of a failed leader do not all retry at the same moment.
+
+An agent without a leader waits 5 seconds before it refuses a write. If a non-idempotent write has no time for a second
+such wait, the client sends it only to an agent that reports a leader. A timeout would leave its outcome unknown.
 
 A Service routes only new connections. After a timeout, or if the agent has no leader, the client therefore gives up its
 open connections, which may all lead to the same frozen or isolated agent.
@@ -17,6 +20,7 @@ configuration. The exceptions are a write that may already have taken effect, an
 """
 
 import asyncio
+import math
 import random
 from collections.abc import Mapping
 from contextvars import ContextVar
@@ -36,11 +40,12 @@ from raftq_k8s.util.control_loop import backoff
 STREAM_IDLE_TIMEOUT_S = 45.0
 """Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""
 
+_GET_LEADER = HttpRequest("GET", "/v1/leader")
 _MIN_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 1.0
 _MIN_ATTEMPT_S = 0.5
 _MAX_ATTEMPT_SHARE = 0.6
-"""Largest fraction of a call's timeout that one attempt may use. The limit applies to requests that are safe to retry.
+"""Largest fraction of a call's timeout for which a server may be silent, if the request is safe to retry.
 
 This leaves time for a retry even with a single address, because a Service may route the retry to another pod.
 `_MIN_ATTEMPT_S` takes precedence for short timeouts.
@@ -203,7 +208,9 @@ class RetryBudget:
     def __init__(self, safety: RetrySafety, timeout_s: float, servers: int, now: float) -> None:
         self._safety = safety
         self._attempt_s = max(_MIN_ATTEMPT_S, timeout_s * min(1 / servers, _MAX_ATTEMPT_SHARE))
-        self._deadline = now + timeout_s
+        self._longest_attempt_s = max(_MIN_ATTEMPT_S, timeout_s * _MAX_ATTEMPT_SHARE)
+        self._timeouts = 0
+        self.deadline = now + timeout_s
         self._min_remaining_s = timeout_s * _MIN_REMAINING_SHARE if safety is RetrySafety.NOT_IDEMPOTENT else 0.0
         self._rounds = 0
         self.possibly_executed = False
@@ -218,11 +225,20 @@ class RetryBudget:
 
         If too little time is left, raise the error of the last failed attempt.
         """
-        remaining_s = self._deadline - now
+        remaining_s = self.deadline - now
         if remaining_s < self._min_remaining_s:
             raise self._last_error
         self._cut_short = remaining_s < self._attempt_s
-        return remaining_s if self._safety is RetrySafety.NOT_IDEMPOTENT else min(remaining_s, self._attempt_s)
+        if self._safety is RetrySafety.NOT_IDEMPOTENT:
+            return remaining_s
+        if self._safety is RetrySafety.IDEMPOTENT and self._timeouts == 1:
+            # Slow disks or a slow uplink delay a write at every address, so wait once as long as with a single one.
+            return min(remaining_s, self._longest_attempt_s)
+        return min(remaining_s, self._attempt_s)
+
+    def needs_quicker_server(self, took_s: float, now: float) -> bool:
+        """Return whether a non-idempotent write has time for another attempt, but not for one of `took_s` seconds."""
+        return self._safety is RetrySafety.NOT_IDEMPOTENT and self._min_remaining_s < self.deadline - now <= took_s
 
     def record_failure(self, outcome: NotExecuted | PossiblyExecuted) -> None:
         """Record a failed attempt.
@@ -235,7 +251,8 @@ class RetryBudget:
                     self._last_error = error
             case PossiblyExecuted(reason), RetrySafety.NOT_IDEMPOTENT:
                 raise RequestOutcomeUnknown(reason)
-            case PossiblyExecuted(reason), RetrySafety.IDEMPOTENT:
+            case PossiblyExecuted(reason, timed_out), RetrySafety.IDEMPOTENT:
+                self._timeouts += timed_out
                 self.possibly_executed = True
                 self._last_error = RequestOutcomeUnknown(reason)
             case PossiblyExecuted(reason, timed_out), RetrySafety.READ_ONLY:
@@ -262,7 +279,7 @@ class RetryBudget:
         if isinstance(outcome, NotExecuted):
             delay_s = max(delay_s, outcome.retry_after_s)
         needed_s = max(took_s, self._min_remaining_s) if self._safety is RetrySafety.NOT_IDEMPOTENT else 0.0
-        if now + delay_s + needed_s >= self._deadline:
+        if now + delay_s + needed_s >= self.deadline:
             raise self._last_error
         return delay_s
 
@@ -274,17 +291,20 @@ class RetryingTransport:
         self.http = transport
         self.endpoints = endpoints
         self.timeout_s = timeout_s
+        self.limits_downloads = True
+        """Whether `timeout_s` also ends a call whose response is still arriving."""
 
     async def call(self, request: HttpRequest, safety: RetrySafety, *, only_leader: bool = False) -> HttpResponse:
         """Send a request, and retry it if `safety` allows. Raises `ClientError` if it fails or the timeout expires."""
         now = asyncio.get_running_loop().time
         budget = RetryBudget(safety, self.timeout_s, len(self.endpoints), now())
+        read_until = budget.deadline if self.limits_downloads else math.inf
         failures = redirects = 0
         failed: dict[str, AttemptOutcome] = {}
         while True:
             server = self.endpoints.next(only_leader)
             began = now()
-            outcome = await self._attempt(server, request, budget.attempt_timeout_s(began))
+            outcome = await self._attempt(server, request, budget.attempt_timeout_s(began), read_until)
             if isinstance(outcome, Redirected):
                 redirects += 1
                 # A follower redirects an upload until the leader has raised the cluster version for uploads.
@@ -305,20 +325,32 @@ class RetryingTransport:
                 case NotExecuted() | PossiblyExecuted():
                     redirects = 0
                     failures += 1
+                    self.endpoints.report_failure(server)  # first, because the next line may end the call
                     budget.record_failure(outcome)
-                    self.endpoints.report_failure(server)
                     failed[server] = outcome
                     if not budget.possibly_executed:
                         fail_if_none_is_trusted(self.endpoints, failed)
                         _fail_if_none_is_reachable(self.endpoints, failed)
                     round_over = failures % len(self.endpoints) == 0
-                    ended = now()
-                    delay_s = budget.backoff_s(outcome, round_over=round_over, took_s=ended - began, now=ended)
-                    await asyncio.sleep(delay_s)
+                    took_s = now() - began
+                    if budget.needs_quicker_server(took_s, now()) and await self._find_leader(budget.deadline - now()):
+                        took_s = 0.0
+                    await asyncio.sleep(budget.backoff_s(outcome, round_over=round_over, took_s=took_s, now=now()))
 
-    async def _attempt(self, server: str, request: HttpRequest, timeout_s: float) -> AttemptOutcome:
+    async def _find_leader(self, within_s: float) -> bool:
+        """After a server has failed, move on to the next one that has a leader. Return whether there is one."""
+        for _ in range(len(self.endpoints) - 1):
+            server = self.endpoints.next(only_leader=False)
+            if isinstance(await self._attempt(server, _GET_LEADER, within_s / len(self.endpoints)), Succeeded):
+                return True
+            self.endpoints.report_failure(server)
+        return False
+
+    async def _attempt(
+        self, server: str, request: HttpRequest, timeout_s: float, read_until: float | None = None
+    ) -> AttemptOutcome:
         try:
-            response = await self.http.send(server, request, timeout_s)
+            response = await self.http.send(server, request, timeout_s, read_until)
         except RequestNotSent as error:
             self.endpoints.report_unreachable(server, asyncio.get_running_loop().time())
             unreachable = error.as_unreachable()

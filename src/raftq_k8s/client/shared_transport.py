@@ -64,14 +64,16 @@ class SharedTransport:
                 del self._pools[loop]
                 await pool.transport.close()
 
-    async def send(self, server: str, request: HttpRequest, timeout_s: float) -> HttpResponse:
+    async def send(
+        self, server: str, request: HttpRequest, timeout_s: float, read_until: float | None = None
+    ) -> HttpResponse:
         loop = current_loop()
         self.acquire(loop)
         pool = self._pools[loop]
         transport = pool.transport
         pool.requests[transport] += 1
         try:
-            return await transport.send(server, request, timeout_s)
+            return await transport.send(server, request, timeout_s, read_until)
         finally:
             pool.requests[transport] -= 1
             try:

@@ -32,7 +32,9 @@ class CloseConnection(NamedTuple):
 
 
 class Silence(NamedTuple):
-    """Read the request and never respond."""
+    """Read the request and never respond, or send only a part of a response."""
+
+    part: bytes = b""
 
 
 class Events(NamedTuple):
@@ -123,7 +125,8 @@ class ScriptedServer:
                 return False
             case CloseConnection(part):
                 writer.write(part)
-            case Silence():
+            case Silence(part):
+                writer.write(part)
                 await asyncio.Event().wait()
         return False
 

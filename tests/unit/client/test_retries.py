@@ -102,9 +102,12 @@ class FakeServers:
         self.answers = {f"http://{name}:7480": answer for name, answer in answers.items()}
         self.asked = []
 
-    async def send(self, server, request, timeout_s):
-        self.asked.append(server)
+    async def send(self, server, request, timeout_s, read_until):
         seconds, reply = self.answers[server]
+        if request.path != "/v1/leader":
+            self.asked.append(server)
+        elif seconds < inf:
+            seconds = 0  # an agent does not wait for a leader here
         await asyncio.sleep(min(seconds, timeout_s))
         if seconds >= timeout_s:
             raise NoResponse(server) from TimeoutError()
@@ -149,6 +152,53 @@ def test_write_is_not_repeated_without_time_for_a_response():
     with pytest.raises(Unavailable):
         fake_time.run(servers.call("PUT", RetrySafety.NOT_IDEMPOTENT, timeout_s=3))
     assert len(servers.asked) == 1
+
+
+CUT_OFF = 5.01, problem(503, "no-leader")
+FROZEN = inf, DONE
+
+
+def test_write_after_a_slow_refusal_goes_only_to_an_agent_with_a_leader():
+    servers = FakeServers(a=CUT_OFF, b=CUT_OFF, c=FROZEN, d=(0.1, DONE))
+    assert fake_time.run(servers.call("PUT", RetrySafety.NOT_IDEMPOTENT, timeout_s=10)).body == DONE.body
+    assert servers.asked == ["http://a:7480", "http://d:7480"]
+
+
+def test_write_without_a_quorum_keeps_its_known_outcome():
+    servers = FakeServers(a=CUT_OFF, b=FROZEN, c=CUT_OFF)
+    with pytest.raises(Unavailable):
+        fake_time.run(servers.call("PUT", RetrySafety.NOT_IDEMPOTENT, timeout_s=10))
+    assert len(servers.asked) == 1
+
+
+@pytest.mark.parametrize("addresses", [1, 3, 5])
+def test_slow_write_in_a_session_succeeds_with_several_addresses_as_with_one(addresses):
+    servers = FakeServers(**{f"slow-{number}": (5.9, DONE) for number in range(addresses)})
+    assert fake_time.run(servers.call("PUT", RetrySafety.IDEMPOTENT, timeout_s=10)).body == DONE.body
+
+
+@pytest.mark.parametrize("addresses", [3, 5, 7])
+def test_write_in_a_session_passes_over_a_frozen_minority(addresses):
+    answers = {f"agent-{number}": FROZEN if number < addresses // 2 else (1, DONE) for number in range(addresses)}
+    assert fake_time.run(FakeServers(**answers).call("PUT", RetrySafety.IDEMPOTENT, timeout_s=10)).body == DONE.body
+
+
+async def test_read_leaves_a_server_that_freezes_during_its_response():
+    async with (
+        ScriptedServer(Silence(b"HTTP/1.1 200 OK\r\nContent-Length: 14\r\n\r\n{")) as frozen,
+        ScriptedServer(BLUE) as second,
+    ):
+        client = Client([frozen.url, second.url], timeout_s=4)
+        assert (await client.get("colour")).value == "blue"
+
+
+async def test_snapshot_comes_from_an_agent_that_has_applied_something():
+    async with (
+        ScriptedServer(json_reply(200, {"applied_index": 0}), problem(503, "not-caught-up")) as restarted,
+        ScriptedServer(json_reply(200, {"applied_index": 9}), Reply(200, b"backup")) as second,
+        Client([restarted.url, second.url]).snapshot() as snapshot,
+    ):
+        assert [chunk async for chunk in snapshot.chunks] == [b"backup"]
 
 
 async def test_timeout_reports_earlier_reason_of_server():
@@ -373,6 +423,25 @@ async def test_watch_of_compacted_changes_is_rejected():
         with pytest.raises(Compacted) as raised:
             await take(client.watch(2), 1)
     assert raised.value.oldest == 70
+
+
+async def test_watch_gets_compacted_changes_from_an_agent_that_still_has_them():
+    async with (
+        ScriptedServer(problem(410, "compacted", oldest=3), Events(change_event(4, "a", 2))) as restarted,
+        ScriptedServer(Events(change_event(3, "a", 1))) as third,
+    ):
+        client = Client([restarted.url, await unused_address(), third.url])
+        assert [each.revision for each in await take(client.watch(2), 2)] == [3, 4]
+
+
+async def test_watch_of_compacted_changes_does_not_wait_for_an_agent_of_the_cluster_before_a_recovery():
+    async with (
+        ScriptedServer(problem(410, "compacted", oldest=70)) as recovered,
+        ScriptedServer(problem(503, "no-leader")) as left_behind,
+    ):
+        with pytest.raises(Compacted):
+            await take(Client([recovered.url, left_behind.url]).watch(2), 1)
+    assert len(left_behind.received) == 1
 
 
 async def test_watch_without_server_ends_after_reconnect_timeout():

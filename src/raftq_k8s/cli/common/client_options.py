@@ -99,6 +99,10 @@ class CommandClient(Client):
         self.remote = remote
         """The connection through the kubeconfig, or `None` if the client connects to `--server` directly."""
 
+    def allow_long_downloads(self) -> None:
+        """Keep reading a response for as long as its bytes arrive, even after the timeout."""
+        self._transport.limits_downloads = False
+
 
 def open_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> "RemoteCluster":
     """Connect to the agents through the kubeconfig, and make them the default of the connection options.
