@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.agents.agent_process import run_command
+from tests.support.agents.agent_process import JSON_LOG, logged, run_command
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.certificate_shapes import NAME, ROOT, leaf, write_secret
 from tests.support.waiting import until
@@ -23,7 +23,7 @@ async def test_expiry_is_announced_until_the_renewal(tmp_path, http_days, code, 
         *("--http-tls-server-name", NAME),
         *("--tls-cert", members.certificate, "--tls-key", members.key, "--tls-ca", members.ca),
     ]
-    async with PatientCluster(tmp_path, 1, arguments=[*map(str, arguments)]) as cluster:
+    async with PatientCluster(tmp_path, 1, arguments=[*JSON_LOG, *map(str, arguments)]) as cluster:
         await cluster.all_ready()
         [agent] = cluster.agents
 
@@ -33,6 +33,7 @@ async def test_expiry_is_announced_until_the_renewal(tmp_path, http_days, code, 
 
         assert await doctor() == (code, [http_state, "warning"])
         await until(lambda: agent.log.read_text().count("RaftqCertificateExpiring.md") == 2, "both log lines")
+        assert len(logged(agent, "ERROR")) == (1 if http_state == "error" else 0)
         issue("http", 90)
         issue("members", 90)
         assert await doctor() == (0, ["ok", "ok"])

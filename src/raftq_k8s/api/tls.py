@@ -28,6 +28,7 @@ from raftq_k8s.api.problems import Problem
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.timestamp import rfc3339
 from raftq_k8s.util.tls_context import create_tls_context
 from raftq_k8s.util.tls_files import (
     SELF_SIGNED_PROBLEM,
@@ -92,7 +93,8 @@ class HttpTls:
     ) -> None:
         """Load and test the files. Raise `UnusableFile` if they cannot be loaded or the certificate fails the test.
 
-        A certificate outside its validity period only causes an error in the log.
+        A certificate outside its validity period is accepted. An error is logged if it is not valid yet. The caller
+        must report its `expiry`.
 
         Without `ca`, the system's CA certificates are used. `own_host` is the host of this agent's advertised address.
         `clock` returns seconds since the epoch.
@@ -188,23 +190,16 @@ class HttpTls:
 
     def _check_validity(self, valid_from: float, expires_at: float) -> None:
         now = self._clock()
-        if valid_from <= now <= expires_at:
-            return
-        problem = (
-            f"the certificate {self._certificate} or one of its CAs "
-            + (f"expired at {_utc(expires_at)}" if now > expires_at else f"is not valid before {_utc(valid_from)}")
-            + ": renew it, or correct this machine's clock"
-        )
-        if not self._has_loaded:
-            log.error("clients may be unable to connect with TLS, because %s", problem)
-            return
+        subject = f"the certificate {self._certificate} or one of its CAs"
+        remedy = "renew it, or correct this machine's clock"
+        if now > expires_at and self._has_loaded:
+            raise UnusableFile(f"{subject} expired at {rfc3339(expires_at)}: {remedy}")
         if now < valid_from:
-            self._reload_at = valid_from
-        raise UnusableFile(problem)
-
-
-def _utc(seconds: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
+            problem = f"{subject} is not valid before {rfc3339(valid_from)}: {remedy}"
+            if self._has_loaded:
+                self._reload_at = valid_from
+                raise UnusableFile(problem)
+            log.error("clients may be unable to connect with TLS, because %s", problem)
 
 
 def _read_authorities(path: Path) -> str:

@@ -100,10 +100,15 @@ def test_certificate_that_is_not_valid_yet_is_used_once_it_is_valid(certificate)
     assert tls.expiry.expires_at > first
 
 
-def test_expired_certificate_lets_the_agent_start_but_fails_verification(certificate, caplog):
+def test_certificate_that_is_not_valid_yet_lets_the_agent_start_with_an_error(certificate, caplog):
+    certificate.load(clock=lambda: time.time() - 2 * DAY_S)
+    assert len(errors(caplog)) == 1
+
+
+def test_expired_certificate_lets_the_agent_start_but_fails_verification(certificate):
     certificate.renew(days=-1 / DAY_S)
     tls = certificate.load()
-    assert len(errors(caplog)) == 1
+    assert tls.expiry.state(time.time()) == "expired"
     with pytest.raises(ssl.SSLCertVerificationError):
         served(tls, tls.client_context())
 

@@ -1,8 +1,11 @@
 """What an agent finds out about its own certificate chain, on both ports."""
 
+import time
+
 import msgspec
 import pytest
 
+from raftq_k8s.agent.certificate_log import CertificateLog
 from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone
@@ -58,7 +61,9 @@ def test_expiry_ignores_the_expired_certificate_of_a_renewed_ca(load, order, tmp
 
 def test_http_api_starts_with_an_expired_ca_and_reports_it(tmp_path, caplog):
     presented, trusted = SHAPES["expired intermediate in ca.crt"]
-    assert http_api(write_secret(tmp_path, presented, trusted)).expiry.expires_at == trusted[0].expires_at
+    tls = http_api(write_secret(tmp_path, presented, trusted))
+    assert tls.expiry.expires_at == trusted[0].expires_at
+    CertificateLog(lambda: {"http": tls.expiry}).check(time.time())
     assert [record.levelname for record in caplog.records] == ["ERROR"]
 
 
