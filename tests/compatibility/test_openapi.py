@@ -1,18 +1,20 @@
-"""The HTTP API keeps what the recorded documents in `openapi/` promise. This check needs no Git history."""
+"""The HTTP API keeps what the latest release's document in `openapi/` promises. This check needs no Git history.
+
+Each release has passed this test, so its document includes the promises of all earlier ones.
+"""
 
 import json
-from pathlib import Path
 
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.documented_api import documented
+from tests.support.releases.records import RECORDS
 from tests.support.releases.released_main import RELEASED
 
 
 async def test_all_recorded_requests_and_fields_are_left(tmp_path):
-    recorded = {file.stem: json.loads(file.read_text()) for file in Path(__file__).with_name("openapi").iterdir()}
-    assert RELEASED[-1] in recorded
+    record = RECORDS / "openapi" / f"{RELEASED[-1]}.json"
+    assert list(record.parent.iterdir()) == [record], "replace the record with the latest release's /v1/openapi.json"
     async with PatientCluster(tmp_path, 1) as cluster:
         await cluster.all_ready()
         current = set(documented(json.loads((await cluster.agents[0].get("/v1/openapi.json")).body)))
-    for release, document in recorded.items():
-        assert set(documented(document)) - current == set(), release
+    assert set(documented(json.loads(record.read_text()))) - current == set()

@@ -9,7 +9,7 @@ from tests.support.releases.records import RECORDS, chart_values_of
 from tests.support.releases.released_main import RELEASED
 
 
-@pytest.mark.parametrize("folder", ["chart_values", "event_bus", "openapi", "stored"])
+@pytest.mark.parametrize("folder", ["chart_values", "event_bus", "stored"])
 def test_no_record_is_a_copy_of_another(folder: str) -> None:
     files = sorted(path for path in (RECORDS / folder).rglob("*") if path.is_file())
     originals = {path.read_bytes(): path for path in reversed(files)}
