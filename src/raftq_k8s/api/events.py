@@ -9,11 +9,15 @@ Each document event is one revision, with everything that its write changed. The
 A change of the whole document is sent as `{"document": ...}`. A client that reconnects to any node with `Last-Event-ID`
 (or `after`) misses no event and receives none twice. If the changes since that revision are no longer kept, the client
 gets 410 and must read the document first. With `prefix`, a client receives only changes to keys with that prefix.
-Keep-alive messages carry the current revision as their ID, so that such a client can resume even if its keys seldom
-change.
+So that such a client can resume even if its keys seldom change, it is also sent its position, as an ID without an
+event: in each keep-alive message, and, if the position has moved, every second and at the end of the stream.
 
-An agent that is cut off from the other members learns of no changes. With `require_leader=1`, it therefore ends a
-stream after `MAX_LEADERLESS_S` without a leader, and refuses to resume one, so that the client tries another agent.
+With `require_leader=1`, an agent that learns of no changes ends the stream, so that the client tries another agent:
+
+- After `MAX_LEADERLESS_S` without a leader. The agent then resumes a stream only if it has changes that the client
+  lacks. Otherwise it responds with `no-leader`, which makes a client wait without a time limit.
+- After `MAX_STUCK_S` behind the leader without applying anything, as on a hung or full volume. The agent still resumes
+  streams until its next check, because it may catch up by more than its history holds while a refused client waits.
 
 Slow clients delay neither each other nor the event loop. Events are encoded once and written to 8 clients at a time.
 After writing to all clients, the sender sleeps for as long as it worked, so it uses at most half of the event loop's
@@ -50,8 +54,10 @@ KEEP_ALIVE_S = 15.0
 """Seconds between keep-alive messages on an event stream."""
 MAX_LEADERLESS_S = 5.0
 """Seconds without a leader after which the agent ends the streams that require one. An election takes less time."""
-LEADER_CHECK_S = 1.0
-"""Seconds between two checks of `MAX_LEADERLESS_S`."""
+MAX_STUCK_S = 5.0
+"""Seconds behind the leader without progress after which the agent ends the change streams that require a leader."""
+CHECK_S = 1.0
+"""Seconds between two checks of these limits, and of the streams' positions."""
 READ_TIMEOUT_S = 2.0
 """Seconds to wait for the leader's latest revision, if a client asks for a revision that this agent has not reached."""
 CLIENTS_PER_TURN = 8
@@ -75,7 +81,8 @@ _REQUIRE_LEADER = spec.parameter(
     "query",
     "require_leader",
     {"enum": ["0", "1"], "default": "0"},
-    f"if 1, the agent ends the stream when it has had no leader for {MAX_LEADERLESS_S:g} seconds",
+    f"if 1, the agent ends the stream when it has had no leader for {MAX_LEADERLESS_S:g} seconds, and a stream of "
+    f"changes also when it has been behind the leader for {MAX_STUCK_S:g} seconds without progress",
 )
 _NUMBER = re.compile(r"[0-9]{1,19}")
 _NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")
@@ -96,6 +103,8 @@ class EventStream:
     ) -> None:
         self.position = position
         """Revision up to which the client has been sent all events."""
+        self.last_id = position
+        """The last ID that was sent, from which the client would resume."""
         self.prefix = prefix
         self.requires_leader = requires_leader
         self.is_head = request.method == hdrs.METH_HEAD
@@ -133,6 +142,21 @@ class EventStream:
         else:
             transport.write(data)
 
+    def take_position(self) -> bytes:
+        """Return a message that has only an ID, the stream's position. The caller must send it."""
+        self.last_id = self.position
+        return b":\nid: %d\n\n" % self.position
+
+    def take_moved_position(self) -> bytes:
+        """Return `take_position()` if the position is past the last ID, and otherwise no bytes."""
+        return self.take_position() if self.position > self.last_id else b""
+
+    def take_events(self, events: "EncodedEvents", position: int) -> bytes:
+        """Advance to `position`, up to which `events` must be complete. The caller must send the returned bytes."""
+        self.position = max(self.position, position)
+        self.last_id = max(self.last_id, events.last_id)
+        return events.data
+
     async def drain(self) -> None:
         """Wait until the send buffer has drained. Raise `ConnectionError` if the client is too slow or disconnects."""
         try:
@@ -162,16 +186,16 @@ class Broadcast:
         self,
         start_feed: Callable[[], Feed],
         keep_alive: Callable[[EventStream], bytes],
-        is_leaderless: Callable[[], bool] = lambda: False,
+        is_outdated: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create a broadcast without clients.
 
         `start_feed` is called when the first client connects, and returns a coroutine function that produces the
         events. That function runs as long as there are clients. It must send every event that occurs after the call of
-        `start_feed`. `keep_alive` returns the keep-alive message for a client. While `is_leaderless` returns true, the
+        `start_feed`. `keep_alive` returns the keep-alive message for a client. While `is_outdated` returns true, the
         streams that require a leader are ended.
         """
-        self._is_leaderless = is_leaderless
+        self._is_outdated = is_outdated
         self._start_feed = start_feed
         self._keep_alive = keep_alive
         self._streams: dict[EventStream, None] = {}
@@ -186,7 +210,7 @@ class Broadcast:
             feeds = {
                 "events": self._start_feed(),
                 "event keep-alive": self._send_keep_alive,
-                "event leader check": self._end_streams_without_leader,
+                "event stream check": self._check_streams,
             }
             self._tasks = tuple(asyncio.create_task(self._run(feed), name=name) for name, feed in feeds.items())
 
@@ -195,16 +219,21 @@ class Broadcast:
         if not self._streams:
             self._cancel_tasks()
 
-    async def send(self, events_for: Callable[[EventStream], bytes]) -> None:
-        """Send each client the bytes that `events_for` returns for its stream. Skip a client if the result is empty."""
+    async def send(self, events_for: Callable[[EventStream], bytes], *, spare_slow_clients: bool = False) -> None:
+        """Send each client the bytes that `events_for` returns for its stream. Skip a client if the result is empty.
+
+        With `spare_slow_clients`, a client may exceed its share of `MAX_UNREAD_BYTES`. Use it only for a few bytes.
+        """
         loop = asyncio.get_running_loop()
         worked_s = 0.0
         streams = tuple(self._streams)
-        max_unread_bytes = max(MIN_SHARE_BYTES, MAX_UNREAD_BYTES // max(1, len(streams)))
+        share_bytes = max(MIN_SHARE_BYTES, MAX_UNREAD_BYTES // max(1, len(streams)))
+        max_unread_bytes = MAX_UNREAD_BYTES if spare_slow_clients else share_bytes
         for first in range(0, len(streams), CLIENTS_PER_TURN):
             started = loop.time()
             for stream in streams[first : first + CLIENTS_PER_TURN]:
-                stream.send(events_for(stream), max_unread_bytes)
+                if stream in self._streams:  # its response may have ended since the first turn
+                    stream.send(events_for(stream), max_unread_bytes)
             worked_s += loop.time() - started
             await asyncio.sleep(0)
         await asyncio.sleep(worked_s)
@@ -219,10 +248,12 @@ class Broadcast:
             await asyncio.sleep(KEEP_ALIVE_S)
             await self.send(self._keep_alive)
 
-    async def _end_streams_without_leader(self) -> None:
+    async def _check_streams(self) -> None:
         while True:
-            await asyncio.sleep(LEADER_CHECK_S)
-            if self._is_leaderless():
+            await asyncio.sleep(CHECK_S)
+            if any(stream.position > stream.last_id for stream in self._streams):
+                await self.send(EventStream.take_moved_position, spare_slow_clients=True)
+            if self._is_outdated():
                 for stream in self._streams:
                     if stream.requires_leader:
                         stream.end()
@@ -251,8 +282,8 @@ class EventApi:
         self._max_streams = max_streams
         self._changes = Broadcast(
             lambda: partial(self._feed_changes, raftq.state.document.applied_index),
-            lambda stream: _position(stream.position),
-            self._is_leaderless,
+            EventStream.take_position,
+            lambda: self._is_leaderless() or raftq.members.stuck_ms >= MAX_STUCK_S * 1000,
         )
         self._leaders = Broadcast(
             lambda: partial(self._feed_leaders, raftq.leadership()), lambda _: b":\n\n", self._is_leaderless
@@ -295,11 +326,14 @@ class EventApi:
     )
     async def stream_changes(self, request: web.BaseRequest) -> web.StreamResponse:
         """Stream changes to the document as server-sent events of type `change`, one per revision."""
+        requires_leader = _requires_leader(request)
+        position = _requested_position(request)
+        # A new stream needs no leader, because its client needs a revision from which to resume on another agent.
+        if position is not None and requires_leader and self._is_leaderless() and not self._has_changes_after(position):
+            raise no_leader("this member has no leader, so it learns of no changes: use another agent, or retry later")
         if not self._raftq.status().caught_up:
             raise not_caught_up()
-        requires_leader = _requires_leader(request)
-        # A new stream is never refused, because its client needs a revision from which to resume on another agent.
-        if (position := _requested_position(request)) is not None:
+        if position is not None:
             await self._check_resumable(position, requires_leader=requires_leader)
         applied_index = self._raftq.state.document.applied_index
         stream = EventStream(
@@ -346,14 +380,17 @@ class EventApi:
             await stream.ended()
         finally:
             broadcast.remove(stream)
+        stream.send(stream.take_moved_position())
         return response
 
     # --------------------------------------------------------------------------------------------------------- changes
 
+    def _has_changes_after(self, position: int) -> bool:
+        state = self._raftq.state
+        return self._raftq.status().caught_up and state.changes.oldest <= position < state.document.revision
+
     async def _check_resumable(self, position: int, *, requires_leader: bool) -> None:
         """Raise `Problem` or `NoLeader` unless this agent can stream the changes after the revision `position`."""
-        if requires_leader and self._is_leaderless():
-            raise no_leader("this member has no leader, so it learns of no changes: use another agent, or retry later")
         if position > self._raftq.status().applied_index:  # this member lags, or the revision is of another cluster
             try:
                 await self._raftq.read(READ_TIMEOUT_S)
@@ -387,7 +424,7 @@ class EventApi:
 
         Only one client's batch is encoded at a time, so that many resuming clients cannot stall the event loop.
         """
-        stream.send(_position(stream.position))
+        stream.send(stream.take_position())
         while stream.position < self._raftq.state.document.applied_index:
             applied_index = self._raftq.state.document.applied_index
             try:
@@ -395,10 +432,10 @@ class EventApi:
             except HistoryCompacted:
                 raise ConnectionAbortedError("the client reads more slowly than the document changes") from None
             for first in range(0, len(revisions), CATCH_UP_EVENTS):
+                batch = revisions[first : first + CATCH_UP_EVENTS]
                 async with self._catching_up:
-                    stream.send(
-                        encode_events(revisions[first : first + CATCH_UP_EVENTS], stream.position, stream.prefix)
-                    )
+                    events = encode_events(batch, stream.position, stream.prefix)
+                    stream.send(stream.take_events(events, batch[-1].revision))
                     await asyncio.sleep(0)
                 await stream.drain()
             stream.position = max(applied_index, stream.position)
@@ -466,6 +503,12 @@ class Revision(NamedTuple):
     changes: Sequence[KeyChange]
 
 
+class EncodedEvents(NamedTuple):
+    data: bytes
+    last_id: int
+    """ID of the last event in `data`, or 0 if there is none."""
+
+
 def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable[[EventStream], bytes]:
     """Return a function that encodes the pending events for one client's stream. The function skips any of `revisions`
     that the client has already been sent.
@@ -473,28 +516,26 @@ def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable
     The function also advances the stream's position to `applied_index`. `revisions` must hold all new changes up to
     that index. Streams with the same position and prefix share the encoded bytes.
     """
-    encoded: dict[tuple[int, str], bytes] = {}
+    encoded: dict[tuple[int, str], EncodedEvents] = {}
 
     def events_for(stream: EventStream) -> bytes:
         key = stream.position, stream.prefix
         if key not in encoded:
             encoded[key] = encode_events(revisions, *key)
-        stream.position = max(applied_index, stream.position)
-        return encoded[key]
+        return stream.take_events(encoded[key], applied_index)
 
     return events_for
 
 
-def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> bytes:
+def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> EncodedEvents:
     """Encode each revision after `position` as a server-sent event. Leave out keys that do not start with `prefix`."""
-    return b"".join(_encode_revision(revision, prefix) for revision in revisions if revision.revision > position)
-
-
-def _position(position: int) -> bytes:
-    """Encode a server-sent event that has only an ID, the revision `position`. If the client reconnects, it resumes
-    after that revision.
-    """
-    return b":\nid: %d\n\n" % position
+    events = []
+    last_id = 0
+    for revision in revisions:
+        if revision.revision > position and (event := _encode_revision(revision, prefix)):
+            events.append(event)
+            last_id = revision.revision
+    return EncodedEvents(b"".join(events), last_id)
 
 
 def _encode_revision(revision: Revision, prefix: str) -> bytes:

@@ -101,6 +101,9 @@ class FailoverHistory:
 
         Once true, the value stays true until the process exits.
         """
+        self.stuck_since: Instant | None = None
+        """Time since which this node has applied nothing, although a leader has reported further committed entries."""
+        self._applied_index = NO_INDEX
         self._member = member
         self._leader_commit: tuple[Term, Index] = (NO_TERM, NO_INDEX)
         self._last_leader: LeadershipState | None = None
@@ -137,6 +140,8 @@ class FailoverHistory:
         match message:
             case AppendEntries(source, _, term) if (leadership.leader, leadership.term) == (source, term):
                 self._leader_commit = (term, message.commit)
+                if self.stuck_since is None and message.commit > self._applied_index:
+                    self.stuck_since = now
                 if (self.leadership.leader, self.leadership.term) == (source, term):
                     self._leader_seen_at, self._reason = now, "silent"
             case VoteRequest(term=term, transfer_id=transfer) if transfer != NO_TRANSFER:
@@ -151,7 +156,7 @@ class FailoverHistory:
             self._leader_seen_at, self._reason = now, "connection-lost"
 
     def applied(self, index: Index, term: Term) -> None:
-        """Set `caught_up` if this node has caught up with the leader.
+        """Record this node's progress, and set `caught_up` if it has caught up with the leader.
 
         `index` and `term` identify the last applied log entry.
 
@@ -159,6 +164,9 @@ class FailoverHistory:
         leader's own term. The second condition is needed because a new leader's commit index may be outdated until it
         commits such an entry.
         """
+        if index > self._applied_index:
+            self._applied_index = index
+            self.stuck_since = None
         leader_term, commit = self._leader_commit
         if self.leadership.established:
             leader_term = self.leadership.term

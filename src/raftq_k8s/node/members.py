@@ -34,6 +34,14 @@ class Members:
         return running.driver.members(running.clock()) if running else ()
 
     @property
+    def stuck_ms(self) -> float:
+        """Milliseconds for which this member has applied nothing, although the leader has committed further entries."""
+        running = self._running()
+        if not running or (since := running.driver.failovers.stuck_since) is None:
+            return 0.0
+        return running.clock() - since
+
+    @property
     def configuration(self) -> Configuration | None:
         """The latest configuration in the log, which defines the quorum. `None` before bootstrap."""
         running = self._running()

@@ -181,6 +181,7 @@ class FakeMembers:
     def __init__(self, raftq: FakeRaftq) -> None:
         self._raftq = raftq
         self.changes: list[ConfigurationChange] = []
+        self.stuck_ms = 0.0
         self.version = 1
         self.supported_version = 2
 

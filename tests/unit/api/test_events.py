@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
@@ -155,7 +156,7 @@ async def test_revision_that_cannot_be_checked_is_not_called_compacted(
 async def test_member_without_a_leader_ends_only_the_streams_that_require_one(
     api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    monkeypatch.setattr(events, "LEADER_CHECK_S", 0.001)
+    monkeypatch.setattr(events, "CHECK_S", 0.001)
     async with open_stream(api, f"{path}?require_leader=1") as asking, open_stream(api, path):
         raftq.set_status(leader=None, leaderless_ms=4000.0)  # an election
         await asyncio.sleep(0.1)
@@ -183,6 +184,84 @@ async def test_member_without_a_leader_refuses_only_to_resume_a_stream_that_requ
 @pytest.mark.parametrize("path", ["/v1/events", "/v1/leader/events"])
 async def test_invalid_value_of_require_leader_is_refused(http: ClientSession, path: str) -> None:
     assert (await http.get(f"{path}?require_leader=yes")).status == 400
+
+
+async def test_member_without_a_leader_first_sends_the_changes_that_it_has(api: HttpApi, raftq: FakeRaftq) -> None:
+    raftq.apply(PutKey("a", b"1"))
+    raftq.set_status(leader=None, leaderless_ms=5000.0)
+    async with open_stream(api, "/v1/events?after=0&require_leader=1") as client:
+        assert (await client.event())["id"] == "1"
+        assert await client.read_to_end() == b""
+
+
+@pytest.mark.parametrize(
+    ("query", "kind"),
+    [("after=0&require_leader=1", "no-leader"), ("after=0", "not-caught-up"), ("require_leader=1", "not-caught-up")],
+)
+async def test_member_that_restarts_without_a_quorum_makes_a_resuming_watch_wait(
+    http: ClientSession, raftq: FakeRaftq, query: str, kind: str
+) -> None:
+    raftq.apply(PutKey("a", b"1"))
+    raftq.set_status(leader=None, leaderless_ms=5000.0, caught_up=False)
+    async with http.get(f"/v1/events?{query}") as response:
+        assert (await response.json())["type"] == f"urn:raftq:problem:{kind}"
+
+
+async def test_stuck_member_ends_only_the_change_streams_that_require_a_leader(api: HttpApi, raftq: FakeRaftq) -> None:
+    raftq.members.stuck_ms = 5000.0
+    async with (
+        open_stream(api, "/v1/leader/events?require_leader=1"),
+        open_stream(api, "/v1/events"),
+        open_stream(api, "/v1/events?after=0&require_leader=1") as asking,
+    ):
+        assert asking.response.status == 200
+        await asking.read_to_end()
+        assert len(api._events) == 2
+
+
+async def test_extra_position_is_sent_only_when_it_has_moved_past_the_last_id(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(events, "CHECK_S", 0.001)
+    raftq.apply(PutKey("a", b"1"))
+    async with open_stream(api, "/v1/events?prefix=a&after=0") as client:
+        await client.event()
+        for keys, blocks in ("b", [("2", None)]), ("ba", [("4", "change")]), ("ab", [("5", "change"), ("6", None)]):
+            await asyncio.sleep(0.03)
+            for key in keys:
+                raftq.apply(PutKey(key, b"1"))
+            received = [await client.block() for _ in blocks]
+            assert [(block["id"], block.get("event")) for block in received] == blocks
+        await api.close()
+        assert await client.read_to_end() == b""
+
+
+async def test_last_position_of_a_stream_covers_only_the_changes_that_it_has_seen(
+    api: HttpApi, raftq: FakeRaftq
+) -> None:
+    async with open_stream(api, "/v1/events?prefix=a") as client:
+        raftq.apply(PutKey("a", b"1"))
+        raftq.apply(PutKey("b", b"1"))
+        await client.event()
+        for _ in range(MAX_CHANGES + 1):
+            raftq.apply(PutKey("a", b"2"))
+        assert await client.read_to_end() == b":\nid: 2\n\n"
+
+
+async def test_extra_position_does_not_disconnect_a_client_that_is_reading_a_large_event(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(events, "MAX_UNREAD_BYTES", 4 << 20)
+    async with open_stream(api, "/v1/events?prefix=a") as slow, AsyncExitStack() as stack:
+        [connection] = api.connections._open
+        connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
+        others = [await stack.enter_async_context(open_stream(api, "/v1/events?prefix=c")) for _ in range(7)]
+        raftq.apply(PutKey("a", b'"%s"' % (b"x" * 4_000_000)))
+        raftq.apply(PutKey("b", b"1"))
+        while await others[-1].block() != {"id": "2"}:
+            pass
+        api._events.close()
+        assert (await slow.read_to_end()).endswith(b"id: 2\n\n")
 
 
 async def test_prefix_filters_events(api: HttpApi, raftq: FakeRaftq) -> None:
