@@ -39,7 +39,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
-from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
+from raftq_k8s.raft.types import NO_INDEX, Incarnation, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PauseCluster, ResumeCluster
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import ClusterView
@@ -324,7 +324,8 @@ class ClusterApi:
     @route(
         "DELETE /v1/pause",
         Access.ADMINISTER,
-        spec.response(spec.fields(paused=({"type": "null"}, "Always `null`."), revision=spec.REVISION)),
+        # For the type `null` alone, OpenAPI Generator writes code that does not compile.
+        spec.response(spec.fields(paused=(spec.TEXT_OR_NULL, "Always `null`."), revision=spec.REVISION)),
     )
     async def resume(self, request: web.BaseRequest) -> web.StreamResponse:
         """Resume automatic membership changes and leadership transfers.
@@ -361,10 +362,11 @@ class ClusterApi:
     async def get_snapshot(self, request: web.BaseRequest) -> web.StreamResponse:
         """Download a backup of this member's copy of the data, which may lack the latest writes.
 
-        The file has a trailing checksum, so an incomplete download cannot be restored by mistake.
+        The file has a trailing checksum, so an incomplete download cannot be restored by mistake. A member that has
+        applied nothing since it started refuses, because its backup would be empty whatever its volume holds.
         """
         status = self._raftq.status()
-        if status.cluster is None:
+        if status.cluster is None or status.applied_index == NO_INDEX:
             raise not_caught_up()
         headers = {
             hdrs.CONTENT_TYPE: "application/octet-stream",

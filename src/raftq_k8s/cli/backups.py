@@ -7,7 +7,7 @@ from time import monotonic
 from typing import BinaryIO, NamedTuple
 
 from raftq_k8s.cli.common.client_options import CommandClient, error_message
-from raftq_k8s.client.errors import Unavailable, Unreachable
+from raftq_k8s.client.errors import InvalidResponse, Unavailable, Unreachable
 from raftq_k8s.client.http import DATA_PATH, HttpRequest
 from raftq_k8s.client.models import decode_field
 from raftq_k8s.node.offline_recovery import (
@@ -37,6 +37,10 @@ class Download(NamedTuple):
     """Whether a leader has confirmed that the backup has every write that was acknowledged before the download."""
 
 
+class NothingApplied(Exception):
+    """The agent has applied nothing since it started, so its backup would be empty whatever its volume holds."""
+
+
 class WorseBackup(Exception):
     """A new backup must not replace an existing one. The message says why."""
 
@@ -60,16 +64,25 @@ def count_keys(document: Document) -> int | None:
 
 
 async def download(client: CommandClient, source: Source, file: BinaryIO) -> Download:
-    """Write a backup to `file`, and verify it meanwhile. Raises `ClientError`, `OSError` or `SnapshotDamaged`.
+    """Write a backup to `file`, and verify it meanwhile.
 
     A complete HTTP response proves nothing: a proxy that speaks HTTP/1.0 to the agent takes a crash for the body's end.
+
+    Raises `NothingApplied` before it writes anything, or `ClientError`, `OSError` or `SnapshotDamaged`.
     """
     verifier = BackupVerifier()
     size = 0
-    async with client.snapshot(source.server) as received:
-        async for chunk in received.chunks:
-            verifier.feed(chunk)
-            size += file.write(chunk)
+    try:
+        async with client.snapshot(source.server) as received:
+            if received.headers.get(_APPLIED_INDEX) == "0":  # agents up to 0.11.0 do not refuse
+                raise NothingApplied
+            async for chunk in received.chunks:
+                verifier.feed(chunk)
+                size += file.write(chunk)
+    except Unavailable as error:
+        if error.problem.kind == "not-caught-up":
+            raise NothingApplied from error
+        raise
     header = verifier.finish()
     latest = source.confirmed_revision
     # Behind a Service, the backup can come from another member than the confirmation.
@@ -77,12 +90,18 @@ async def download(client: CommandClient, source: Source, file: BinaryIO) -> Dow
 
 
 async def choose_source(client: CommandClient) -> Source:
-    """Return the first server that has caught up, or else the first that responds. Raises `ClientError`."""
+    """Return the first server that has caught up, or else the one that has applied the most. Raises `ClientError`."""
     first = (await client.send(HttpRequest("GET", "/v1/status"))).server
+    applied: dict[str, int] = {}
     for server in dict.fromkeys((first, *client.servers)):
+        try:
+            status = await client.send_once(HttpRequest("GET", "/v1/status"), server)
+            applied[server] = decode_field(status.body, "applied_index", int)
+        except (Unreachable, InvalidResponse):
+            continue
         if (latest := await _latest_revision(client, server)) is not None:
             return Source(server, latest)
-    return Source(first, None)
+    return Source(max(applied, key=lambda server: applied[server], default=first), None)
 
 
 async def wait_for_source(client: CommandClient, wait_s: float) -> Source:

@@ -37,6 +37,12 @@ async def restore_document(client: Client, file: Path, if_revision: int | None, 
             f"{emptying}",
             Exit.FAILURE,
         )
+    if keys is not None and (key := _oversized_key(document)) is not None:
+        return fail(
+            f"the key {key!r} and its value exceed the request limit of {format_bytes(MAX_REQUEST_BYTES)}, so nothing "
+            "was changed. To restore this backup, see docs/recovery.md#start-a-new-cluster-from-a-backup",
+            Exit.FAILURE,
+        )
     print(f"restoring {format_bytes(document.size_bytes)}", file=sys.stderr)
     if keys is None or document.size_bytes <= MAX_REQUEST_BYTES:
         revision = await client.replace(msgspec.Raw(document.whole()[0]), if_revision=if_revision)
@@ -47,6 +53,14 @@ async def restore_document(client: Client, file: Path, if_revision: int | None, 
     result = {"revision": revision, "keys": keys, "backup": {"cluster": header.cluster, "revision": header.index}}
     print_result(as_json, result, f"restored {restored} from {origin}; the document now has revision {revision}")
     return 0
+
+
+def _oversized_key(document: Document) -> str | None:
+    """Return the first key that no request can carry. Patches can grow a value to that size."""
+    for key, (value, _) in document.items():
+        if len(msgspec.json.encode({key: msgspec.Raw(value)})) > MAX_REQUEST_BYTES:
+            return key
+    return None
 
 
 def _members_with_progress(document: Document) -> Iterator[tuple[str, bytes]]:

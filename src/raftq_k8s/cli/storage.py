@@ -37,6 +37,10 @@ from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 _DAMAGED = (SnapshotDamaged, VolumeNotRecoverable, VolumeUnusable, WriteFailed)
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """File names that `raftq snapshot save` treats as standard output. For these names, it prints no summary line."""
+_READ_THE_VOLUME = (
+    "To export all data on an agent's volume without a leader, stop the agent and run raftq snapshot show DIR "
+    "--document (see docs/backup.md#save-a-backup)"
+)
 
 commands = typer.Typer()
 snapshot = typer.Typer(name="snapshot", help="Back up and restore the replicated JSON document.", no_args_is_help=True)
@@ -57,8 +61,9 @@ async def save(
 
     The snapshot includes the replicated JSON document, and the client sessions
     that prevent duplicate writes. The snapshot comes from the first agent that
-    has caught up with a leader. If none has, the command still saves a snapshot,
-    but warns that writes may be missing.
+    has caught up with a leader. If none has, the command saves the newest data
+    that an agent has applied, and warns that writes may be missing. If no agent
+    has applied anything since it started, the exit code is 3.
 
     The download is verified while it arrives. If it is damaged, the command fails
     and creates no file. On standard output or a pipe, the damaged bytes have
@@ -106,12 +111,19 @@ async def save(
 async def _download(client: CommandClient, file: BinaryIO) -> backups.Download:
     """Write a snapshot to `file`, and warn unless it has every write that was acknowledged before this call."""
     source = await backups.choose_source(client)
-    saved = await backups.download(client, source, file)
+    try:
+        saved = await backups.download(client, source, file)
+    except backups.NothingApplied:
+        message = (
+            "nothing was saved, because no agent that responded has applied any data since it started. Try again when "
+            f"{selected().raftq('status')} shows a leader. {_READ_THE_VOLUME}"
+        )
+        raise typer.Exit(fail(message, Exit.UNAVAILABLE)) from None
     if not saved.is_caught_up:
         warn(
             f"{source.server} could not confirm that it has caught up with a leader, so this snapshot (up "
             f"to revision {saved.header.index:,}) may lack writes or be empty. To find a member with newer data, "
-            f"run {selected().raftq('status')}"
+            f"run {selected().raftq('status')}. {_READ_THE_VOLUME}"
         )
     return saved
 
@@ -170,6 +182,8 @@ async def backup(
             saved = await backups.download(client, source, opened)
             if not saved.is_caught_up or saved.header.cluster != folder.cluster:
                 raise typer.Exit(_fail_as_unconfirmed(source))
+    except backups.NothingApplied:
+        return _fail_as_unconfirmed(source)
     except SnapshotDamaged as error:
         return _fail_as_damaged(error, "nothing was saved")
     except OSError as error:
@@ -193,7 +207,7 @@ async def backup(
 def _fail_as_unconfirmed(source: backups.Source) -> int:
     return fail(
         f"no backup was saved, because no leader has confirmed that {source.server} has all writes; check the cluster "
-        f"with {selected().raftq('status')}",
+        f"with {selected().raftq('status')}. To save what an agent has, run {selected().raftq('snapshot save FILE')}",
         Exit.UNAVAILABLE,
     )
 

@@ -126,6 +126,21 @@ def test_backup_comes_from_the_first_member_that_has_caught_up(raftq, node, clos
     assert document(tmp_path / "backup") == '{"a":1}'
 
 
+def test_unconfirmed_backup_comes_from_the_member_that_has_applied_the_most(
+    raftq, node, closed_address, lose_leader, tmp_path, monkeypatch
+):
+    behind = type(node)(node.token_file)
+    try:
+        for value in "123":
+            raftq("data", "put", "a", value)
+        lose_leader()
+        monkeypatch.setenv("RAFTQ_SERVER", f"{behind.url} {closed_address} {node.url}")
+        assert raftq("snapshot", "save", str(tmp_path / "backup"))[0] == 0
+    finally:
+        behind.stop()
+    assert document(tmp_path / "backup") == '{"a":3}'
+
+
 def shell(script: str, folder: Path, **variables: str) -> int:
     async def run_script() -> int:
         async with forked_raftq() as raftq:

@@ -1,0 +1,93 @@
+"""Backups of real agents that have lost their quorum, and the largest key that a restore accepts."""
+
+import asyncio
+import json
+
+import pytest
+
+from raftq_k8s.client import Client
+from raftq_k8s.client.uploads import MAX_REQUEST_BYTES
+from tests.support.agents.agent_process import has, run_command, status_of
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.cli.backup_files import backup, document, files
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import run_by
+
+pytestmark = pytest.mark.slow
+
+
+async def save(file, *agents):
+    return await run_command("snapshot", "save", file, *(f"--server={agent.url}" for agent in agents))
+
+
+async def write_and_restart_without_quorum(cluster):
+    """Write a key, kill all agents except the second, and start the first again. Four members then have no quorum."""
+    restarted, survivor, *others = cluster.agents
+
+    async def all_vote():
+        return all([len((await status_of(agent)).voters) == len(cluster.agents) for agent in cluster.agents])
+
+    await cluster.until(all_vote, "all members to vote")
+    async with Client(survivor.url, timeout_s=60) as client, client.session() as session:
+        await session.put("seat", "sold")
+    for agent in cluster.agents:
+        await cluster.until(lambda agent=agent: has(agent, "seat", "sold"), "the write to arrive")
+    await asyncio.gather(*(agent.kill() for agent in (restarted, *others)))
+
+    async def is_leaderless(agent):
+        status = await status_of(agent)
+        return status.cluster is not None and status.leader is None
+
+    await cluster.until(lambda: is_leaderless(survivor), "the survivor to lose its leader")
+    restarted.start()
+    await cluster.until(lambda: is_leaderless(restarted), "the agent to open its volume")
+    return restarted, survivor
+
+
+async def test_agent_that_has_applied_nothing_serves_no_backup(tmp_path):
+    async with PatientCluster(tmp_path, 4) as cluster:
+        restarted, survivor = await write_and_restart_without_quorum(cluster)
+        for method in "GET", "HEAD":
+            assert (await restarted.request(method, "/v1/snapshot")).status == 503
+            assert (await survivor.request(method, "/v1/snapshot")).status == 200
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [None, pytest.param("f98a58de", marks=HISTORY.mark)])
+async def test_command_saves_what_an_agent_has_or_leads_to_the_volume(tmp_path, release):
+    folder = tmp_path / "backups"
+    folder.mkdir()
+    cluster = PatientCluster(tmp_path, 4)
+    for agent in cluster.agents:
+        run_by(agent, release)
+    async with cluster:
+        restarted, survivor = await write_and_restart_without_quorum(cluster)
+        saved, *refused = await asyncio.gather(
+            save(folder / "saved", restarted, survivor), save(folder / "refused", restarted), save("-", restarted)
+        )
+    assert (saved.code, document(folder / "saved"), list(files(folder))) == (0, '{"seat":"sold"}', ["saved"])
+    for ended in refused:
+        assert (ended.code, ended.output) == (3, "")
+        assert "raftq snapshot show DIR --document" in ended.errors
+    exported = await run_command("snapshot", "show", restarted.data, "--document")
+    assert json.loads(exported.output) == {"seat": "sold"}
+
+
+async def test_new_cluster_serves_its_empty_document(tmp_path):
+    async with PatientCluster(tmp_path, 1) as cluster:
+        saved = await save(tmp_path / "saved", await cluster.leader())
+    assert (saved.code, saved.errors, document(tmp_path / "saved")) == (0, "", "{}")
+
+
+async def test_restore_names_a_key_that_exceeds_the_request_limit(tmp_path):
+    largest = b"x" * (MAX_REQUEST_BYTES - len('{"grown":""}'))
+    async with PatientCluster(tmp_path, 1) as cluster:
+        agent = await cluster.leader()
+
+        async def restore(value):
+            (tmp_path / "backup").write_bytes(backup(text=b'{"first":1,"grown":"%s"}' % value))
+            ended = await run_command("data", "restore", tmp_path / "backup", "--server", agent.url)
+            return ended.code, "'grown'" in ended.errors, await has(agent, "first", 1)
+
+        assert await restore(largest + b"x") == (1, True, False)
+        assert await restore(largest) == (0, False, True)
