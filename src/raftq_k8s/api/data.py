@@ -17,8 +17,10 @@ import asyncio
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from typing import Any
 from urllib.parse import unquote_to_bytes
 
+import msgspec
 from aiohttp import hdrs, web
 
 from raftq_k8s.api import mistaken_writes, problems, spec
@@ -75,16 +77,6 @@ _IF_ABSENT = spec.parameter(
     "write only if the key does not exist; always fails for `/v1/data` itself",
 )
 _READ = (_CONSISTENCY, spec.REDIRECT, _IF_MATCH, _IF_CHANGED)
-_READ_RESPONSES = (
-    spec.response(
-        spec.ANY,
-        "the stored JSON value, or with `prefix`, the matching keys with their values and revisions",
-        ETag="revision of the key, or of the whole document if the path has no key",
-        X_Raftq_Applied_Index="the response reflects all writes up to this revision",
-    )
-    | {304: {"description": "the revision still matches If-None-Match"}}
-    | spec.REDIRECTED
-)
 _READ_PROBLEMS = {
     409: "the document is not a JSON object, so it has no keys",
     412: "the current revision does not match If-Match",
@@ -101,6 +93,42 @@ _WRITE_RESPONSES = (
 _KEY_PROBLEMS = {404: "the key does not exist", 414: spec.NEVER_RETURNED}
 
 
+class ListedKey(msgspec.Struct, frozen=True):
+    """One key of a listing."""
+
+    revision: int
+    """Revision of the key's last change."""
+    value: Any
+    """The stored JSON value."""
+
+
+class KeyListing(msgspec.Struct, frozen=True):
+    """The response to `GET /v1/data` with `prefix`."""
+
+    revision: int
+    """Revision of the whole document, from which `GET /v1/events?after=` can continue."""
+    keys: dict[str, ListedKey]
+    """The matching keys by name, the oldest first."""
+
+
+_KEY_RESPONSES = (
+    spec.response(
+        spec.ANY,
+        "the stored JSON value",
+        ETag="revision of the key, or of the whole document if the path has no key",
+        X_Raftq_Applied_Index="the response reflects all writes up to this revision",
+    )
+    | {304: {"description": "the revision still matches If-None-Match"}}
+    | spec.REDIRECTED
+)
+# A schema cannot depend on a parameter. Given `anyOf`, OpenAPI Generator would decode every document as a listing.
+_DOCUMENT_OR_LISTING: spec.Json = {
+    "description": "the document, or with `prefix`, a listing to decode with the schema `KeyListing`",
+    "x-schema-with-prefix": KeyListing,
+}
+_DOCUMENT_RESPONSES = _KEY_RESPONSES | {200: _KEY_RESPONSES[200] | _DOCUMENT_OR_LISTING}
+
+
 class DataApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
         """Create the handlers. `timeout_s` limits how long a read waits for a leader."""
@@ -114,7 +142,7 @@ class DataApi:
 
     # --------------------------------------------------------------------------------------------------------- one key
 
-    @route("GET /v1/data/{key}", Access.READ, _READ_RESPONSES, _READ_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_READ))
+    @route("GET /v1/data/{key}", Access.READ, _KEY_RESPONSES, _READ_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_READ))
     async def get_key(self, request: web.BaseRequest) -> web.StreamResponse:
         """Read a key."""
         key = key_of(request)
@@ -176,7 +204,7 @@ class DataApi:
 
     # ----------------------------------------------------------------------------------------------- the whole document
 
-    @route("GET /v1/data", Access.READ, _READ_RESPONSES, _READ_PROBLEMS, (*_READ, spec.PREFIX, _LIMIT))
+    @route("GET /v1/data", Access.READ, _DOCUMENT_RESPONSES, _READ_PROBLEMS, (*_READ, spec.PREFIX, _LIMIT))
     async def get_document(self, request: web.BaseRequest) -> web.StreamResponse:
         """Read the whole document, or only the keys that start with a prefix."""
         redirect_if_asked(self._raftq, request)

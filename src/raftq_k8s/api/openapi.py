@@ -153,6 +153,15 @@ _PROBLEM: Json = {
         "limit": {"type": "string", "description": "name of the setting whose limit the request exceeds"},
         "outcome": {"const": "unknown", "description": "the request may have taken effect, or may do so later"},
         "token_kind": {"const": "pod", "description": "the request's service account token is missing or was rejected"},
+        "revision": {"type": "integer", "description": "index in the Raft log of the write that changed nothing"},
+        "found": {
+            "type": "integer",
+            "description": "actual revision of the key or document whose condition failed; 0 if the key does not exist",
+        },
+        "condition": {"type": "integer", "description": "zero-based index of the condition that failed"},
+        "oldest": {"type": "integer", "description": "oldest revision from which a watch can begin"},
+        "members": {"type": "array", "items": spec.TEXT, "description": "the agents' addresses, as for `join`"},
+        "leader": spec.TEXT_OR_NULL | {"description": "address of the leader, if another agent is known to lead"},
     },
     "required": ["type", "title", "status", "detail"],
 }

@@ -9,3 +9,4 @@ from tests.support.api.fixtures import (  # noqa: F401
     raftq,
     untested_aiohttp,
 )
+from tests.support.api.schemas import problems_match_their_schema  # noqa: F401

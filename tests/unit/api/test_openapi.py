@@ -34,6 +34,7 @@ from tests.support.api.fake_raftq import (
     fake_operator,
 )
 from tests.support.api.features import api_with_features
+from tests.support.api.schemas import check_schema
 
 load_all_checks()
 
@@ -137,6 +138,16 @@ def test_server_responds_as_documented(
         case.call_and_validate()
 
     respond()
+
+
+async def test_listing_and_conflict_match_their_schemas(server: ServerThread) -> None:
+    async with ClientSession(server.url) as http:
+        await http.put("/v1/data", json={"seats/1": {"by": "me"}, "seats/2": None})
+        listing = await (await http.get("/v1/data?prefix=seats/")).json()
+        conflict = await (await http.put("/v1/data/seats/1", json=1, headers={"If-None-Match": "*"})).json()
+    check_schema("KeyListing", listing)
+    check_schema("Problem", conflict)
+    assert (conflict["found"], conflict["condition"]) == (listing["keys"]["seats/1"]["revision"], 0)
 
 
 async def test_every_route_is_documented(http: ClientSession, api: HttpApi) -> None:
