@@ -3,7 +3,8 @@
 Each attempt has a connection of its own, so that a Service can route it to another pod. An agent that responds with
 `no-leader` works, and only waits for its cluster. The stream then waits too, without a time limit.
 
-Each agent keeps its own history of changes, so `Compacted` is raised only after every server has been tried.
+Each agent keeps its own history of changes, so `Compacted` is raised only after every server has been tried. An agent
+that has not applied all the missing changes does not count: it may be stuck, and would hide the error for good.
 """
 
 import asyncio
@@ -64,8 +65,9 @@ async def resuming_events(
         resumed = request._replace(headers={**request.headers, "Last-Event-ID": last_id}) if last_id else request
         outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} closed the event stream")
         connected = False
+        min_revision = (compacted.oldest or 0) if compacted else 0
         try:
-            async with aclosing(_read_events(transport.http, server, resumed)) as batches:
+            async with aclosing(_read_events(transport.http, server, resumed, min_revision)) as batches:
                 async for events, batch_id in batches:
                     connected = has_begun = True
                     compacted = None
@@ -110,11 +112,12 @@ class _StreamUnavailable(Exception):
 
 
 async def _read_events(
-    transport: SharedTransport, server: str, request: HttpRequest
+    transport: SharedTransport, server: str, request: HttpRequest, min_revision: int
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
     """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
 
-    `events` is empty if the chunk completes no event, as for a keep-alive.
+    `events` is empty if the chunk completes no event, as for a keep-alive. Nothing is yielded if the server has not
+    reached `min_revision`.
     """
     decoder = http.EventStreamDecoder()
     async with aclosing(transport.stream(server, request, retries.STREAM_IDLE_TIMEOUT_S)) as stream:
@@ -126,6 +129,9 @@ async def _read_events(
         assert isinstance(head, HttpResponse)
         if head.status != 200:
             raise _refusal(head)
+        applied = head.headers.get("x-raftq-applied-index", "")
+        if applied.isdecimal() and int(applied) < min_revision:
+            return
         async for chunk in stream:
             assert isinstance(chunk, bytes)
             yield decoder.feed(chunk), decoder.last_event_id

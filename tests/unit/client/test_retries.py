@@ -434,13 +434,19 @@ async def test_watch_gets_compacted_changes_from_an_agent_that_still_has_them():
         assert [each.revision for each in await take(client.watch(2), 2)] == [3, 4]
 
 
-async def test_watch_of_compacted_changes_does_not_wait_for_an_agent_of_the_cluster_before_a_recovery():
+@pytest.mark.parametrize(
+    "answer",
+    [problem(503, "no-leader"), Reply(200, b"id: 2\n\n", (("X-Raftq-Applied-Index", "2"),))],
+    ids=["left out of a recovery", "stuck"],
+)
+async def test_watch_of_compacted_changes_does_not_wait_for_an_agent_that_is_behind(answer):
     async with (
-        ScriptedServer(problem(410, "compacted", oldest=70)) as recovered,
-        ScriptedServer(problem(503, "no-leader")) as left_behind,
+        asyncio.timeout(30),
+        ScriptedServer(problem(410, "compacted", oldest=70)) as current,
+        ScriptedServer(answer) as left_behind,
     ):
         with pytest.raises(Compacted):
-            await take(Client([recovered.url, left_behind.url]).watch(2), 1)
+            await take(Client([current.url, left_behind.url]).watch(2), 1)
     assert len(left_behind.received) == 1
 
 
