@@ -153,8 +153,9 @@ class EventStream:
 
     def take_events(self, events: "EncodedEvents", position: int) -> bytes:
         """Advance to `position`, up to which `events` must be complete. The caller must send the returned bytes."""
-        self.position = max(self.position, position)
-        self.last_id = max(self.last_id, events.last_id)
+        if position > self.position:
+            self.position = position
+            self.last_id = events.last_id or self.last_id
         return events.data
 
     async def drain(self) -> None:
@@ -232,8 +233,9 @@ class Broadcast:
         for first in range(0, len(streams), CLIENTS_PER_TURN):
             started = loop.time()
             for stream in streams[first : first + CLIENTS_PER_TURN]:
-                if stream in self._streams:  # its response may have ended since the first turn
-                    stream.send(events_for(stream), max_unread_bytes)
+                # A response may have ended since the first turn.
+                if (data := events_for(stream)) and stream in self._streams:
+                    stream.send(data, max_unread_bytes)
             worked_s += loop.time() - started
             await asyncio.sleep(0)
         await asyncio.sleep(worked_s)

@@ -253,6 +253,7 @@ async def test_extra_position_does_not_disconnect_a_client_that_is_reading_a_lar
 ) -> None:
     monkeypatch.setattr(events, "MAX_UNREAD_BYTES", 4 << 20)
     async with open_stream(api, "/v1/events?prefix=a") as slow, AsyncExitStack() as stack:
+        slow.response.connection.transport.pause_reading()
         [connection] = api.connections._open
         connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
         others = [await stack.enter_async_context(open_stream(api, "/v1/events?prefix=c")) for _ in range(7)]
@@ -260,8 +261,8 @@ async def test_extra_position_does_not_disconnect_a_client_that_is_reading_a_lar
         raftq.apply(PutKey("b", b"1"))
         while await others[-1].block() != {"id": "2"}:
             pass
-        api._events.close()
-        assert (await slow.read_to_end()).endswith(b"id: 2\n\n")
+        assert connection.transport.get_write_buffer_size() > events.MAX_UNREAD_BYTES / 8
+        assert len(api._events) == 8
 
 
 async def test_prefix_filters_events(api: HttpApi, raftq: FakeRaftq) -> None:
