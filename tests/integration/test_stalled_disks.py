@@ -5,6 +5,7 @@ import errno
 import json
 from contextlib import asynccontextmanager, suppress
 
+import aiohttp
 import pytest
 
 from raftq_k8s.client.http import NoResponse
@@ -82,6 +83,10 @@ async def wait_stalled(*members, for_s=PAST_THE_RULE_S):
     await until(have_waited, "the stall", every_s=0.5)
 
 
+def change_stream(agent):
+    return aiohttp.request("GET", f"{agent.url}/v1/events?require_leader=1")
+
+
 async def causes(agent):
     return [each["cause"] for each in json.loads((await agent.get("/v1/history")).body)["failovers"]]
 
@@ -129,7 +134,9 @@ async def test_stall_of_a_majority_keeps_the_leader_and_every_member_ready(tmp_p
     async with agents(tmp_path) as (disks, *members):
         before = await leadership(*members)
         disks.hang(*members[:hung])
-        await wait_stalled(*members[:hung])
+        async with change_stream(members[1]) as stream:
+            await wait_stalled(*members[:hung])
+            assert not stream.content.is_eof()
         assert (await transfer(members[0])).status == 409
         assert not any([await is_unready(member) for member in members])
         disks.repair(*members[:hung])
@@ -151,7 +158,10 @@ async def test_hung_leader_stays_beside_idle_followers_that_are_too_slow_for_an_
 async def test_hung_leader_that_cannot_query_a_follower_stays_but_transfers_on_request(tmp_path):
     async with agents(tmp_path, wrong_port=True) as (disks, leader, silent, other):
         disks.hang(leader)
-        await wait_stalled(leader)
+        async with change_stream(leader) as stream:
+            await wait_stalled(leader)
+            await write_everywhere("during", other, leader)
+            assert (await stream.content.readuntil(b"during")).endswith(b"during")
         assert (await status_of(other)).leader == leader.name
         assert (await transfer(leader, to=silent.name)).status == 200
         await write_everywhere("after", silent, other)
