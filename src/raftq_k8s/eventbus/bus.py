@@ -139,6 +139,12 @@ class _Subscription:
         queue.put(message, timeout_ms)
 
 
+async def let_listeners_run() -> None:
+    """Let the listeners that have just been woken run. Each task between a listener and its event takes a turn."""
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
 class EventBus:
     def __init__(self) -> None:
         self._warnings = RareWarnings()
@@ -191,11 +197,11 @@ class EventBus:
             "that name, and if you subscribe in a loop, bind the name with functools.partial",
         )
 
-    def cancel_leader_calls(self) -> None:
-        """Cancel the calls that handle `LEADER`, except the one from which this method is called."""
+    def cancel_leader_calls(self, caller: asyncio.Task[object] | None) -> None:
+        """Cancel the calls that handle `LEADER`, except the one in the task `caller`."""
         for queue in self._queues_of(RaftEvent.ROLE_CHANGED):
-            if queue.current is RaftRole.LEADER and not queue.is_calling:
-                queue.cancel_call()
+            if queue.current is RaftRole.LEADER:
+                queue.cancel_call(caller)
 
     async def close(self) -> None:
         """Remove all listeners, and cancel their calls once the `roleChanged` listeners have handled the demotion.

@@ -13,7 +13,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from typing import NamedTuple, TypeAlias
 
 from raftq_k8s.raft.types import Milliseconds
@@ -62,6 +62,9 @@ class DeliveryQueue:
         """Keep up to `limit` messages. A limit of 1 means that only the latest message matters."""
         self._task: asyncio.Task[None] | None = None
         self._current: _Delivery | None = None
+        self._settled: asyncio.Task[None] | None = None
+        """The task that `cancel_call` has already cancelled or spared. A failed `TaskGroup` also sets `cancelling`."""
+        self._context = copy_context()
         self._event = event
         self._listener = listener
         self._limit = limit
@@ -101,10 +104,12 @@ class DeliveryQueue:
             _log.warning("cancelling a %s listener that still runs %g s after destroy()", self._event, timeout_s)
             self.close()
 
-    def cancel_call(self) -> None:
-        """Cancel the call in progress, unless it is already cleaning up after a cancellation."""
-        if self._task is not None and not self._task.cancelling():
-            self._task.cancel()
+    def cancel_call(self, caller: asyncio.Task[object] | None) -> None:
+        """Cancel the call in progress once, unless it runs in the task `caller`."""
+        if self._task is not None and self._task is not self._settled:
+            self._settled = self._task
+            if self._task is not caller:
+                self._task.cancel()
 
     def close(self) -> None:
         """Drop the waiting messages, and cancel the call in progress unless it has asked for this itself."""
@@ -116,7 +121,9 @@ class DeliveryQueue:
         if not self._waiting or (self._task is not None and not self._task.done()):
             return
         # With an eager task factory, `create_task` would call the listener in the middle of the node's work.
-        self._task = asyncio.Task(self._deliver_all(), loop=self._loop, name=f"raftq {self._event}")
+        self._task = asyncio.Task(
+            self._deliver_all(), loop=self._loop, name=f"raftq {self._event}", context=self._context
+        )
         if self._waiting[0].timeout_s is None:  # Raft messages are repeated, so the next one resumes their queue
             self._task.add_done_callback(lambda _: self._resume())
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from contextvars import ContextVar
 
 import pytest
 
@@ -100,10 +101,9 @@ async def test_destroy_cancels_the_leaders_call_and_waits_for_the_demotion(demot
     assert len(caplog.records) == (demotion_s > 5)
 
 
-@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.gather], ids=["directly", "in a task"])
 @pytest.mark.parametrize(("work_s", "handled"), [(1, [RaftRole.LEADER, RaftRole.FOLLOWER]), (10, [])])
 @in_fake_time
-async def test_listener_that_destroys_its_node_gets_time_to_finish(wrap, work_s, handled, caplog):
+async def test_listener_that_destroys_its_node_gets_time_to_finish(work_s, handled, caplog):
     roles = []
 
     async def shut_down(node):
@@ -112,7 +112,7 @@ async def test_listener_that_destroys_its_node_gets_time_to_finish(wrap, work_s,
 
     async def on_role(node, role):
         if role is RaftRole.LEADER:
-            await wrap(shut_down(node))
+            await shut_down(node)
         if role is not RaftRole.CANDIDATE:
             roles.append(role)
 
@@ -120,6 +120,68 @@ async def test_listener_that_destroys_its_node_gets_time_to_finish(wrap, work_s,
         await asyncio.sleep(20)
     assert roles == handled
     assert len(caplog.records) == (not handled)
+
+
+@in_fake_time
+async def test_leaders_call_is_cancelled_at_once_if_a_task_that_it_started_destroys_the_node():
+    worked_ms = []
+
+    async def on_role(node, role):
+        if role is RaftRole.LEADER:
+            began = clock()
+            watchdog = asyncio.create_task(node.destroy())
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(99)
+            worked_ms.append(clock() - began)
+            await watchdog
+
+    async with LibraryNetwork("a", on_role=on_role):
+        await asyncio.sleep(20)
+    assert worked_ms == [0]
+
+
+@in_fake_time
+async def test_leaders_call_is_cancelled_at_once_after_it_has_survived_a_failed_task_group():
+    async def on_role(node, role):
+        if role is RaftRole.LEADER:
+            with contextlib.suppress(ExceptionGroup):
+                await fail_in_task_group()
+            await asyncio.sleep(99)
+
+    async with LibraryNetwork("a", on_role=on_role):
+        await asyncio.sleep(2)
+        began = clock()
+    assert clock() == began
+
+
+@in_fake_time
+async def test_leaders_call_that_waits_for_the_demotion_sees_it_at_destroy():
+    demoted = []
+
+    async def on_role(node, role):
+        if role is RaftRole.LEADER:
+            await node.next_leadership(node.leadership())
+            demoted.append(node.get_role())
+
+    async with LibraryNetwork("a", on_role=on_role):
+        await asyncio.sleep(2)
+        assert not demoted
+    assert demoted == [RaftRole.FOLLOWER]
+
+
+@in_fake_time
+async def test_listener_keeps_its_context_and_gets_the_demotion_before_a_crash_returns():
+    last_role = ContextVar("last role", default=None)
+    changes = []
+
+    def on_role(node, role):
+        changes.append((last_role.get(), role))
+        last_role.set(role)
+
+    async with LibraryNetwork("a", on_role=on_role) as network:
+        await asyncio.sleep(2)
+        await network.nodes["a"].dispatch("serviceCrashed", {"reason": "test"})
+        assert changes[-1] == (RaftRole.LEADER, RaftRole.FOLLOWER)
 
 
 @in_fake_time
