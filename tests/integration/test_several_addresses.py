@@ -1,4 +1,4 @@
-"""A client with the default options and the addresses of three agents, of which the first has a fault."""
+"""A client with the default options and the addresses of three agents, of which one has a fault."""
 
 import asyncio
 import json
@@ -82,6 +82,18 @@ async def test_reads_writes_and_watches_pass_over_the_first_address(tmp_path, fa
                 for calls in (read, write, write_in_session, watch):  # each has to find the fault itself
                     tasks.create_task(calls(Client([faulty.url, follower.url, leader.url])))
             assert (await control.get("first") is None) == (fault is frozen), "an unknown outcome is not repeated"
+
+
+async def test_write_does_not_move_from_a_follower_to_the_frozen_leader(tmp_path):
+    async with PatientCluster(tmp_path, arguments=STEADY) as cluster:
+        await cluster.all_ready()
+        leader = await cluster.leader()
+        first, last = (agent for agent in cluster.agents if agent is not leader)
+        client = Client([first.url, leader.url, last.url])
+        async with frozen(leader, cluster, None):
+            with suppress(RequestOutcomeUnknown):  # the follower has forwarded it
+                await client.put("first", 1)
+            assert not (await client.put("second", 2)).existed
 
 
 async def test_slow_response_is_read_until_the_timeout_and_by_the_command_to_its_end(tmp_path):

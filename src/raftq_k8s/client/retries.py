@@ -325,23 +325,34 @@ class RetryingTransport:
                 case NotExecuted() | PossiblyExecuted():
                     redirects = 0
                     failures += 1
-                    self.endpoints.report_failure(server)  # first, because the next line may end the call
+                    self.endpoints.report_failure(server)  # first, because `record_failure` may end the call
+                    took_s = now() - began
+                    has_stalled = isinstance(outcome, PossiblyExecuted) and took_s >= _MIN_ATTEMPT_S
+                    if has_stalled and safety is not RetrySafety.READ_ONLY:
+                        # The cause may be a frozen leader, and the next address may be that leader's.
+                        await self._probe_others(budget.deadline - now(), needs_leader=False)
                     budget.record_failure(outcome)
                     failed[server] = outcome
                     if not budget.possibly_executed:
                         fail_if_none_is_trusted(self.endpoints, failed)
                         _fail_if_none_is_reachable(self.endpoints, failed)
                     round_over = failures % len(self.endpoints) == 0
-                    took_s = now() - began
-                    if budget.needs_quicker_server(took_s, now()) and await self._find_leader(budget.deadline - now()):
+                    is_late = budget.needs_quicker_server(took_s, now())
+                    if is_late and await self._probe_others(budget.deadline - now(), needs_leader=True):
                         took_s = 0.0
                     await asyncio.sleep(budget.backoff_s(outcome, round_over=round_over, took_s=took_s, now=now()))
 
-    async def _find_leader(self, within_s: float) -> bool:
-        """After a server has failed, move on to the next one that has a leader. Return whether there is one."""
+    async def _probe_others(self, within_s: float, *, needs_leader: bool) -> bool:
+        """After a server has failed, move on to the next one that responds. Return whether there is one.
+
+        With `needs_leader`, that server must also have a leader.
+        """
+        if within_s < _MIN_ATTEMPT_S:
+            return False
         for _ in range(len(self.endpoints) - 1):
             server = self.endpoints.next(only_leader=False)
-            if isinstance(await self._attempt(server, _GET_LEADER, within_s / len(self.endpoints)), Succeeded):
+            outcome = await self._attempt(server, _GET_LEADER, within_s / len(self.endpoints))
+            if isinstance(outcome, Succeeded) or (unavailable_kind(outcome) and not needs_leader):
                 return True
             self.endpoints.report_failure(server)
         return False

@@ -179,7 +179,7 @@ def test_slow_write_in_a_session_succeeds_with_several_addresses_as_with_one(add
 
 @pytest.mark.parametrize("addresses", [3, 5, 7])
 def test_write_in_a_session_passes_over_a_frozen_minority(addresses):
-    answers = {f"agent-{number}": FROZEN if number < addresses // 2 else (1, DONE) for number in range(addresses)}
+    answers = {f"agent-{number}": FROZEN if number < addresses // 2 else (2, DONE) for number in range(addresses)}
     assert fake_time.run(FakeServers(**answers).call("PUT", RetrySafety.IDEMPOTENT, timeout_s=10)).body == DONE.body
 
 
