@@ -270,8 +270,8 @@ async def watch(
     """Print changes to the document, one per line, until interrupted.
 
     If the connection breaks, the watch tries for 60 seconds to reconnect and
-    resume. It can switch to another agent only if it has several addresses, or
-    the address of a Service.
+    resume. It can switch to another agent only with --namespace, several
+    addresses, or the address of a Service.
     """
     async for changes in client.watch(after, prefix=prefix):
         for change in changes.changes:

@@ -15,7 +15,7 @@ import os
 import shutil
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 
@@ -122,9 +122,10 @@ def copied_volume(directory: Path) -> Iterator[Path]:
     Raises `VolumeUnusable` if permission to read the volume is denied or a process has it open. Raises `OSError` if the
     copy fails for another reason.
     """
-    with TemporaryDirectory(prefix="raftq-copy-") as folder:
+    with ExitStack() as stack:
         try:
-            with _locked(directory / DATABASE_FILE):
+            with _locked(directory / DATABASE_FILE):  # first, because an agent's own pod has no temporary directory
+                folder = stack.enter_context(TemporaryDirectory(prefix="raftq-copy-"))
                 # Copy the database last: closing any descriptor of a file releases the process's locks on that file.
                 for name in sorted(_existing_files(directory), key=lambda name: name == DATABASE_FILE):
                     shutil.copyfile(directory / name, Path(folder) / name)
