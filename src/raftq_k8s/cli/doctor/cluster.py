@@ -258,7 +258,8 @@ def _describe_leader(cluster: ClusterView) -> str:
 def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Finding:
     """Check that the cluster has a leader.
 
-    Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable.
+    Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable
+    or have no data.
     """
     if cluster.leader is not None:
         return Finding.ok("leader", _describe_leader(cluster))
@@ -273,7 +274,10 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
         for member in cluster.members
         if (member.kind, member.role, member.answered_s_ago) == ("voter", "away", None) and member.name not in reports
     ]
-    if 2 * len(missing) < cluster.voters:
+    blank = [each.name for each in cluster.members if each.kind == "voter" and each.waiting_for and not each.term]
+    if blank:
+        found += f"; {', '.join(blank)} cannot vote, because the volume is empty or not open yet"
+    if 2 * len({*missing, *blank}) < cluster.voters:
         slow = any(member.slow_sync_ms for member in cluster.members)
         advice = "a majority of the voters is running, so wait for them to elect a leader; "
         advice += (
@@ -283,6 +287,8 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
         )
         return Finding.error("leader", found, advice)
     advice = f"start {', '.join(missing)}, or repair the network between the members"
+    if not missing:
+        advice = "read their logs, and check that they have their original volumes"
     if cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
         advice += "; electing a leader requires a majority of the voters"
     else:

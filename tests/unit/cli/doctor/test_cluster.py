@@ -18,6 +18,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.verdict.facts import LabelReport
 from tests.support.cli.cluster_views import cluster
 
+BLANK = {"term": None, "waiting_for": "waiting to be added to the cluster"}
 AWAY = {"role": "away", "answered_s_ago": None}
 
 
@@ -129,10 +130,12 @@ def test_versions_are_listed_oldest_first():
         ({1: AWAY, 2: AWAY | {"answered_s_ago": 0.0}}, reports(0), 90.0, False),
         ({1: AWAY, 2: AWAY}, reports(0), 9.0, False),
         ({1: AWAY, 2: AWAY}, reports(0), 90.0, True),
+        ({1: BLANK}, reports(), 90.0, False),
+        ({1: BLANK, 2: BLANK}, reports(), 90.0, True),
     ],
     ids=[
         *("a quorum is connected", "slow disks", "a quorum can be reached from here", "a quorum answers"),
-        *("a restart", "a quorum is gone"),
+        *("a restart", "a quorum is gone", "one volume is lost", "two volumes are lost"),
     ],
 )
 def test_recovery_is_advised_only_if_quorum_is_gone(by_member, members_say, leaderless_s, recovers, snapshot):
