@@ -82,7 +82,7 @@ _REQUIRE_LEADER = spec.parameter(
     "require_leader",
     {"enum": ["0", "1"], "default": "0"},
     f"if 1, the agent ends the stream when it has had no leader for {MAX_LEADERLESS_S:g} seconds, and a stream of "
-    f"changes also when it has been behind the leader for {MAX_STUCK_S:g} seconds without progress",
+    f"changes when it has been behind the leader for {MAX_STUCK_S:g} seconds without progress",
 )
 _NUMBER = re.compile(r"[0-9]{1,19}")
 _NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")

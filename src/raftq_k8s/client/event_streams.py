@@ -4,7 +4,7 @@ Each attempt has a connection of its own, so that a Service can route it to anot
 `no-leader` works, and only waits for its cluster. The stream then waits too, without a time limit.
 
 Each agent keeps its own history of changes, so `Compacted` is raised only after every server has been tried. An agent
-that has not applied all the missing changes does not count: it may be stuck, and would hide the error for good.
+that has not applied all the missing changes does not count: it may be stuck, and would hide the error permanently.
 """
 
 import asyncio
