@@ -32,6 +32,7 @@ RELEASED = (
     "78002907",
     "c26f0544",
     "f98a58de",
+    "c5b2a643",
 )
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
