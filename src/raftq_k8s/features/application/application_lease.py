@@ -184,6 +184,10 @@ class ApplicationLease:
         """Whether this member should give up the leadership because its application has failed."""
         self._retry_at: Instant = -math.inf
         self._failures = 0
+        self._transfer_back_off_until: Instant = -math.inf
+        """End of the back-off after this member last tried to give up the leadership. No election shortens it."""
+        self._early_retries_until: Instant = -math.inf
+        """End of the back-off that an election has shortened. A retry that is due earlier may fail without effect."""
 
     @property
     def healthy(self) -> bool:
@@ -268,9 +272,19 @@ class ApplicationLease:
         if raft.term != self._led_term:
             self._led_term, self._elected_at = raft.term, raft.now
             self._should_move = False
+            self._retry_early(raft.now)
         if isinstance(self.phase, ApplicationRunning) and self.phase.term == raft.term:
             self._should_move = self._should_move or raft.now >= self._unhealthy_deadline()
             self._renew(raft)
+
+    def _retry_early(self, now: Instant) -> None:
+        """Let a new leader repeat a stop that failed before its election, at once and then every second.
+
+        The application may only have been slow to start. These extra calls neither cause a transfer nor prolong the
+        back-off, so that they do not make the leadership move more often if the hook fails on every member.
+        """
+        self._early_retries_until = max(self._early_retries_until, self._retry_at)
+        self._retry_at = min(self._retry_at, max(now, self._transfer_back_off_until))
 
     def _renew(self, raft: ApplicationView) -> None:
         kill_at = granted_until(raft, self._timings.vote_refusal_period, self._timings.stop_timeout)
@@ -301,6 +315,7 @@ class ApplicationLease:
         self.phase = NotRunning()
         self.lease = None
         self._unhealthy_since = math.inf
+        self._early_retries_until = -math.inf
 
     def interrupted(self) -> None:
         """Record that the application controller has exited.
@@ -312,8 +327,11 @@ class ApplicationLease:
 
     def stop_failed(self, now: Instant) -> None:
         self.phase = MaybeRunning()
-        self._should_move = True
-        self._back_off(now)
+        if self._retry_at < self._early_retries_until:
+            self._retry_at = min(now + _FIRST_RETRY, self._early_retries_until)
+        else:
+            self._should_move = True
+            self._back_off(now)
 
     def needs_new_term(self, term: Term) -> bool:
         """Return whether the application must not be started again in `term`.
@@ -334,6 +352,7 @@ class ApplicationLease:
         self._should_move = False
         if now >= self._retry_at:  # otherwise a failed stop has just started a back-off
             self._back_off(now)
+        self._transfer_back_off_until = self._retry_at
 
     def report_health(self, healthy: bool, now: Instant) -> None:
         if healthy:

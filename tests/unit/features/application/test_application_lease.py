@@ -310,6 +310,53 @@ def test_failed_stop_is_repeated_and_causes_a_transfer():
     )  # the lease has expired, but the application must still be stopped
 
 
+def follower_in_back_off():
+    """Return the lease of a follower whose application has not responded to any call. The next one is due at 31 s."""
+    made = ApplicationLease(ME, LeaseTimings(WINDOW, STOP))
+    for now in (0.0, 1000.0, 3000.0, 7000.0, 15_000.0):
+        assert isinstance(made.next_action(following(now, term=4)), StopApplication)
+        made.stop_failed(now)
+    assert made.next_action(following(16_000.0, term=4)) == Wait(31_000.0)
+    return made
+
+
+def test_new_leader_does_not_wait_out_its_back_off_as_a_follower():
+    one = follower_in_back_off()
+    assert isinstance(one.next_action(raft(17_000.0)), StopApplication)
+    one.stopped()
+    assert one.next_action(raft(17_000.0)) == AcquireLease(5)
+    assert one.next_action(raft(17_000.0, holder=mine())) == StartApplication(5)
+
+
+def test_new_leader_retries_every_second_and_transfers_only_after_its_back_off():
+    one = follower_in_back_off()
+    for now, following_call in [(28_500.0, 29_500.0), (29_500.0, 30_500.0), (30_500.0, 31_000.0)]:
+        assert isinstance(one.next_action(raft(now)), StopApplication)
+        one.stop_failed(now)
+        assert one.next_action(raft(now)) == Wait(following_call)
+    assert isinstance(one.next_action(raft(31_000.0)), StopApplication)
+    one.stop_failed(31_000.0)
+    assert one.next_action(raft(31_000.0)) == TransferLeadership(5)
+
+
+def test_election_does_not_shorten_the_back_off_after_a_transfer():
+    one = follower_in_back_off()
+    one.next_action(raft(31_000.0))
+    one.stop_failed(31_000.0)
+    one.transfer_ended(31_000.0)
+    assert one.next_action(raft(32_000.0, term=8)) == Wait(61_000.0)
+
+
+def test_failed_stop_causes_a_transfer_again_once_an_early_retry_has_succeeded():
+    one = follower_in_back_off()
+    one.next_action(raft(17_000.0))
+    one.stopped()
+    one.starting(raft(17_000.0, holder=mine()))
+    one.interrupted()
+    one.stop_failed(18_000.0)
+    assert one.next_action(raft(18_000.0, holder=mine())) == TransferLeadership(5)
+
+
 @pytest.mark.parametrize("late", ["promoted", "start_failed"])
 def test_report_of_an_earlier_term_is_ignored(late):
     one = running()
