@@ -172,6 +172,19 @@ async def test_second_signal_skips_the_remaining_steps(tmp_path):
         assert await ended(cluster, leader) == 0
 
 
+async def test_transfer_to_a_member_with_nofailover_or_a_drained_one_is_refused(tmp_path):
+    cluster = PatientCluster(tmp_path, arguments=STEADY)
+    cluster.agents[2].arguments += ["--nofailover", "on"]
+    async with cluster:
+        await cluster.all_ready()
+        leader = await cluster.leader()
+        drained, excluded = (agent for agent in cluster.agents if agent is not leader)
+        await drained.request("POST", "/v1/drain")
+        for target in (excluded, drained):
+            answer = await leader.request("POST", "/v1/transfer", json.dumps({"to": target.name}).encode())
+            assert json.loads(answer.body)["type"].endswith(":transfer-refused")
+
+
 async def test_member_with_nofailover_never_leads(tmp_path):
     cluster = PatientCluster(tmp_path)
     eligible, *others = reversed(cluster.agents)

@@ -138,9 +138,10 @@ class HandoverController:
         self._check_listeners()
         self._record_history()
         status = self._node.status()
+        eligible = self._may_lead and not self._is_drained
         return PeerHealth(
             application_healthy=self._health_check is None or self._health_check.is_healthy,
-            may_lead=self._may_lead and not (self._is_drained or status.is_loading or status.is_disk_stalled),
+            may_lead=eligible and not (status.is_loading or status.is_disk_stalled),
             handover_ages_s=tuple(now - at for at in self._history.handovers),
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
@@ -148,6 +149,7 @@ class HandoverController:
             listeners=self._successors.own_listeners,
             disk_wait_s=status.disk_wait_ms / 1000,
             incarnation=status.incarnation if status.connected and status.waiting_for is None else "",
+            eligible=eligible,
         )
 
     async def transfer_on_request(self, target: MemberId | None, timeout_s: float) -> MemberId:
@@ -163,7 +165,7 @@ class HandoverController:
         if target is None:
             target = await self._successors.choose(TransferCause.REQUESTED)
         else:
-            await self._successors.check_disk(target)
+            await self._successors.check_target(target)
         return await self._transfers.attempt(target, TransferCause.REQUESTED, timeout_s)
 
     def drain(self) -> None:

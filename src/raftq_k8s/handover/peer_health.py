@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from raftq_k8s.handover.listeners import Listeners
 
 MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
+ELIGIBLE_HEADER: Final = "X-Raftq-Eligible"
 HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
 POD_READY_HEADER: Final = "X-Raftq-Pod-Ready"
 REACHES_API_HEADER: Final = "X-Raftq-Reaches-Api"
@@ -46,10 +47,13 @@ class PeerHealth(NamedTuple):
     """See `NodeStatus.disk_wait_ms`."""
     incarnation: str | None = None
     """The volume with which the member can vote. Empty if it is cut off from all voters, and `None` before 0.11.0."""
+    eligible: bool = True
+    """False if `may_lead` stays false until a restart, because of `nofailover` or a drain. True before 0.12.1."""
 
     def headers(self) -> dict[str, str]:
         values = {
             MAY_LEAD_HEADER: self.may_lead,
+            ELIGIBLE_HEADER: self.eligible,
             HANDOVERS_HEADER: ",".join(f"{age_s:.1f}" for age_s in self.handover_ages_s),
             POD_READY_HEADER: self.pod_ready,
             REACHES_API_HEADER: self.reaches_api,
@@ -78,4 +82,5 @@ class PeerHealth(NamedTuple):
             listeners=Listeners(*ports),
             disk_wait_s=float(headers.get(DISK_WAIT_HEADER, 0)),
             incarnation=headers.get(INCARNATION_HEADER),
+            eligible=headers.get(ELIGIBLE_HEADER) != "false",
         )

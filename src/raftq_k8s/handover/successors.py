@@ -144,10 +144,19 @@ class Successors:
         self.record_attempt(successor.name)
         return successor.name
 
-    async def check_disk(self, target: MemberId) -> None:
-        """Raise `InvalidTransferTarget` if `target` reports a stalled disk. It would raise its term and fall silent."""
+    async def check_target(self, target: MemberId) -> None:
+        """Raise `InvalidTransferTarget` if `target` reports that it cannot take over. An attempt would delay writes.
+
+        A member that is only loading its document passes, so that the client retries until it has loaded.
+        """
         answers = await self.ask(LONG_WAIT_S, is_enough=lambda answers: target in answers)
-        if target in answers and answers[target].disk_wait_s >= DISK_STALLED_S:
+        health = answers.get(target, self._unanswered)
+        if not health.eligible:
+            raise InvalidTransferTarget(
+                f"cannot transfer leadership to {target}, because it has the setting nofailover, was drained, or is "
+                "shutting down; choose another member"
+            )
+        if health.disk_wait_s >= DISK_STALLED_S:  # it would raise its term and fall silent
             raise InvalidTransferTarget(f"cannot transfer leadership to {target}, because its disk has stalled")
 
     def record_attempt(self, successor: MemberId) -> None:

@@ -406,6 +406,16 @@ async def test_failed_transfer_is_repeated_later_to_another_member(leader):
     assert leader.controller.peer_health().handover_ages_s == ()
 
 
+async def test_requested_transfer_to_a_loading_member_is_attempted(leader):
+    loading = Leader()
+    loading.changes = {"snapshot_index": 7}
+    leader.answers["raftq-1"] = PeerHealth.from_response(200, loading.controller.peer_health().headers())
+    assert not leader.answers["raftq-1"].may_lead
+    leader.transfer_fails = True
+    with pytest.raises(TransferFailed):  # clients retry after this error
+        await leader.controller.transfer_on_request("raftq-1", 1.0)
+
+
 async def test_application_that_the_agent_started_is_stopped_first():
     @contextlib.asynccontextmanager
     async def suspended():
