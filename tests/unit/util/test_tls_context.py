@@ -11,7 +11,8 @@ from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.cli.adopt.registry.client import RegistryClient, RegistryError
 from raftq_k8s.cli.adopt.registry.reference import Repository
 from raftq_k8s.client.tls import ServerTrust
-from raftq_k8s.features.application.hooks import HookFailed, RoleNotice, Webhook
+from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
+from raftq_k8s.features.application.webhook import Webhook
 from raftq_k8s.kube.api_certificate import create_context
 from raftq_k8s.run.agent_tls import AgentTls, TlsFailed
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone

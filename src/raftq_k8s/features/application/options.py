@@ -9,7 +9,8 @@ from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.features.application.application_controller import ApplicationController, ChooseSuccessor, HookTimeouts
 from raftq_k8s.features.application.application_lease import ApplicationLease, LeaseTimings
 from raftq_k8s.features.application.file_hook import FileHook, is_mount_point
-from raftq_k8s.features.application.hooks import Hook, HttpHook, HttpPromotionHook, Webhook
+from raftq_k8s.features.application.hooks import Hook, HttpHook, HttpPromotionHook
+from raftq_k8s.features.application.webhook import Webhook
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId, Milliseconds, Term
 from raftq_k8s.run.container import container_of_watchdog

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from raftq_k8s.features.application.hooks import HookFailed, HttpHook, RoleNotice, Webhook
+from raftq_k8s.features.application.hooks import HookFailed, HttpHook, RoleNotice
+from raftq_k8s.features.application.webhook import Webhook
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.util.boottime import boottime
 from tests.support.kube.closed_port import closed_port
