@@ -69,6 +69,7 @@ async def test_53_full_leader_transfers_leadership_and_full_quorum_rejects_write
 
     await cluster.until(transferred, "another member to lead")
     assert (await put(first, "colour", b'"green"')).status == 200  # it forwards
+    assert json.loads((await first.get("/v1/cluster")).body)["tolerates"] == 1  # it still votes
 
     for other in others:
         fill(other)

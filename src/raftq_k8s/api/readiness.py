@@ -70,12 +70,13 @@ class Readiness:
                 "this member is draining because it is shutting down or raftq drain was run; to undo raftq drain, "
                 "restart the agent"
             )
-        if self._raftq.failure.done():
+        status = self._raftq.status()
+        if self._raftq.failure.done() and not (status.volume_full and status.waiting_for):
             return "this member has stopped working after an error: see the agent's log for the cause"
         if self._disk_stall.is_unready:
             return STALLED_DISK
         ready_leaders = next((each for each in self._lists if each), ()) if self._lists else None
-        return unready_reason(self._raftq.status(), ready_leaders)
+        return unready_reason(status, ready_leaders)
 
     async def run(self) -> None:
         """Call `check` periodically until cancelled."""
@@ -95,6 +96,10 @@ class Readiness:
         self._report_other_clusters(status)
         if status.cluster is None or status.leaderless_ms < _REPORT_AFTER_MS:
             self._loop.resolved("this member has found a leader")
+            return
+        has_stopped = status.fenced is not None or self._raftq.failure.done()
+        if has_stopped and status.waiting_for is not None:  # its missing connections are only a consequence
+            self._loop.report(status.waiting_for)
             return
         self._loop.report(f"no leader: {_LOADING if status.is_loading else _describe_connections(status)}")
         is_early = status.leaderless_ms < READY_WITHOUT_LEADER_MS - _LISTS * _CHECK_INTERVAL_S * 1000

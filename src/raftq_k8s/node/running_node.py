@@ -70,6 +70,8 @@ class RunningNode:
         self.clock = clock
         self.is_stopped = False
         """Whether the application has stopped this node or the node has failed."""
+        self.error: BaseException | None = None
+        """The error that has stopped this node, if any."""
         self.applied_waiters: set[asyncio.Future[None]] = set()
         """Futures that are resolved when entries have been applied."""
         self.leadership_waiters: set[asyncio.Future[None]] = set()
@@ -116,6 +118,7 @@ class RunningNode:
         self._leadership_changed()
 
     def _fail(self, error: BaseException) -> None:
+        self.error = self.error or error
         self.stop()
         self._failed(error)
 

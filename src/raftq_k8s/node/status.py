@@ -9,7 +9,7 @@ from raftq_k8s.models.node import Failover as Failover
 from raftq_k8s.models.node import NodeStatus as NodeStatus
 from raftq_k8s.models.node import RaftRole as RaftRole
 from raftq_k8s.models.node import TransferCause as TransferCause
-from raftq_k8s.raft.membership import Member, decode_membership
+from raftq_k8s.raft.membership import Member, Rejection, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
@@ -38,6 +38,7 @@ NO_LEADERSHIP = LeadershipState("follower", NO_TERM, None, established=False)
 
 
 UNSTARTED = NodeStatus(MemberId(""), waiting_for="waiting for serviceStarted to be dispatched")
+STOPPED_ON_FULL_VOLUME: Final = "this member has stopped because its volume is full; free some space on the volume"
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -54,7 +55,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     kind: str
     """Kind of member: `voter` or `learner`."""
     connected: bool
-    """Whether the reporting member has an open connection to this member. Always true for the reporting member."""
+    """Whether the reporting member has an open connection to this member. Always true for the reporting member. A
+    process with this member's name but another volume does not count.
+    """
     match_index: Index | None
     """Highest index of the leader's log that the member has confirmed as stored on its disk."""
     lag: int | None
@@ -140,6 +143,12 @@ def describe_membership(entry: Entry) -> str:
         voters += f"; outgoing voters are {_names(membership.outgoing)}"
     learners = f"; learners are {_names(membership.learners)}" if membership.learners else ""
     return f"committed the cluster configuration in log entry {entry.index}: {voters}{learners}"
+
+
+def describe_fencing(rejection: Rejection) -> str:
+    if rejection.kind == "removed":
+        return f"{rejection.reason}; to let it join as a new member, restart its agent or delete its pod"
+    return f"this process no longer takes part in the cluster: {rejection.reason}"
 
 
 def describe_disk_full(is_full: bool, space: DiskSpace) -> str:

@@ -70,6 +70,14 @@ async def test_missing_voters_are_named(
         snapshot(message)
 
 
+async def test_removed_member_logs_its_removal_instead_of_missing_connections(
+    raftq: FakeRaftq, readiness: Readiness, caplog: pytest.LogCaptureFixture
+) -> None:
+    raftq.set_status(fenced="removed", waiting_for="raftq-0 was removed")
+    await readiness.check()
+    assert caplog.messages == [readiness.unready_reason()]
+
+
 async def test_member_that_cannot_join_a_leader_stays_unready(
     readiness: Readiness, cluster: Cluster, snapshot: Callable[..., None]
 ) -> None:
