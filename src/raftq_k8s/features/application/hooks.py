@@ -45,6 +45,7 @@ class Hook:
     """Base class of the hooks, which tell the application to start or stop.
 
     Each method raises `HookFailed` on failure. A method that is cancelled must not leave any of its own work running.
+    Only the webhook does, because it cannot interrupt the application's handler.
     """
 
     name: str

@@ -56,6 +56,11 @@ def create_application_controller(
         fenced=config.application_mode == "fenced",
         unhealthy_after=config.application_unhealthy_after_ms,
     )
+    timeouts = HookTimeouts(
+        start=config.application_start_timeout_ms / 1000,
+        stop=config.application_stop_timeout_ms / 1000,
+        renew=min(500.0, config.application_stop_timeout_ms / 20),
+    )
     holder = f"{member}@{_place(config)}"
     controller: ApplicationController
     controller = ApplicationController(
@@ -63,12 +68,8 @@ def create_application_controller(
         member,
         holder,
         ApplicationLease(holder, timings),
-        _create_hooks(config, lambda term: controller.application_exited(term)),
-        HookTimeouts(
-            start=config.application_start_timeout_ms / 1000,
-            stop=config.application_stop_timeout_ms / 1000,
-            renew=min(500.0, config.application_stop_timeout_ms / 20),
-        ),
+        _create_hooks(config, timeouts, lambda term: controller.application_exited(term)),
+        timeouts,
         stops_within_ms=timings.stops_within_ms,
         choose_successor=choose_successor,
     )
@@ -102,7 +103,7 @@ def _check(config: AgentConfig, minimum_election_timeout: Milliseconds) -> None:
         )
 
 
-def _create_hooks(config: AgentConfig, on_exit: Callable[[Term], None]) -> list[Hook]:
+def _create_hooks(config: AgentConfig, timeouts: HookTimeouts, on_exit: Callable[[Term], None]) -> list[Hook]:
     # Imported late, because these hooks load the watchdog, which an agent without an application does not need.
     from raftq_k8s.features.application.exec_hook import ExecHook
     from raftq_k8s.features.application.watchdog_hook import WatchdogHook
@@ -111,7 +112,8 @@ def _create_hooks(config: AgentConfig, on_exit: Callable[[Term], None]) -> list[
     if config.application_exec:
         hooks.append(ExecHook(_split_command(config.application_exec)))
     if config.application_webhook:
-        hooks.append(Webhook(config.application_webhook))
+        follower_s = max(timeouts.stop, timeouts.announce)
+        hooks.append(Webhook(config.application_webhook, {"leader": timeouts.start, "follower": follower_s}, on_exit))
     if config.application_file:
         hooks.append(FileHook(Path(config.application_file), config.application_stop_timeout_ms, on_exit))
     if config.application_status_source == "put":

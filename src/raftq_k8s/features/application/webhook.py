@@ -1,14 +1,33 @@
-"""Hook that posts to a URL (`application_webhook`)."""
+"""Hook that posts to a URL (`application_webhook`).
+
+Closing a connection does not stop the application's handler, so an earlier call can finish last and undo a later one.
+These rules make the last call win:
+
+ 1. Every call is sent at once. Its request stays open until the response or the timeout, even if the call is cancelled.
+ 2. When a request for the other role ends, the current call is repeated.
+ 3. A stop succeeds only with a request that was sent while no `leader` request was open.
+ 4. A start waits for no `follower` request, and is not repeated while its own response is still to come. An application
+    that handles one call at a time responds in order, and is therefore not promoted twice.
+"""
 
 import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import TypeAlias
 from urllib.parse import urlsplit
 
 import aiohttp
 import msgspec
 
-from raftq_k8s.features.application.hooks import HookFailed, NotifyHook, RoleNotice
+from raftq_k8s.features.application.hooks import HookFailed, HookRole, NotifyHook, RoleNotice
+from raftq_k8s.raft.types import Term
 from raftq_k8s.util.tls_context import system_tls_context
 from raftq_k8s.util.uvloop_workaround import create_client_socket
+
+log = logging.getLogger(__name__)
+
+_Request: TypeAlias = asyncio.Task[HookFailed | None]
+"""A request's task. It returns its failure instead of raising it, because the caller may no longer be waiting."""
 
 
 class Webhook(NotifyHook):
@@ -16,12 +35,64 @@ class Webhook(NotifyHook):
 
     name = "webhook"
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, timeouts_s: Mapping[HookRole, float], on_exit: Callable[[Term], None]) -> None:
+        """Create the hook. `on_exit` is called with the term if a repeated `leader` call fails."""
         self._url = url
+        self._timeouts_s = timeouts_s
+        self._on_exit = on_exit
         # Loading the CAs blocks the event loop, so it must not wait for a failover.
         self._tls = system_tls_context() if urlsplit(url).scheme == "https" else None
+        self._requests: dict[_Request, HookRole] = {}
+        self._latest_notice: RoleNotice
+        self._latest_request: _Request
+
+    async def stop(self, notice: RoleNotice) -> None:
+        promotions = [request for request, role in self._requests.items() if role == "leader"]
+        await self._notify(notice)
+        if promotions:
+            await asyncio.wait(promotions)
+            await self._confirm_latest()  # the end of the last promotion has repeated this call
 
     async def _notify(self, notice: RoleNotice) -> None:
+        self._send(notice)
+        await self._confirm_latest()
+
+    async def _confirm_latest(self) -> None:
+        failure = await asyncio.shield(self._latest_request)
+        if failure is not None:
+            raise failure
+
+    def _send(self, notice: RoleNotice, *, is_repeat: bool = False) -> None:
+        request = asyncio.create_task(self._request(notice, is_repeat))
+        self._requests[request] = notice.role
+        request.add_done_callback(self._requests.pop)
+        self._latest_notice = notice
+        self._latest_request = request
+
+    async def _request(self, notice: RoleNotice, is_repeat: bool) -> HookFailed | None:
+        failure = None
+        timeout_s = self._timeouts_s[notice.role]
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._post(notice)
+        except TimeoutError:
+            failure = HookFailed(f"{self._url} did not respond within {timeout_s:g} s")
+        except HookFailed as error:
+            failure = error
+        if notice.role != self._latest_notice.role:
+            self._repeat_latest()
+        elif failure is not None and is_repeat and notice.role == "leader":
+            log.warning("the webhook's repeated call with the role leader failed: %s", failure)
+            self._on_exit(notice.term)
+        return failure
+
+    def _repeat_latest(self) -> None:
+        role = self._latest_notice.role
+        if role == "follower" or self._latest_request.done():
+            log.info("repeating the webhook's call with the role %s, because an earlier call may have undone it", role)
+            self._send(self._latest_notice, is_repeat=True)
+
+    async def _post(self, notice: RoleNotice) -> None:
         """Post the notice as JSON. The caller sets the timeout.
 
         Each call opens a new connection, because an idle connection may have been dropped.

@@ -22,6 +22,10 @@ def lease(for_ms):
 # ---------------------------------------------------------------------------------------------------------- webhook
 
 
+def webhook(url):
+    return Webhook(url, {"leader": 60.0, "follower": 60.0}, lambda term: None)
+
+
 @pytest.fixture
 async def site():
     """A web server that records requests in `received` and responds with the status `answer`."""
@@ -45,7 +49,7 @@ async def site():
 
 
 async def test_webhook_posts_the_notice_as_json(site):
-    await Webhook(site.url).start(NOTICE, lease(1000))
+    await webhook(site.url).start(NOTICE, lease(1000))
     received = {"role": "leader", "term": 7, "member": "raftq-0", "leader": "raftq-0", "leader_address": "raftq-0:7480"}
     assert site.received == [("application/json", received)]
 
@@ -54,13 +58,13 @@ async def test_webhook_posts_the_notice_as_json(site):
 async def test_webhook_fails_for_other_statuses_than_2xx(site, answer):
     site.answer = answer
     with pytest.raises(HookFailed, match=rf"\b{answer}\b") as raised:
-        await Webhook(site.url).stop(AWAY)
+        await webhook(site.url).stop(AWAY)
     assert "follower" in str(raised.value)
 
 
 async def test_unreachable_webhook_fails():
     with closed_port() as port, pytest.raises(HookFailed, match=f"http://127.0.0.1:{port}/") as raised:
-        await Webhook(f"http://127.0.0.1:{port}/").stop(AWAY)
+        await webhook(f"http://127.0.0.1:{port}/").stop(AWAY)
     assert isinstance(raised.value.__cause__, OSError)
 
 
