@@ -5,6 +5,7 @@ import asyncio
 import os
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
 from unittest.mock import DEFAULT, AsyncMock, Mock
 
@@ -20,6 +21,7 @@ from tests.support.deploy.rendered_chart import FAST_HELM
 from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks, values_blocks
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
+from tests.support.waiting import until
 
 SCRIPTS: dict[str, str] = {}
 """By page, all commands that run here."""
@@ -166,6 +168,29 @@ async def test_example_of_state_stores_its_key(cluster, page, key, value):
 
 def python_of(page):
     return [block.text for block in blocks() if (block.page, block.language) == (page, "python")]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("forked_agents")
+async def test_loop_over_watch_leader_survives_an_agent_that_starts_late_and_restarts(tmp_path, caplog):
+    (text,) = [text for text in python_of("docs/client.md") if "watch_leader" in text]
+    code = compile(text, "docs/client.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    seen = []
+    async with PatientCluster(tmp_path, members=1) as cluster:
+        (agent,) = cluster.agents
+        await agent.kill()
+        client = Client(agent.url)
+        client.watch_leader = partial(client.watch_leader, reconnect_timeout_s=0.2)  # shortens both time limits
+        async with client, asyncio.TaskGroup() as tasks:
+            example = tasks.create_task(eval(code, {"client": client, "print": seen.append}))
+            for event in ("the late start", "the restart"):
+                await until(lambda: any(record.name == "root" for record in caplog.records), "the loop's warning")
+                assert seen[-1] is None
+                agent.start()
+                await until(lambda: seen[-1] and seen[-1].is_me, f"the leader after {event}")
+                caplog.clear()
+                await agent.kill()
+            example.cancel()
 
 
 @pytest.fixture
