@@ -49,6 +49,35 @@ async def test_leader_hands_over_to_the_pod_that_still_listens_and_records_the_p
         assert str(applications.port) in describe_change(change)
 
 
+async def successor_of_deleted_leader(cluster, leader):
+    """Delete the leader's pod when all agents know the routed port, and return the pod that gets the label."""
+    agents = cluster.agents.values()
+    await until(lambda: all(agent._operator.routed_ports.ports for agent in agents), "the agents to find the port")
+    cluster.api.condemn(leader)
+    (successor,) = await until(lambda: cluster.api.labelled() - {leader}, "the label on another pod")
+    return successor
+
+
+async def test_deleted_leader_passes_over_a_ready_pod_whose_application_is_starting(applications):
+    applications.stop()
+    async with applications.agents() as cluster:
+        leader = await cluster.wait_routed()
+        _starting, listening = (pod for pod in PODS if pod != leader)
+        applications.start(leader, listening)
+        assert await successor_of_deleted_leader(cluster, leader) == listening
+
+
+@pytest.mark.slow
+async def test_port_that_has_listened_only_in_leaders_does_not_affect_the_choice_of_a_successor(applications):
+    applications.stop()
+    async with applications.agents() as cluster:
+        await cluster.wait_routed()
+        for leader in ("raftq-2", "raftq-1"):
+            await cluster.make_leader(leader)
+            applications.start(leader)
+        assert await successor_of_deleted_leader(cluster, "raftq-1") == "raftq-0"
+
+
 @pytest.mark.slow
 async def test_leader_stays_and_says_why_until_one_of_the_crashed_applications_returns(applications):
     async with applications.agents() as cluster:

@@ -147,6 +147,7 @@ class HandoverController:
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
             listeners=self._successors.own_listeners,
+            silent_ports=frozenset() if self._listener_watch is None else self._listener_watch.silent_ports,
             disk_wait_s=status.disk_wait_ms / 1000,
             incarnation=status.incarnation if status.connected and status.waiting_for is None else "",
             eligible=eligible,

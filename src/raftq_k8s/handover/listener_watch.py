@@ -58,12 +58,17 @@ class ListenerWatch:
         """The result of the latest check."""
         return self._history.listeners
 
+    @property
+    def silent_ports(self) -> frozenset[int]:
+        """The routed ports that were silent at the latest check. A port that could not be checked is not silent."""
+        return frozenset(self._history.silent(self._is_open))
+
     def closed_for_s(self, port: int | None) -> float:
         return self._history.closed_for_s(port, self._clock())
 
     def report(self, serving_for_s: float) -> PortReport:
         """Report the silent ports of a member that has been Ready and the leader for `serving_for_s`."""
-        silent = sorted(self._history.silent(self._is_open)) if serving_for_s >= STARTUP_S else []
+        silent = sorted(self.silent_ports) if serving_for_s >= STARTUP_S else []
         if silent:  # the last check may have missed a new listener on all addresses, which includes localhost
             is_open = self._read()
             silent = [port for port in silent if is_open.get(port) is False]

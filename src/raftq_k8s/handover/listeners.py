@@ -15,7 +15,8 @@ application's state, however, so these rules ignore a closed port that may have 
     listener on the port to the leader, so that a blocked handover still happens later.
 
 `decision.py` says what follows from a lost port. A *silent* port, which has never listened or has been forgotten, is
-only reported to the user. This module reads no clock. All times are seconds on the caller's.
+reported to the user and causes no handover. If it counts by rule 3, it makes the member a worse successor (see
+`transfer_target.py`). This module reads no clock. All times are seconds on the caller's.
 """
 
 import math

@@ -23,6 +23,7 @@ DISK_WAIT_HEADER: Final = "X-Raftq-Disk-Wait"
 INCARNATION_HEADER: Final = "X-Raftq-Incarnation"
 LISTENERS_HEADERS: Final = ("X-Raftq-Open-Ports", "X-Raftq-Lost-Ports", "X-Raftq-Follower-Ports")
 """One header for each field of `Listeners`, with comma-separated ports."""
+SILENT_PORTS_HEADER: Final = "X-Raftq-Silent-Ports"
 CHECK_API_PARAMETER: Final = "check_api"
 """Query parameter that makes the member test its contact with the Kubernetes API. A later response has the result."""
 
@@ -49,6 +50,8 @@ class PeerHealth(NamedTuple):
     """The volume with which the member can vote. Empty if it is cut off from all voters, and `None` before 0.11.0."""
     eligible: bool = True
     """False if `may_lead` stays false until a restart, because of `nofailover` or a drain. True before 0.12.1."""
+    silent_ports: frozenset[int] = frozenset()
+    """See `ListenerWatch.silent_ports`. Empty if the member does not check its ports, and before 0.12.1."""
 
     def headers(self) -> dict[str, str]:
         values = {
@@ -60,9 +63,10 @@ class PeerHealth(NamedTuple):
             READY_AS_FOLLOWER_HEADER: self.ready_as_follower,
             DISK_WAIT_HEADER: f"{self.disk_wait_s:.1f}",
             INCARNATION_HEADER: self.incarnation,
+            SILENT_PORTS_HEADER: _format_ports(self.silent_ports),
         }
         for name, ports in zip(LISTENERS_HEADERS, self.listeners, strict=True):
-            values[name] = ",".join(map(str, sorted(ports))) or None
+            values[name] = _format_ports(ports)
         return {name: str(value).lower() for name, value in values.items() if value is not None}
 
     @classmethod
@@ -71,7 +75,7 @@ class PeerHealth(NamedTuple):
         ages_s = tuple(map(float, filter(None, headers.get(HANDOVERS_HEADER, "").split(","))))
         if not all(0 <= age_s < math.inf for age_s in ages_s):
             raise ValueError(f"the header {HANDOVERS_HEADER} must list finite, non-negative numbers of seconds")
-        ports = (frozenset(map(int, filter(None, headers.get(name, "").split(",")))) for name in LISTENERS_HEADERS)
+        ports = (_parse_ports(headers.get(name, "")) for name in LISTENERS_HEADERS)
         return cls(
             application_healthy=status == HTTPStatus.OK,
             may_lead=headers.get(MAY_LEAD_HEADER) != "false",
@@ -83,4 +87,13 @@ class PeerHealth(NamedTuple):
             disk_wait_s=float(headers.get(DISK_WAIT_HEADER, 0)),
             incarnation=headers.get(INCARNATION_HEADER),
             eligible=headers.get(ELIGIBLE_HEADER) != "false",
+            silent_ports=_parse_ports(headers.get(SILENT_PORTS_HEADER, "")),
         )
+
+
+def _format_ports(ports: frozenset[int]) -> str | None:
+    return ",".join(map(str, sorted(ports))) or None
+
+
+def _parse_ports(header: str) -> frozenset[int]:
+    return frozenset(map(int, filter(None, header.split(","))))

@@ -204,6 +204,8 @@ class Successors:
                 else self.pod(peer.name, answer.pod_ready),
                 application_healthy=answer.application_healthy and not has_crashed,
                 open_ports=answer.listeners.open,
+                is_starting=bool(answer.silent_ports & counting),
+                pod_age_s=math.inf if readiness is None else readiness.age_s(peer.name),
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
                 answered=peer.name in answers,

@@ -9,7 +9,7 @@ successor needs depends on the cause of the transfer:
 - After a failed health check, and if the leader's pod does not match the selector, the successor needs neither a Ready
   pod nor the API. Some applications are Ready only while they lead, and some clients find the leader without a Service.
 - If the leader's volume is full, the successor needs room on its own. A preferred leader must be fit, and so must
-  the successor of a leader whose disk has stalled.
+  the successor of a leader whose disk has stalled. A preferred leader's application must also have started.
 
 The acceptable members are compared by these criteria, and the first difference decides:
 
@@ -17,11 +17,13 @@ The acceptable members are compared by these criteria, and the first difference 
     one, and one that is waiting for its disk ranks last.
  2. Prefer a member with room on its volume.
  3. Avoid a member that has failed to take over, and above all the one that failed last.
- 4. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
- 5. Avoid a member that does not answer, because it may have just failed.
- 6. If the application is at fault, prefer the member that led least recently, so that a working one is found quickly.
- 7. Follow the configured preference: first priority, then zone.
- 8. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
+ 4. Avoid a member whose application is known to be starting. Without a readiness probe, its pod is already Ready.
+ 5. At a shutdown, avoid a pod that a rollout has yet to replace, because leadership would move twice.
+ 6. Avoid a member that does not answer, because it may have just failed.
+ 7. If the application is at fault, prefer the member that led least recently, so that a working one is found quickly.
+ 8. Follow the configured preference: first priority, then zone.
+ 9. Among starting applications, prefer the one in the oldest pod, which should be the first to listen.
+10. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
 """
 
 import math
@@ -70,6 +72,9 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     """False if the application fails its health check, or has just crashed (see `listeners.py`)."""
     open_ports: frozenset[int] = frozenset()
     """The routed ports on which the member has reported a listener."""
+    is_starting: bool = False
+    """Whether the member has reported a silent port on which followers are known to listen (see `listeners.py`)."""
+    pod_age_s: float = math.inf
     reaches_api: bool | None = None
     """See `ApiContact.reaches_api`."""
     ready_as_follower: bool = False
@@ -141,7 +146,9 @@ def _is_acceptable(peer: Peer, cause: TransferCause) -> bool:
             return peer.can_serve and peer.reaches_api is True
         case TransferCause.DISK_FULL:  # the application may be failing everywhere because the leader refuses writes
             return peer.may_lead and peer.caught_up and not peer.volume_full and peer.pod != UNSELECTED
-        case TransferCause.PREFERENCE | TransferCause.DISK_STALLED:
+        case TransferCause.PREFERENCE:
+            return peer.is_fit and not peer.is_starting
+        case TransferCause.DISK_STALLED:
             return peer.is_fit
 
 
@@ -167,10 +174,12 @@ def _rank(peer: Peer, cause: TransferCause) -> tuple[object, ...]:
         *_routing_defects(peer),
         peer.volume_full,
         -peer.since_attempt_s,
+        peer.is_starting,
         peer.outdated and cause is TransferCause.SHUTDOWN,
         not peer.answered,
         -peer.since_leading_s if is_application_at_fault else 0.0,
         -priority,
         not in_zone,
+        -peer.pod_age_s if peer.is_starting else 0.0,
         int(peer.name.rpartition("-")[2]),
     )
