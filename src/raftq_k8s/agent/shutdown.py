@@ -15,12 +15,16 @@ Each step has a time limit:
 
 The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts these steps, and they run only once.
 They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT.
+
+Another voter may stop meanwhile, so the agent repeats step 2 just before it exits. The two waits share one time limit.
+If the pods of all voters are terminating, the whole cluster is stopping, and the agent does not wait.
 """
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Collection
 
 import msgspec
 
@@ -55,6 +59,7 @@ class ShutdownTimeouts(msgspec.Struct, frozen=True):
     """Time limits of the shutdown steps, in seconds."""
 
     quorum: float
+    """Maximum seconds of all waits for a missing voter together."""
     transfer: float
     route: float
     """Maximum seconds to wait until the Services `NAME-leader` and `NAME-leader-direct` route to the new leader."""
@@ -81,6 +86,7 @@ class Shutdown:
         self._application = application
         self._operator = operator
         self._sleep = sleep
+        self._quorum_wait_left_s = timeouts.quorum
         self._task: asyncio.Task[None] | None = None
 
     def begin(self, reason: str) -> "asyncio.Task[None]":
@@ -94,6 +100,11 @@ class Shutdown:
         """Start the shutdown and wait until it finishes. Cancelling the caller does not cancel the shutdown."""
         await asyncio.shield(self.begin(reason))
 
+    async def wait_before_exit(self) -> None:
+        """Wait while the quorum depends on this member, for at most the time that `run` has not spent on that."""
+        if self._quorum_wait_left_s > 0:
+            await self._wait_for_quorum_of_others(must_delay_exit)
+
     async def cancel(self) -> None:
         """Cancel the graceful shutdown if it is in progress, and wait until its task has stopped."""
         if self._task is not None:
@@ -104,7 +115,7 @@ class Shutdown:
         self._redirect_clients()
         first = self._node.status()
         self._handover.drain()
-        await self._wait_for_quorum_of_others()
+        await self._wait_for_quorum_of_others(is_needed_for_quorum)
         if self._application is not None:
             try:
                 await self._application.shut_down()
@@ -123,21 +134,35 @@ class Shutdown:
                 await self._wait_for_routes(self._operator, successor)
         await self._sleep(self._timeouts.settle)
 
-    async def _wait_for_quorum_of_others(self) -> None:
-        if not is_needed_for_quorum(self._node.status()):
+    async def _wait_for_quorum_of_others(self, rule: Callable[[NodeStatus, Collection[MemberId]], bool]) -> None:
+        def must_wait() -> bool:
+            status = self._node.status()
+            return rule(status, self._terminating(status.voters))
+
+        if not must_wait():
             return
-        if self._timeouts.quorum:
+        if self._quorum_wait_left_s:
             log.warning(
                 "waiting up to %g s for other voters before shutting down, because the cluster may have no quorum "
                 "without this member",
-                self._timeouts.quorum,
+                round(self._quorum_wait_left_s, 2),
             )
         else:
             log.warning("continuing to shut down, although the cluster may have no quorum without this member")
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._timeouts.quorum):
-                while is_needed_for_quorum(self._node.status()):
-                    await self._sleep(_POLL_S)
+        deadline = time.monotonic() + self._quorum_wait_left_s
+        while must_wait() and (left_s := deadline - time.monotonic()) > 0:
+            await self._sleep(min(_POLL_S, left_s))
+        self._quorum_wait_left_s = max(0.0, deadline - time.monotonic())
+
+    def _terminating(self, voters: Collection[MemberId]) -> set[MemberId]:
+        """Return the voters whose pods were last seen terminating, or are gone. If no pod is known, return none."""
+        if self._operator is None:
+            return set()
+        # `PodReadiness.health` would not do, because an uninstall revokes the agent's access to the Kubernetes API.
+        pods = {voter: self._operator.readiness.pod(voter) for voter in voters}
+        if not any(pods.values()):
+            return set()
+        return {voter for voter, pod in pods.items() if pod is None or pod.health.terminating}
 
     async def _wait_for_successor(self, *, has_led: bool) -> MemberId | None:
         """Wait while the handover controller can still transfer the leadership, and return the new leader.
@@ -177,15 +202,40 @@ class Shutdown:
             )
 
 
-def is_needed_for_quorum(status: NodeStatus) -> bool:
+def is_needed_for_quorum(status: NodeStatus, terminating: Collection[MemberId] = ()) -> bool:
     """Return whether this member should delay its shutdown to preserve the quorum.
 
     That is the case if stopping would lose the quorum, and at least one voter is disconnected and could return. Waiting
-    does not help if the quorum is already lost or all voters are connected.
+    does not help if the quorum is already lost, if all voters are connected, or if all voters are `terminating`.
     """
-    others = len(_connected_others(status))
+    return _can_keep_quorum(status, terminating) and _are_too_few(_connected_others(status), status)
+
+
+def must_delay_exit(status: NodeStatus, terminating: Collection[MemberId]) -> bool:
+    """Return whether this member is needed for the quorum once the terminating voters with lower ordinals have exited.
+
+    Without such an order, two members that exit at the same moment would each rely on the other. The lower ordinal goes
+    first, because a StatefulSet with `podManagementPolicy: OrderedReady` also recreates that pod first.
+    """
+    exiting_first = {voter for voter in terminating if _ordinal(voter) < _ordinal(status.member)}
+    return _can_keep_quorum(status, terminating) and _are_too_few(_connected_others(status) - exiting_first, status)
+
+
+def _can_keep_quorum(status: NodeStatus, terminating: Collection[MemberId]) -> bool:
+    votes = status.member in status.voters and status.fenced is None
+    has_quorum = len(_connected_others(status)) + 1 >= majority(len(status.voters))
+    is_cluster_stopping = all(voter in terminating for voter in status.voters)
+    return votes and has_quorum and not is_cluster_stopping
+
+
+def _are_too_few(others: Collection[MemberId], status: NodeStatus) -> bool:
+    """Return whether these other voters are no quorum, and a further voter could join them."""
     voters = len(status.voters)
-    return status.member in status.voters and others + 1 == majority(voters) and others < voters - 1
+    return len(others) < majority(voters) and len(others) < voters - 1
+
+
+def _ordinal(member: MemberId) -> int:
+    return int(member.rpartition("-")[2])
 
 
 def _can_hand_over(status: NodeStatus) -> bool:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from raftq_k8s.agent.shutdown import Shutdown, ShutdownTimeouts, is_needed_for_quorum
+from raftq_k8s.agent.shutdown import Shutdown, ShutdownTimeouts, is_needed_for_quorum, must_delay_exit
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.status import UNSTARTED
@@ -73,7 +73,11 @@ class FakeNode:
             redirect_clients=redirect_clients,
             handover=self,
             application=SimpleNamespace(shut_down=stop_application),
-            operator=SimpleNamespace(release_routes=release, routes=SimpleNamespace(route_only_to=is_routed_to)),
+            operator=SimpleNamespace(
+                release_routes=release,
+                routes=SimpleNamespace(route_only_to=is_routed_to),
+                readiness=SimpleNamespace(pod=lambda name: None),
+            ),
             sleep=sleep,
         )
 
@@ -167,6 +171,52 @@ async def test_wait_for_a_quorum_is_limited():
     node = FakeNode(None, leader="b", connected=("b",))
     async with asyncio.timeout(5):
         await node.shutdown(ShutdownTimeouts(quorum=0.01, transfer=1, route=0, settle=0)).run("asked")
+
+
+async def test_exit_does_not_wait_again_after_the_time_for_a_quorum_is_used_up():
+    node = FakeNode(None, leader="b", connected=("b",))
+    shutdown = node.shutdown(ShutdownTimeouts(quorum=0.01, transfer=1, route=0, settle=0))
+    await shutdown.run("asked")
+    node.calls.clear()
+    await shutdown.wait_before_exit()
+    assert node.calls == []
+
+
+async def test_exit_waits_for_a_second_missing_voter_after_the_first_has_returned():
+    node = FakeNode(None, leader="b", connected=("b",))
+    shutdown = node.shutdown()
+    steps = shutdown.begin("asked")
+    await until(lambda: "sleep 0.1" in node.calls, "the first wait", every_s=0)
+    node.connected = ("b", "c")
+    await steps
+    node.connected = ("c",)
+    exiting = asyncio.create_task(shutdown.wait_before_exit())
+    await until(lambda: node.calls[-1] == "sleep 0.1", "the second wait", every_s=0)
+    node.connected = ("b", "c")
+    await exiting
+
+
+@pytest.mark.parametrize(
+    ("voters", "terminating", "disconnected", "waiting"),
+    [
+        (3, {2}, set(), set()),
+        (3, {1, 2}, set(), {2}),
+        (3, {1, 2}, {2}, {1}),
+        (3, {1, 2}, {0}, {1, 2}),
+        (3, {2}, {0, 1}, set()),
+        (3, {0, 1, 2}, {0}, set()),
+        (2, {1}, set(), set()),
+        (5, {3, 4}, set(), set()),
+        (5, {1, 2, 3, 4}, set(), {3, 4}),
+    ],
+)
+def test_just_enough_terminating_voters_delay_their_exit(voters, terminating, disconnected, waiting):
+    def names(ordinals):
+        return tuple(f"raftq-{ordinal}" for ordinal in ordinals)
+
+    status = seen_by_a(*names(set(range(voters)) - disconnected), voters=names(range(voters)))
+    views = [msgspec.structs.replace(status, member=name) for name in names(terminating - disconnected)]
+    assert {view.member for view in views if must_delay_exit(view, names(terminating))} == set(names(waiting))
 
 
 async def test_concurrent_requests_share_one_shutdown():
