@@ -301,8 +301,7 @@ class Consensus:
         """
         self._check_deadlines(now)
         state = self.state
-        leader = state.role
-        if not isinstance(leader, Leader):
+        if (leader := state.leading) is None:
             raise NotLeader(state.leader)
         if leader.transfer is not None:
             raise TransferInProgress(leader.transfer.target)
@@ -345,9 +344,9 @@ class Consensus:
         """
         self._check_deadlines(now)
         state = self.state
-        if not isinstance(state.role, Leader):
+        if (leader := state.leading) is None:
             raise NotLeader(state.leader)
-        reconfiguration.propose_change(state, state.role, change, now)
+        reconfiguration.propose_change(state, leader, change, now)
         reconfiguration.on_commit_advanced(state, now)
         return state.configurations.latest_index
 
@@ -381,11 +380,11 @@ class Consensus:
         """
         self._check_deadlines(now)
         state = self.state
-        if not isinstance(state.role, Leader):
+        if (leader := state.leading) is None:
             raise NotLeader(state.leader)
         if reason := transfer.invalid_target_reason(state, target):
             raise InvalidTransferTarget(reason)
-        transfer.begin(state, state.role, target, now)
+        transfer.begin(state, leader, target, now)
 
     def best_transfer_target(self, candidates: Collection[MemberId], now: Instant) -> MemberId | None:
         """Return the best target for a leadership transfer among `candidates`.
@@ -393,11 +392,11 @@ class Consensus:
         Return `None` if this node is not the leader, or if no candidate is another voter.
         """
         self._check_deadlines(now)
-        role = self.state.role
-        return transfer.best_target(self.state, role, candidates) if isinstance(role, Leader) else None
+        leader = self.state.leading
+        return transfer.best_target(self.state, leader, candidates) if leader is not None else None
 
     def set_eligible(self, eligible: bool, now: Instant) -> None:
-        """Set whether this node may start elections. A current leader does not step down when it becomes ineligible."""
+        """Set whether this node may become the leader. A leader that becomes ineligible does not step down."""
         self._check_deadlines(now)
         self.state.eligible = eligible
 
@@ -473,8 +472,8 @@ class Consensus:
 
         The value is `None` if this node is not the leader.
         """
-        role = self.state.role
-        return lease.quorum_until(self.state, role) if isinstance(role, Leader) else None
+        leader = self.state.leading
+        return lease.quorum_until(self.state, leader) if leader is not None else None
 
     @property
     def lease_until(self) -> Instant | None:
@@ -490,14 +489,13 @@ class Consensus:
 
     @property
     def transfer_target(self) -> MemberId | None:
-        role = self.state.role
-        return role.transfer.target if isinstance(role, Leader) and role.transfer is not None else None
+        leader = self.state.leading
+        return leader.transfer.target if leader is not None and leader.transfer is not None else None
 
     @property
     def followers(self) -> dict[MemberId, FollowerStatus]:
         """Replication status of every other member, by name. Empty if this node is not the leader."""
-        leader = self.state.role
-        if not isinstance(leader, Leader):
+        if (leader := self.state.leading) is None:
             return {}
         return {
             peer: FollowerStatus(

@@ -20,6 +20,11 @@ voter's disk. A candidate waits accordingly, and a node that has granted a vote 
 **Loading.** A node that loads a snapshot could serve nothing, so it votes but does not campaign. If its election
 timeout expires meanwhile, it campaigns as soon as it has loaded, unless it has heard from a leader or voted since.
 
+**Ineligible voters.** A voter that may not lead still refuses its vote to a shorter log, so it could block every
+election. If it has turned down candidates for a minimum election timeout, it answers the next such pre-vote with a
+campaign of its own, and uses the term only to pass on its log (`transfer`). Each campaign needs a new request, so the
+term stops rising when no candidate is left.
+
 **Split votes.** If two nodes asked for pre-votes at the same time, both would get them, and each would then vote for
 itself. So a node that grants a pre-vote to a node with a lower name abandons its own pre-vote. In slow networks, such
 simultaneous requests are the usual case.
@@ -63,11 +68,26 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
         elif state.is_loading:
             state.become_follower(state.term, None, now)
             state.election_at = FOREVER
-        elif state.eligible and state.may_campaign and other_clusters.open_question(state) is None:
+        elif state.eligible and _may_stand(state):
             start_pre_vote(state, now)
         else:
             state.become_follower(state.term, None, now)
             state.reset_election_timer(now)
+
+
+def _may_stand(state: RaftState) -> bool:
+    return state.may_campaign and not state.is_loading and other_clusters.open_question(state) is None
+
+
+def _campaign_if_blocking(state: RaftState, candidate: MemberId, now: Instant) -> None:
+    """Record that this ineligible node has turned down `candidate` for its shorter log, and campaign if that lasts."""
+    if candidate not in state.configuration.all_voters:
+        return
+    state.turning_down_since = min(state.turning_down_since, now)
+    due_at = max(state.turning_down_since + state.config.minimum_election_timeout, state.yield_until)
+    if now >= due_at and isinstance(state.role, Follower) and _may_stand(state):
+        state.turning_down_since = now
+        start_pre_vote(state, now, on_behalf_of=candidate)
 
 
 def resume_after_loading(state: RaftState) -> None:
@@ -145,8 +165,8 @@ def _schedule_next_attempt(state: RaftState, now: Instant, patience: int = 1) ->
         state.election_at = min(state.election_at, max(next_attempt, state.refuse_votes_until))
 
 
-def start_pre_vote(state: RaftState, now: Instant) -> None:
-    state.role = PreCandidate()
+def start_pre_vote(state: RaftState, now: Instant, on_behalf_of: MemberId | None = None) -> None:
+    state.role = PreCandidate(on_behalf_of)
     _schedule_next_attempt(state, now)
     _request_votes(state, Term(state.term + 1), NO_TRANSFER, pre_vote=True)
     _count_vote(state, state.role.votes, state.me, True, now)
@@ -171,7 +191,8 @@ def _start_election(
 
     `voters_sync_time` is the longest known disk sync time of a voter, in milliseconds.
     """
-    state.role = Candidate(now, voters_sync_time)
+    on_behalf_of = state.role.on_behalf_of if isinstance(state.role, PreCandidate) else None
+    state.role = Candidate(now, voters_sync_time, on_behalf_of)
     state.term = Term(state.term + 1)
     state.vote = state.me
     state.save_hard_state()
@@ -228,9 +249,9 @@ def _count_vote(state: RaftState, votes: dict[MemberId, bool], voter: MemberId, 
     match state.role:
         case PreCandidate(voters_sync_time=sync_time) if result is VoteResult.WON:
             _start_election(state, sync_time, now)
-        case Candidate() if result is VoteResult.WON:
+        case Candidate(on_behalf_of=on_behalf_of) if result is VoteResult.WON:
             state.elections["won"] += 1
-            _become_leader(state, now)
+            _become_leader(state, on_behalf_of, now)
         case PreCandidate():
             state.elections["pre-vote-lost"] += 1
             state.role = Follower(None)
@@ -239,7 +260,7 @@ def _count_vote(state: RaftState, votes: dict[MemberId, bool], voter: MemberId, 
             state.role = Follower(None)
 
 
-def _become_leader(state: RaftState, now: Instant) -> None:
+def _become_leader(state: RaftState, on_behalf_of: MemberId | None, now: Instant) -> None:
     """Become the leader, append an empty entry, and send the first heartbeat.
 
     The empty entry is needed because entries of earlier terms can only be committed together with an entry of the
@@ -249,9 +270,13 @@ def _become_leader(state: RaftState, now: Instant) -> None:
     leader = Leader(now, first)
     state.role = leader
     reconfiguration.track_new_peers(state, leader, now)
-    state.count_leader_change()
+    state.end_election()
     state.log.append([Entry(first, state.term, EntryKind.NOOP)])
     replication.send_round(state, leader, now)
+    if on_behalf_of is not None:
+        leader.only_passes_on_log = True
+        transfer.begin(state, leader, on_behalf_of, now)
+    state.count_leader_change()
 
 
 def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> None:
@@ -266,11 +291,14 @@ def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> Non
     if refusal_remaining > 0 and request.term >= state.term and not _repeats_granted_vote(state, request):
         _answer(state, request, now, granted=False, refusal_remaining=refusal_remaining)
     elif request.pre_vote:
-        granted = request.term > state.term and state.log.is_up_to_date(request.last_index, request.last_term)
+        is_up_to_date = state.log.is_up_to_date(request.last_index, request.last_term)
+        granted = request.term > state.term and is_up_to_date
         if granted and isinstance(state.role, PreCandidate) and request.source < state.me:
             state.role = Follower(None)
             _schedule_next_attempt(state, now, ELECTION_PATIENCE)
         _answer(state, request, now, granted=granted)
+        if not state.eligible and not is_up_to_date and refusal_remaining == 0:
+            _campaign_if_blocking(state, request.source, now)
     else:
         if request.term > state.term:
             state.become_follower(request.term, None, now)

@@ -39,6 +39,7 @@ def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
     """
     crash_evidence.on_leader_contact(state, state.accepted[leader])
     state.refuse_votes_until = max(state.refuse_votes_until, now + state.config.vote_refusal_period)
+    state.end_election()
     state.reset_election_timer(now)
     if state.longest_refusal_period < state.config.vote_refusal_period:
         state.longest_refusal_period = state.config.vote_refusal_period

@@ -101,6 +101,11 @@ class Progress:
     def free_inflight_bytes(self) -> int:
         return self._max_inflight_bytes - self._in_flight_bytes + self._unsynced_bytes
 
+    @property
+    def position(self) -> tuple[Index, Index, int]:
+        """A value that changes while replication advances, in any mode."""
+        return self.match_index, self.next_index, 0 if self.snapshot is None else self.snapshot.offset
+
     def record_sent(self, last: Index, size: int, round_: int) -> None:
         """Record that entries up to `last` were sent in this heartbeat round, with a total of `size` bytes."""
         if self.mode is ReplicationMode.PROBE:
@@ -277,18 +282,22 @@ class PreCandidate:
     increments its term only if it could.
     """
 
-    __slots__ = ("voters_sync_time", "votes")
+    __slots__ = ("on_behalf_of", "voters_sync_time", "votes")
 
-    def __init__(self) -> None:
+    def __init__(self, on_behalf_of: MemberId | None = None) -> None:
+        self.on_behalf_of = on_behalf_of
+        """The voter that needs this node's log, if this node is ineligible and campaigns only to pass that log on."""
         self.votes: dict[MemberId, bool] = {}
         self.voters_sync_time: Milliseconds = 0.0
         """Longest disk sync time among the voters that have answered."""
 
 
 class Candidate:
-    __slots__ = ("started_at", "voters_sync_time", "votes")
+    __slots__ = ("on_behalf_of", "started_at", "voters_sync_time", "votes")
 
-    def __init__(self, started_at: Instant, voters_sync_time: Milliseconds) -> None:
+    def __init__(self, started_at: Instant, voters_sync_time: Milliseconds, on_behalf_of: MemberId | None) -> None:
+        self.on_behalf_of = on_behalf_of
+        """See `PreCandidate.on_behalf_of`."""
         self.started_at = started_at
         self.voters_sync_time = voters_sync_time
         """Longest known disk sync time of a voter."""
@@ -298,12 +307,14 @@ class Candidate:
 class LeadershipTransfer:
     """Transfer of leadership to another voter (Raft dissertation §3.10)."""
 
-    __slots__ = ("deadline", "id", "target", "timeout_now_round")
+    __slots__ = ("deadline", "id", "target", "target_position", "timeout_now_round")
 
     def __init__(self, id_: types.TransferId, target: MemberId, deadline: Instant) -> None:
         self.id = id_
         self.target = target
         self.deadline = deadline
+        self.target_position: tuple[Index, Index, int] | None = None
+        """The target's `Progress.position` when the deadline was last extended."""
         self.timeout_now_round = 0
         """Number of the heartbeat round in which `TimeoutNow` was last sent to the target."""
 
@@ -313,6 +324,8 @@ class Leader:
         self.elected_at = elected_at
         self.first_index = first_index
         """Index of the first entry of this term. The leader counts as established once that entry is committed."""
+        self.only_passes_on_log = False
+        """Whether this node may not lead, and spends the whole term on a transfer to a voter that needs its log."""
         self.progress: dict[MemberId, Progress] = {}
         self.catch_up_rounds: dict[MemberId, CatchUpRounds] = {}
         self.round = 0

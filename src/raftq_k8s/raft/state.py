@@ -42,7 +42,7 @@ class RaftState:
         "leader_changes", "leave_request_at", "log", "longest_refusal_period", "me", "meets_peers_until", "now",
         "other_members", "outbox", "own_votes", "paused", "peer_histories", "peers", "protocol_versions", "reads",
         "received_chunk", "refuse_forced_votes_until", "refuse_votes_until", "removal_requests", "rng", "role",
-        "snapshot", "term", "vote", "wanted_version", "yield_until",
+        "snapshot", "term", "turning_down_since", "vote", "wanted_version", "yield_until",
     )  # fmt: skip
 
     def __init__(
@@ -100,7 +100,9 @@ class RaftState:
         self.longest_refusal_period = hard_state.longest_refusal_period
         self.role: progress.Role = Follower(None)
         self.eligible = True
-        """Whether this node may start elections."""
+        """Whether this node may become the leader."""
+        self.turning_down_since: Instant = types.FOREVER
+        """Time since which this ineligible node has refused pre-votes to shorter logs while nobody was elected."""
         self.refuse_votes_until: Instant = NEVER
         """Time at which this node stops refusing votes. A node refuses votes for a while when it starts or hears from a
         leader.
@@ -249,9 +251,15 @@ class RaftState:
         return Member(name, self.configuration.incarnations[name])
 
     @property
+    def leading(self) -> Leader | None:
+        """This node's role if it acts as the leader for its callers. A node that only passes on its log does not."""
+        role = self.role
+        return role if isinstance(role, Leader) and not role.only_passes_on_log else None
+
+    @property
     def leader(self) -> MemberId | None:
         match self.role:
-            case Leader():
+            case Leader(only_passes_on_log=False):
                 return self.me
             case Follower(leader=leader):
                 return leader
@@ -261,6 +269,8 @@ class RaftState:
     @property
     def leadership(self) -> output.LeadershipState:
         role = self.role
+        if isinstance(role, Leader) and role.only_passes_on_log:
+            role = Follower(None)
         established = isinstance(role, Leader) and self.commit >= role.first_index
         return output.LeadershipState(progress.ROLE_NAMES[type(role)], self.term, self.leader, established)
 
@@ -345,6 +355,10 @@ class RaftState:
         """Id of the latest leadership transfer that was cancelled in the current term, or `NO_TRANSFER`."""
         term, transfer = self.last_cancelled_transfer
         return transfer if term == self.term else types.NO_TRANSFER
+
+    def end_election(self) -> None:
+        """Forget the waits of the last election, because it has produced a leader."""
+        self.turning_down_since = types.FOREVER
 
     def reset_election_timer(self, now: Instant) -> None:
         self.election_at = max(now + self.random_election_timeout(), self.refuse_votes_until)

@@ -17,6 +17,10 @@ term and the id together identify it.
 **Restarts.** A restarted voter has forgotten which transfers are cancelled. Until the refusal periods that it announced
 before have passed, it refuses all votes, those of a transfer included. What it acknowledges afterwards answers new
 appends, which repeat the cancellation.
+
+**Passing on the log.** An ineligible voter that has won a term on behalf of another voter (`election`) transfers for
+that whole term, so it never has a lease and appends no command. Its callers see a follower without a leader. That
+transfer is never cancelled: it is extended while the target catches up, and otherwise the node steps down.
 """
 
 from collections.abc import Collection
@@ -107,8 +111,31 @@ def cancel(state: RaftState, leader: Leader, now: Instant) -> None:
 
 
 def cancel_if_expired(state: RaftState, now: Instant) -> None:
-    if isinstance(state.role, Leader) and now >= wake_at(state.role):
-        cancel(state, state.role, now)
+    leader = state.role
+    if not isinstance(leader, Leader) or leader.transfer is None or now < leader.transfer.deadline:
+        return
+    if leader.only_passes_on_log:
+        _extend_or_step_down(state, leader, leader.transfer, now)
+    else:
+        cancel(state, leader, now)
+
+
+def _extend_or_step_down(state: RaftState, leader: Leader, transfer: LeadershipTransfer, now: Instant) -> None:
+    """Keep passing on the log if the target is still catching up, and step down otherwise.
+
+    Any other voter that has the whole log may take over now, so that a slow target does not prolong the outage. This
+    node does not know which voters are eligible, so it asks them all.
+    """
+    caught_up = [peer for peer in state.peers if leader.progress[peer].match_index == state.log.last_index]
+    for peer in caught_up:
+        if peer != transfer.target and peer in state.configuration.all_voters:
+            state.send(TimeoutNow(state.me, peer, state.term, transfer.id))
+    position = leader.progress[transfer.target].position
+    if transfer.target in caught_up or position == transfer.target_position:
+        state.become_follower(state.term, None, now)
+    else:
+        transfer.target_position = position
+        transfer.deadline = now + state.config.maximum_election_timeout
 
 
 def wake_at(leader: Leader) -> Instant:

@@ -443,7 +443,7 @@ def test_67_implausible_observed_term_is_ignored() -> None:
     assert cluster["a"].state.ignored_messages["invalid-message"] == 3
 
 
-def test_ineligible_node_never_campaigns() -> None:
+def test_ineligible_nodes_elect_none_of_themselves() -> None:
     cluster = Cluster("a", "b", "c")
     for node in cluster.live:
         node.core.set_eligible(node.name == "c", cluster.now)
