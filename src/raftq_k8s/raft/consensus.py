@@ -250,6 +250,7 @@ class Consensus:
 
     def _check_deadlines(self, now: Instant) -> None:
         self.state.now = now
+        lease.lower_stored_period(self.state, now)
         lease.step_down_without_quorum(self.state, now)
         transfer.cancel_if_expired(self.state, now)
 

@@ -1,9 +1,9 @@
 """Vote refusal periods and the leader lease: how long a leader can be sure that no other leader is elected.
 
 **Voters.** A voter refuses votes for its vote refusal period after it last heard from a leader, and each
-acknowledgement contains the length of that period. Before a voter announces a longer period than ever before, it syncs
-that length. After a restart it does not know when it last heard from a leader, so it refuses votes for the longest
-period that it announced.
+acknowledgement contains the length of that period. Before a voter announces a longer period than its volume holds, it
+syncs that length. After a restart it does not know when it last heard from a leader, so it refuses votes for the stored
+period. Only when that time has passed may it store a shorter one.
 
 **Leaders.** A *round* is one heartbeat to every peer. If a voter acknowledged a round sent at time t, it received the
 round after t, and elects no other leader before t plus its refusal period. Clocks are never compared; only their rates
@@ -35,7 +35,7 @@ When a peer promises to refuse votes for some time, the leader relies on only th
 def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
     """Handle a message from the leader: restart the election timer, and refuse votes for `vote_refusal_period`.
 
-    If that period is longer than any that this volume has used before, it is saved to disk before the leader is told.
+    If that period is longer than the one that is stored on the volume, it is saved to disk before the leader is told.
     """
     crash_evidence.on_leader_contact(state, state.accepted[leader])
     state.refuse_votes_until = max(state.refuse_votes_until, now + state.config.vote_refusal_period)
@@ -49,12 +49,19 @@ def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
 def refuse_votes_after_restart(state: RaftState, now: Instant) -> None:
     """Make a node that has just started refuse all votes for a while.
 
-    The previous process may have promised that to a leader. The node waits for the longest refusal period that is
+    The previous process may have promised that to a leader. The node waits for the refusal period that is
     stored on its volume, or for the configured one if that is longer.
     """
     period = max(state.longest_refusal_period, state.config.vote_refusal_period)
     state.refuse_forced_votes_until = state.refuse_votes_until = now + period
     state.reset_election_timer(now)
+
+
+def lower_stored_period(state: RaftState, now: Instant) -> None:
+    """Store a lowered vote refusal period, once the promises of earlier processes have expired."""
+    if state.longest_refusal_period > state.config.vote_refusal_period and now >= state.refuse_forced_votes_until:
+        state.longest_refusal_period = state.config.vote_refusal_period
+        state.save_hard_state()
 
 
 def vote_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:

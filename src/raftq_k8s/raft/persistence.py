@@ -29,7 +29,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: Term = NO_TERM
     vote: MemberId | None = None
     longest_refusal_period: Milliseconds = 0.0
-    """Longest vote refusal period that this member has ever used, in milliseconds. With each heartbeat response, a
+    """Longest vote refusal period that may still bind this member, in milliseconds. With each heartbeat response, a
     member promises not to vote for that period.
 
     After a restart, the member refuses votes for at least this long, because it does not know when it last made that

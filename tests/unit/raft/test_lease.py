@@ -56,6 +56,24 @@ def test_54_lease_voter_restart() -> None:
     assert answer_of(cluster, "b").granted
 
 
+@pytest.mark.parametrize(("uptime", "refusal"), [(1990, 2000), (2010, 200)])
+@pytest.mark.parametrize("hears_leader", [True, False])
+def test_lowered_period_applies_once_earlier_promises_have_expired(uptime, refusal, hears_leader) -> None:
+    cluster = Cluster("a", "b", "c", settings=RaftConfig(minimum_election_timeout=2000, maximum_election_timeout=2500))
+    cluster.elect("a")
+    voter = cluster.nodes["b"]
+    voter.settings = RaftConfig(minimum_election_timeout=200)
+    if not hears_leader:
+        cluster.isolate("b")
+    voter.crash()
+    voter.start()
+    cluster.advance(uptime)
+    voter.crash()
+    voter.start()
+    cluster["b"].step(request_vote("c", "b", 9, last=99, last_term=8), cluster.now)
+    assert answer_of(cluster, "b").refusal_remaining == refusal
+
+
 def test_54_refusal_period_is_synced_before_announced() -> None:
     cluster = Cluster("a", "b", "c")
     cluster["b"].step(heartbeat("a", "b", 1), cluster.now)
