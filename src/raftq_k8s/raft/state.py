@@ -121,7 +121,7 @@ class RaftState:
         """When the election timeout expires. `FOREVER` while an election waits for this node to load its snapshot."""
         self.yield_until: Instant = NEVER
         """Earliest time at which this node may start its own election. It is set when the node grants a vote or
-        pre-vote, to give that candidate time to win.
+        pre-vote, to give that candidate time to win, and cleared when a leader is known.
         """
         self.meets_peers_until: Instant | None = None
         """Earliest time for the first election of a recovered or restored cluster. `None` in all other clusters."""
@@ -359,6 +359,7 @@ class RaftState:
     def end_election(self) -> None:
         """Forget the waits of the last election, because it has produced a leader."""
         self.turning_down_since = types.FOREVER
+        self.yield_until = NEVER
 
     def reset_election_timer(self, now: Instant) -> None:
         self.election_at = max(now + self.random_election_timeout(), self.refuse_votes_until)

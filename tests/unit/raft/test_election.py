@@ -279,6 +279,16 @@ def test_68_voter_with_slow_disk_yields_once_to_repeated_pre_votes() -> None:
     pytest.fail("it never asks for votes itself")
 
 
+def test_voter_with_slow_disk_stops_yielding_once_it_hears_from_the_winner() -> None:
+    cluster = after_refusal_period("a", "b", "c")
+    cluster["b"].state.outbox.last_sync_time = 2500.0
+    cluster.elect("a")
+    cluster.nodes["a"].crash()
+    cluster["c"].set_eligible(False, cluster.now)
+    cluster.advance(2 * cluster.settings.maximum_election_timeout)
+    assert cluster.leader() == "b"
+
+
 def test_68_candidate_waits_for_its_own_write() -> None:
     """Its disk was idle, and turns out to be slow only now."""
     cluster = after_refusal_period("a", "b", "c")
