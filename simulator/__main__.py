@@ -250,6 +250,11 @@ def _print_plan(plan: FaultPlan, found: FoundViolation, console: Console) -> Non
         f"reduced run with {len(plan.configs)} members, {plan.clients} clients, {style} transport and "
         f"{len(plan.faults)} faults:",
         *(f"  {describe_fault(fault)}" for fault in plan.faults),
+        *(
+            [f"  at {plan.duration / 1000:6.3f} s  members lost: up to {plan.lost_members}"]
+            if plan.lost_members
+            else []
+        ),
         f"  step {found.step}, at {found.at_ms / 1000:.3f} s: {found.invariant}: {found.what}",
     )
 

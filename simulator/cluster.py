@@ -1,9 +1,13 @@
 """A simulated cluster of nodes and clients, and the check that it recovers when the faults stop (invariant 11)."""
 
+from collections.abc import Callable
+
 from raftq_k8s.raft.bootstrap import BootstrapRule, lowest_name_rule
 from raftq_k8s.raft.election import MAX_DISK_ALLOWANCE
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
+from raftq_k8s.state.commands import PutKey
+from simulator.administrator import SimulatedAdministrator
 from simulator.applications import SimulatedApplication, TermHistory
 from simulator.clients import SimulatedClient, SimulatedClients, SimulatedSessionClient
 from simulator.determinism import EventRecorder, SimulationRng
@@ -33,6 +37,9 @@ class SimulatedCluster:
         """The same as `nodes`, for the clients."""
         self.nodes: list[SimulatedNode] = []
         self.clients = SimulatedClients(self.events, self.observer, self.machines, plan.keys)
+        self.administrator = SimulatedAdministrator(
+            self.events, self.clients, self.machines, SimulationRng(plan.seed, 600)
+        )
         self.term_history = TermHistory(self.observer)
         names = tuple(MemberId(f"n{number}") for number in range(len(plan.configs)))
         initial = names[: plan.initial_members]
@@ -63,6 +70,7 @@ class SimulatedCluster:
             host,
         )
         node.disk.latency = plan.disk_latency
+        node.resign_if_disk_full = plan.resign_if_disk_full
         self.observer.logs.machines[name] = node
         self.network.add(node)
         return node
@@ -102,10 +110,10 @@ class SimulatedCluster:
         return [node.member for node in self.nodes[: self.plan.initial_members]]
 
     @property
-    def _members(self) -> list[SimulatedNode]:
-        """Nodes of the latest committed configuration whose volumes are intact."""
+    def members(self) -> list[SimulatedNode]:
+        """Nodes of the latest committed configuration that are not lost, and whose volumes are intact."""
         members = self.observer.memberships.latest.members or self._initial_members
-        return [node for node in self.nodes if node.member in members and not node.disk.corrupt]
+        return [node for node in self.nodes if node.member in members and node.enabled and not node.disk.corrupt]
 
     @property
     def _expected_members(self) -> list[SimulatedNode]:
@@ -124,25 +132,71 @@ class SimulatedCluster:
 
     # --------------------------------------------------------------------------------------------------------- recovery
 
+    def check_survivors_commit(self) -> None:
+        """Run on without faults until a write succeeds, unless no surviving voter may lead."""
+        self._wait_for_connections()
+        self._wait_for_leader(lambda: self._has_established_leader() or not self._has_eligible_voter())
+        if not self._has_eligible_voter():
+            return
+        committed = self.administrator.commit(PutKey("probe", b"1"), self._election_time)
+        if not committed and self._has_eligible_voter():
+            raise Violation(Invariant.LIVENESS, f"the surviving members commit no write: {self._describe_nodes()}")
+
     def check_recovery(self) -> None:
         """Run on without faults, until all members are connected, a leader is established, and all members agree."""
-        longest = max(config.maximum_election_timeout for config in self.plan.configs)
         replace_after = max(config.replace_incarnation_after for config in self.plan.configs)
-        if not self.events.run_until(self.events.now + SILENCE_TIMEOUT[1] + RECONNECT_TIME, self._all_connected):
-            raise Violation(
-                Invariant.LIVENESS, f"the members do not reconnect after the faults stop: {self._describe_nodes()}"
-            )
-        self._wait_for_leader(ELECTION_TIMEOUTS * longest + self._disk_allowance())
-        timeout = ELECTION_TIMEOUTS * longest + len(self.nodes) * (replace_after + RECONNECT_TIME)
+        self.administrator.keep_resuming()
+        self._wait_for_connections()
+        self._wait_for_leader(self._has_established_leader)
+        timeout = self._election_time + len(self.nodes) * (replace_after + RECONNECT_TIME)
         if not self.events.run_until(self.events.now + timeout, self._all_converged):
             raise Violation(
                 Invariant.LIVENESS,
                 f"the members do not converge on the same state within {timeout / 1000:.0f} s: "
                 f"{self._describe_nodes()}",
             )
-        if len({node.state.serialized() for node in self._members}) != 1:
+        if len({node.state.serialized() for node in self.members}) != 1:
             raise Violation(
                 Invariant.STATE_MACHINE_SAFETY, "the members' states differ, although all have applied the same log"
+            )
+        self._wait_for_lowered_periods()
+
+    @property
+    def _election_time(self) -> Milliseconds:
+        return ELECTION_TIMEOUTS * max(node.config.maximum_election_timeout for node in self.nodes)
+
+    def _has_eligible_voter(self) -> bool:
+        """Return whether a survivor may lead, and is a voter whether or not a pending change is committed."""
+        survivors = self.members
+        committed = self.observer.memberships.committed[-1:]
+        committed_at = committed[0][0] if committed else -1
+        pending = [each for node in survivors for each in node.history.configurations if each[0] > committed_at]
+        return any(
+            node.eligible and all(node.member in membership.voters for _, membership in committed + pending)
+            for node in survivors
+        )
+
+    def _wait_for_lowered_periods(self) -> None:
+        """Wait until no member would refuse votes after a restart for longer than it is configured to."""
+
+        def too_long() -> list[MemberId]:
+            return [
+                node.name
+                for node in self.members
+                if node.disk.hard_state.longest_refusal_period > node.config.vote_refusal_period
+            ]
+
+        if too_long() and not self.events.run_until(self.events.now + self._election_time, lambda: not too_long()):
+            raise Violation(
+                Invariant.LIVENESS,
+                f"an earlier, longer vote refusal period stays on the volume of {', '.join(too_long())}: "
+                f"{self._describe_nodes()}",
+            )
+
+    def _wait_for_connections(self) -> None:
+        if not self.events.run_until(self.events.now + SILENCE_TIMEOUT[1] + RECONNECT_TIME, self._all_connected):
+            raise Violation(
+                Invariant.LIVENESS, f"the members do not reconnect after the faults stop: {self._describe_nodes()}"
             )
 
     def _disk_allowance(self) -> Milliseconds:
@@ -153,25 +207,26 @@ class SimulatedCluster:
         return min(4 * slowest, MAX_DISK_ALLOWANCE)
 
     def _all_connected(self) -> bool:
-        members = self._members
+        members = self.members
         return all(
             self.network.is_connected(one.host, other.name) for one in members for other in members if one != other
         )
 
-    def _wait_for_leader(self, timeout: Milliseconds) -> None:
-        """Wait for an established leader.
+    def _wait_for_leader(self, is_done: Callable[[], bool]) -> None:
+        """Wait until `is_done`, for as long as it may take to establish a leader.
 
         A leader that was elected in time may first have to replicate to a quorum what it lacks, one entry at a time
         where messages are small and slow. So the wait continues as long as the same leader makes progress.
         """
+        timeout = self._election_time + self._disk_allowance()
         previous_term, previous_progress = None, 0
-        while not self.events.run_until(self.events.now + timeout, self._has_established_leader):
+        while not self.events.run_until(self.events.now + timeout, is_done):
             term, progress = self._leader_term(), self._replication_progress()
             if term is None or (previous_term is not None and (term != previous_term or progress <= previous_progress)):
                 raise Violation(
                     Invariant.LIVENESS,
                     f"no leader is established within {ELECTION_TIMEOUTS} maximum election timeouts after the faults "
-                    "stop",
+                    f"stop: {self._describe_nodes()}",
                 )
             previous_term, previous_progress = term, progress
 
@@ -193,7 +248,7 @@ class SimulatedCluster:
     def _all_converged(self) -> bool:
         if not self._has_established_leader():
             return False
-        members = self._members
+        members = self.members
         last = max(raft.log.last_index for node in members if (raft := node.raft) is not None)
         for node in members:
             raft = node.raft
@@ -204,7 +259,7 @@ class SimulatedCluster:
     def _describe_nodes(self) -> str:
         return "; ".join(
             f"{node.name} {raft.leadership.role} in term {raft.term}, commit index {raft.commit}, last index "
-            f"{raft.log.last_index}"
+            f"{raft.log.last_index}{'' if node.eligible else ', may not lead'}"
             if (raft := node.raft) is not None
             else f"{node.name} {'not bootstrapped' if node.up else 'down'}"
             for node in self.nodes

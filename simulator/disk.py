@@ -14,8 +14,11 @@ from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LoadEntries
 from raftq_k8s.raft.persistence import HardState, Restored, Write
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Milliseconds
-from raftq_k8s.storage.volume import TAIL_BYTES, VolumeState, VolumeUnusable
+from raftq_k8s.storage.volume import TAIL_BYTES, DiskSpace, VolumeState, VolumeUnusable
 from simulator.determinism import EventRecorder, SimulationRng
+
+RESERVE_ONLY = DiskSpace(is_full=True, free_bytes=0, limit_bytes=0)
+"""Space for votes and compaction, but not for a snapshot."""
 
 
 class DiskOwner(Protocol):

@@ -16,6 +16,7 @@ from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.storage.volume import DiskSpace
 from simulator.cluster import SimulatedCluster
+from simulator.disk import RESERVE_ONLY
 from simulator.faults import Fault
 from simulator.invariants import Invariant, Violation
 from simulator.node import SimulatedNode
@@ -26,8 +27,6 @@ REJECTION_TIMEOUT: Milliseconds = 8_000.0
 TRANSFER_TIMEOUT: Milliseconds = 6_000.0
 """Several maximum election timeouts: one of the attempted transfers succeeds within it."""
 REJOIN_DELAY: Milliseconds = 3_000.0
-RESERVE_ONLY = DiskSpace(is_full=True, free_bytes=0, limit_bytes=0)
-"""Space for votes and compaction, but not for a snapshot."""
 
 ALL_DISKS = 1500.0
 """Above this amount a `scarce` fault concerns every disk, and not only that of the leader."""

@@ -8,6 +8,8 @@ replayed, and reduced by removing faults.
 
 import msgspec
 
+from raftq_k8s.config import resolve
+from raftq_k8s.config.resolve import RaftTimings
 from raftq_k8s.node.snapshots import SnapshotBounds
 from raftq_k8s.raft.config import ELECTION_VERSION, SUPPORTED_VERSIONS, RaftConfig, VersionRange
 from raftq_k8s.raft.types import Instant, Milliseconds
@@ -23,6 +25,8 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     """Other nodes that the fault involves, such as those on the same side of a partition, or a connection's peer."""
     amount: float = 0.0
     """Parameter whose meaning depends on the kind of fault, such as a clock rate, slowdown factor or probability."""
+    timings: RaftTimings | None = None
+    """Timeouts with which the fault `reconfigure` restarts the node."""
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
@@ -49,9 +53,13 @@ class FaultPlan(msgspec.Struct, frozen=True):
     """Number of containers that compete to run one singleton."""
     applications: bool = False
     """Whether each machine has an application whose writes name a term."""
+    resign_if_disk_full: bool = True
+    """The library's default is true, and the agent passes false."""
+    lost_members: int = 0
+    """Most members that go down when the other faults stop, the leader first. The rest must commit a write alone."""
 
 
-FAULT_KINDS = {
+BASIC_KINDS = {
     "crash": "A process is killed or its machine fails, and data that was not synced is lost",
     "crash-all": "All processes are killed simultaneously",
     "freeze": "A process is frozen for up to 30 s while its clock keeps running",
@@ -76,6 +84,15 @@ FAULT_KINDS = {
     "leave": "A member is removed from the cluster, and later asks to rejoin with an empty volume",
     "replace-voters": "The set of voters is replaced in one joint configuration change",
 }
+"""The default kinds of mutations and benchmarks. A change to this list changes the plans of their known seeds."""
+
+FAULT_KINDS = BASIC_KINDS | {
+    "nofailover": "A member may no longer lead, even after a restart",
+    "drain": "A member may not lead for a while, or until it restarts (a leader also resigns if `amount` is 1)",
+    "reconfigure": "A member shuts down and restarts with other timeouts (and switches `lease_reads` if `amount` is 1)",
+    "pause-cluster": "Automatic membership changes and transfers are paused, as with `raftq pause`",
+    "low-space": "A member's disk is temporarily full except for its reserve",
+}
 
 SCRIPTED_KINDS = {
     "rolled-back": "A member's volume is replaced with an old copy, which the first peer that it reaches can detect",
@@ -96,6 +113,9 @@ _FAULTS_PER_MINUTE = {
     "join": 6.0,
     "leave": 6.0,
     "replace-voters": 6.0,
+    "nofailover": 4.0,
+    "pause-cluster": 4.0,
+    "low-space": 4.0,
 }
 _DEFAULT_FAULTS_PER_MINUTE = 12.0
 
@@ -105,10 +125,16 @@ PROFILES = (
     RaftConfig(heartbeat=100.0, minimum_election_timeout=400.0, maximum_election_timeout=900.0),
     RaftConfig(heartbeat=100.0, minimum_election_timeout=200.0, maximum_election_timeout=450.0),
 )
+"""The library's default timeouts, and other short ones, with which a run has many elections."""
+
+AGENT_TIMINGS = tuple(resolve.PROFILES.values())
+LIBRARY_TIMINGS = tuple(
+    RaftTimings(each.heartbeat, each.minimum_election_timeout, each.maximum_election_timeout) for each in PROFILES
+)
 
 
 def swarm_plan(
-    seed: int, kinds: tuple[str, ...] = tuple(FAULT_KINDS), duration: Milliseconds = 20_000.0, frequency: float = 1.0
+    seed: int, kinds: tuple[str, ...] = tuple(BASIC_KINDS), duration: Milliseconds = 20_000.0, frequency: float = 1.0
 ) -> FaultPlan:
     """Return the plan for a seed, with a random subset of `kinds`. `frequency` multiplies the rate of faults."""
     rng = SimulationRng(seed, 1)
@@ -185,12 +211,30 @@ def with_applications(plan: FaultPlan) -> FaultPlan:
     return msgspec.structs.replace(plan, applications=True)
 
 
+def with_timings(config: RaftConfig, timings: RaftTimings) -> RaftConfig:
+    return msgspec.structs.replace(
+        config,
+        heartbeat=timings.heartbeat,
+        minimum_election_timeout=timings.minimum_election,
+        maximum_election_timeout=timings.maximum_election,
+    )
+
+
+def with_agent_settings(plan: FaultPlan, timings: RaftTimings) -> FaultPlan:
+    configs = tuple(with_timings(config, timings) for config in plan.configs)
+    return msgspec.structs.replace(plan, configs=configs, resign_if_disk_full=False)
+
+
 def plan_for_seed(seed: int, kinds: tuple[str, ...], duration: Milliseconds) -> FaultPlan:
     """Return a plan with random faults of `kinds`, or with one scripted scenario if all `kinds` are scripted."""
     if all(kind in SCRIPTED_KINDS for kind in kinds):
         kind = kinds[seed % len(kinds)]
         return election_plan(seed, duration) if kind == "programs" else scripted_plan(seed, kind, duration)
-    return with_applications(swarm_plan(seed, kinds, duration))
+    rng = SimulationRng(seed, 10)
+    plan = with_applications(swarm_plan(seed, kinds, duration))
+    if rng.chance(0.5):
+        plan = with_agent_settings(plan, rng.choice(AGENT_TIMINGS))
+    return msgspec.structs.replace(plan, lost_members=rng.choice((0, 0, 1, 2)) if "crash" in kinds else 0)
 
 
 def calm_plan(
@@ -299,8 +343,13 @@ def _fault(kind: str, at: Instant, members: int, spares: int, rng: SimulationRng
             return Fault(kind, at, _duration(rng), amount=rng.uniform(2.0, 60.0))
         case "slow-disk":
             return Fault(kind, at, _duration(rng), node, amount=rng.choice((5.0, 50.0, 400.0)))
-        case "full-disk" | "slow-load":
+        case "full-disk" | "slow-load" | "pause-cluster" | "low-space":
             return Fault(kind, at, _duration(rng), node)
+        case "drain":
+            return Fault(kind, at, _duration(rng), node, amount=float(rng.chance(0.5)))
+        case "reconfigure":
+            timings = rng.choice(rng.choice((AGENT_TIMINGS, LIBRARY_TIMINGS)))
+            return Fault(kind, at, rng.uniform(0.0, 500.0), node, amount=float(rng.chance(0.3)), timings=timings)
         case "transfer":
             return Fault(kind, at, 0.0, node, amount=float(rng.chance(0.3)))
         case "observe-term":
@@ -319,4 +368,7 @@ def describe_fault(fault: Fault) -> str:
     others = "".join(f" n{other}" for other in fault.others)
     duration = f" for {fault.duration / 1000:.3f} s" if fault.duration else ""
     amount = f" ({fault.amount:g})" if fault.amount else ""
-    return f"at {fault.at / 1000:6.3f} s  {fault.kind}{node}{' |' + others if others else ''}{duration}{amount}"
+    timings = " to {:g}/{:g}/{:g} ms".format(*fault.timings) if fault.timings else ""
+    return (
+        f"at {fault.at / 1000:6.3f} s  {fault.kind}{node}{' |' + others if others else ''}{duration}{amount}{timings}"
+    )

@@ -1,8 +1,8 @@
 """The invariants that must hold in every simulation, and the exception that reports a violation.
 
-The modules `*_checks.py` and `observer.py` check invariants 1 to 6, 8 to 10 and 12 after every step, and `election.py`
-checks invariant 13. At the end of a run, `workload.py` checks linearizability, `cluster.py` checks liveness, and
-`applications.py` checks invariant 14.
+The modules `*_checks.py` and `observer.py` check invariants 1 to 6, 8 to 10, 12 and 15 after every step, and
+`election.py` checks invariant 13. At the end of a run, `workload.py` checks linearizability, `cluster.py` checks
+liveness, and `applications.py` checks invariant 14.
 """
 
 from enum import StrEnum
@@ -40,8 +40,9 @@ class Invariant(StrEnum):
     Fencing tokens only increase. A leader that loses contact with its quorum steps down on time."""
     LIVENESS = "11 liveness"
     """After the faults stop, a leader is established within 10 maximum election timeouts, or keeps making progress with
-    replication until it is established. All members then converge on the same state. No member is elected while it
-    loads a snapshot."""
+    replication until it is established. A write succeeds while a minority is down, if a surviving voter may lead. All
+    members then converge on the same state, and store no longer vote refusal period than they use. No member is elected
+    while it loads a snapshot."""
     QUORUM_CONTACT = "12 quorum contact"
     """If an established leader relies on its quorum until time T, then no leader of a later term was elected before T
     minus one vote refusal period. The application lease depends on this invariant."""
@@ -51,6 +52,8 @@ class Invariant(StrEnum):
     """A write that names a term takes effect only if the node that receives it leads in that term. Once an application
     has learned that its node leads in a term, and has then read the document, no write that names an earlier term takes
     effect."""
+    ELIGIBILITY = "15 eligibility"
+    """A member that campaigns and wins while it may not lead never reports a leader or accepts a write in that term."""
     NO_EXCEPTION = "no exception"
     """The simulated code never raises an unhandled exception."""
 

@@ -76,6 +76,7 @@ class MachineHistory:
         "last_written",
         "leader_last_index",
         "leader_last_term",
+        "may_lead",
         "name",
         "refusals",
         "refuses_all_votes_until",
@@ -115,6 +116,8 @@ class MachineHistory:
         self.role_at_write: Role | None = None
         self.last_written = NO_INDEX
         self.established = False
+        self.may_lead = False
+        """Whether the process was eligible at any time of its latest campaign."""
         self.leader_last_index = NO_INDEX
         self.leader_last_term = NO_TERM
         self.cancelled_transfer: tuple[Term, TransferId] = (NO_TERM, NO_TRANSFER)
@@ -167,6 +170,11 @@ class SimulatedMachine(ABC):
         """Whether a process is to run here at all."""
         self.leaving = False
         """Whether the member has been asked to leave the cluster permanently."""
+        self.nofailover = False
+        self.drained = False
+        """Unlike `nofailover`, this ends with the process."""
+        self.eligible = True
+        """Whether the driver was last told that it may lead."""
         self.up = False
         self.frozen = False
         self.freezes = 0
@@ -256,6 +264,20 @@ class SimulatedMachine(ABC):
 
     def disk_space_changed(self, space: DiskSpace) -> None:
         self._handle(self.driver.disk_space_changed, space)
+
+    def set_nofailover(self, nofailover: bool) -> None:
+        self.nofailover = nofailover
+        self._handle(self._update_eligibility)
+
+    def set_drained(self, drained: bool) -> None:
+        self.drained = drained
+        self._handle(self._update_eligibility)
+
+    def _update_eligibility(self, now: Instant) -> None:
+        eligible = not (self.nofailover or self.drained)
+        if eligible != self.eligible:
+            self.eligible = eligible
+            self.driver.set_eligible(eligible, now)
 
     def submit(self, token: Token, command: bytes, timeout: Milliseconds, only_in: Term | None = None) -> None:
         self._handle(self._submit, token, command, timeout, only_in)

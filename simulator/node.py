@@ -47,6 +47,7 @@ class SimulatedNode(SimulatedMachine):
     ) -> None:
         super().__init__(name, number, config, events, rng, host)
         self.state: TrackedStateMachine
+        self.resign_if_disk_full = True
         self._snapshots, self._bootstrap_rule = snapshots, bootstrap_rule
         self._network, self._observer, self._clients = network, observer, clients
         self._boots = 0
@@ -80,8 +81,12 @@ class SimulatedNode(SimulatedMachine):
             MAX_COMMAND_BYTES,
             SESSION_CLOCK_INTERVAL,
             self._snapshots,
+            resign_if_disk_full=self.resign_if_disk_full,
         )
         self.driver = Driver(config, self.state, self._is_connected, self.clock)
+        self.eligible = True
+        self.drained = False
+        self._update_eligibility(self.clock)
         self._observer.started(self)
         self._network.started(self)
         if self.leaving:

@@ -11,6 +11,7 @@ from raftq_k8s.raft.lease import quorum_until
 from raftq_k8s.raft.messages import (
     AppendEntries,
     AppendResponse,
+    EntryKind,
     SnapshotChunk,
     SnapshotResponse,
     TimeoutNow,
@@ -90,6 +91,8 @@ class ClusterObserver:
         self.history_digest = 0
         """Digest of every step so far. The same seed gives the same digest on every computer."""
         self.leader_of: dict[Term, MemberId] = {}
+        self.ineligible_terms: set[Term] = set()
+        """Terms whose winner may not lead, and must only pass on its log."""
         self.sessions = SessionChecks(events)
         self.memberships = MembershipChecks()
         self.logs = LogChecks(self.memberships, self.sessions)
@@ -155,6 +158,8 @@ class ClusterObserver:
                 self._check_refusal(machine, term, raft.vote, self._vote_refusal(machine))
         if commit != history.commit:
             self.logs.check_commit(machine, raft)
+        # A candidate that becomes ineligible may finish its election, as a leader may finish its term.
+        history.may_lead = machine.eligible or (history.may_lead and type(role) is not Follower)
         if role is not history.role:
             if type(history.role) is Leader:
                 self._leading.remove(machine)
@@ -189,6 +194,8 @@ class ClusterObserver:
         self._record_leader(raft.term, machine.name)
         self._elected_at.setdefault(raft.term, self._events.now)
         self._last_elected_term = max(self._last_elected_term, raft.term)
+        if not history.may_lead:
+            self.ineligible_terms.add(raft.term)
         history.established = False
         history.leader_last_index = NO_INDEX
         self.logs.check_elected(machine, raft)
@@ -229,6 +236,13 @@ class ClusterObserver:
             self._check_quorum_contact(machine, raft, role)
         if len(self._leading) > 1:
             self._check_leases()
+        if raft.term in self.ineligible_terms:
+            self._check_reports_no_leader(machine, raft)
+
+    def _check_reports_no_leader(self, machine: SimulatedMachine, raft: RaftState) -> None:
+        for report in (raft.leadership, machine.driver.leadership):
+            if report.term == raft.term and (report.role == "leader" or report.leader or report.established):
+                raise Violation(Invariant.ELIGIBILITY, f"{machine.name} may not lead, but reports {report}")
 
     def _check_quorum_contact(self, machine: SimulatedMachine, raft: RaftState, leader: Leader) -> None:
         """Check that no leader of a later term was elected before `quorum_until` minus one vote refusal period.
@@ -275,6 +289,12 @@ class ClusterObserver:
 
     def check_write(self, machine: SimulatedMachine, write: Write) -> None:
         self.logs.check_write(machine, write)
+        for entry in write.entries:
+            if entry.term in self.ineligible_terms and entry.kind is not EntryKind.NOOP:
+                raise Violation(
+                    Invariant.ELIGIBILITY,
+                    f"{self.leader_of[entry.term]} may not lead in term {entry.term}, but accepts entry {entry.index}",
+                )
 
     def check_messages(self, machine: SimulatedMachine, messages: Sequence[PeerMessage]) -> None:
         """Check that everything that the messages say is on the machine's disk."""

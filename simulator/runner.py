@@ -144,6 +144,8 @@ class _PlanShrinker:
                 break
         if self._best.session_clients:
             self._try(msgspec.structs.replace(self._best, session_clients=0))
+        if self._best.lost_members:
+            self._try(msgspec.structs.replace(self._best, lost_members=0))
         if self._best.applications:
             self._try(msgspec.structs.replace(self._best, applications=False))
         self._cut_duration()

@@ -4,19 +4,22 @@ import msgspec
 
 from raftq_k8s.raft.membership import Member, Membership, ReplaceVoters
 from raftq_k8s.raft.types import NEVER, Instant, MemberId, Milliseconds, Term
+from raftq_k8s.storage.volume import DiskSpace
 from simulator.cluster import SimulatedCluster
+from simulator.determinism import SimulationRng
+from simulator.disk import RESERVE_ONLY
 from simulator.fault_scripts import run_script
-from simulator.faults import Fault, FaultPlan
+from simulator.faults import Fault, FaultPlan, with_timings
 from simulator.invariants import Invariant, Violation
 from simulator.membership_checks import is_quorum, latest_configuration
 from simulator.node import SimulatedNode
 from simulator.workload import marked_commands
 
 LOSS_DETECTION_TIME: Milliseconds = 1000.0
-"""A leader may still count on a voter that was lost within this time. It is longer than any vote refusal period."""
+"""A leader may still count on a voter that was lost within this time. No vote refusal period is longer."""
 
 QUICK_RESTART = 10.0
-"""Milliseconds for which the fault `slow-load` keeps a process down."""
+"""Milliseconds for which the faults `slow-load` and `reconfigure` keep a process down."""
 
 
 class FoundViolation(msgspec.Struct, frozen=True):
@@ -95,7 +98,18 @@ class Simulation:
         for fault in self._plan.faults:
             self._events.at(fault.at, self._inject, fault)
         self._events.run_until(self._plan.duration)
+        lost = self._lose_minority()
         self._end_faults()
+        ineligible = [node for node in self.cluster.nodes if not node.eligible]
+        if lost or ineligible:
+            self.cluster.check_survivors_commit()
+        for node in ineligible:
+            node.set_nofailover(False)
+            node.set_drained(False)
+        for node in lost:
+            node.enabled = True
+            node.set_nofailover(False)
+            node.start()
         self.cluster.check_recovery()
         self.cluster.clients.check_all_answered()
         self.cluster.clients.history.check()
@@ -116,11 +130,11 @@ class Simulation:
                 for each in self.cluster.nodes:
                     each.crash(silently=fault.amount > 0)
                     self._events.after(fault.duration, each.start)
-            case "wipe" if self._can_lose_volume(node):
+            case "wipe" if self._can_lose(node):
                 self._volume_lost_at = self._events.now
                 node.replace_volume(silently=fault.amount > 0)
                 self._events.after(fault.duration, node.start)
-            case "corrupt" if self._can_lose_volume(node):
+            case "corrupt" if self._can_lose(node):
                 self._volume_lost_at = self._events.now
                 node.crash(silently=False)
                 node.disk.corrupt = True
@@ -169,6 +183,22 @@ class Simulation:
                         each.resign()
                     elif each.is_leader:
                         each.transfer_to(node.name)
+            case "nofailover" if any(each.up and not each.nofailover for each in self._others(node)):
+                node.set_nofailover(True)
+            case "drain":
+                node.set_drained(True)
+                if fault.amount and node.up:
+                    node.resign()
+                self._events.after(fault.duration, self._end_drain, node)
+            case "reconfigure" if node.up:
+                node.set_drained(True)
+                node.resign()
+                self._events.after(fault.duration, self._reconfigure, node, fault)
+            case "pause-cluster":
+                self.cluster.administrator.pause(node, fault.duration)
+            case "low-space" if node.up:
+                node.disk_space_changed(RESERVE_ONLY)
+                self._events.at(min(fault.at + fault.duration, self._plan.duration), self._free_space, node)
             case "rolled-back" | "twin" | "scarce":
                 run_script(self.cluster, fault)
             case _:
@@ -186,6 +216,40 @@ class Simulation:
             node.disk.repair()
             node.thaw(node.freezes)
             node.start()
+
+    def _lose_minority(self) -> list[SimulatedNode]:
+        """Take down as many of the plan's `lost_members` as the quorum allows, the leader first, and return them."""
+        rng = SimulationRng(self._plan.seed, 11)
+        members = self.cluster.members
+        lost: list[SimulatedNode] = []
+        for node in sorted(rng.sample(members, len(members)), key=lambda each: not each.is_leader):
+            if len(lost) < self._plan.lost_members and self._can_lose(node, *lost):
+                lost.append(node)
+                node.enabled = False
+                node.crash(silently=rng.chance(0.5))
+                self._faults["lost"] = len(lost)
+        return lost
+
+    def _others(self, node: SimulatedNode) -> list[SimulatedNode]:
+        return [each for each in self.cluster.members if each is not node]
+
+    def _end_drain(self, node: SimulatedNode) -> None:
+        if not self._ended:  # the survivors must commit a write while the drain lasts
+            node.set_drained(False)
+
+    def _reconfigure(self, node: SimulatedNode, fault: Fault) -> None:
+        if self._ended:
+            return
+        assert fault.timings is not None
+        node.crash(silently=False)
+        node.config = with_timings(node.config, fault.timings)
+        if fault.amount:
+            node.config = msgspec.structs.replace(node.config, lease_reads=not node.config.lease_reads)
+        self._events.after(QUICK_RESTART, node.start)
+
+    @staticmethod
+    def _free_space(node: SimulatedNode) -> None:
+        node.disk_space_changed(DiskSpace())
 
     def _set_loss(self, probability: float) -> None:
         self._conditions.lost = self._conditions.duplicated = self._conditions.reordered = probability
@@ -226,18 +290,18 @@ class Simulation:
 
     # ---------------------------------------------------------------------------------- volumes, and changes of members
 
-    def _can_lose_volume(self, node: SimulatedNode) -> bool:
-        """Whether the cluster can survive the loss of this volume.
+    def _can_lose(self, *lost: SimulatedNode) -> bool:
+        """Whether the cluster can survive the loss of these nodes or their volumes.
 
-        Every configuration that is in force, or may become so, needs a quorum without it, and without the members that
-        are leaving. Before all initial members hold the bootstrap record, the loss of one of their volumes may be the
-        end of the cluster.
+        Every configuration that is in force, or may become so, needs a quorum without them, and without the members
+        that are leaving. Before all initial members hold the bootstrap record, the loss of one of their volumes may be
+        the end of the cluster.
         """
         nodes = self.cluster.nodes
         initial = nodes[: self._plan.initial_members]
         if any(each.disk.contents.bootstrap_record is None for each in initial if not each.disk.wipes):
             return False
-        kept = {each.member for each in nodes if not each.disk.corrupt} - {node.member}
+        kept = {each.member for each in nodes if not each.disk.corrupt} - {each.member for each in lost}
         leaving = {each.member for each in nodes if each.leaving}
         memberships = [membership for each in nodes for _, membership in each.history.configurations]
         return all(

@@ -10,15 +10,18 @@ from raftq_k8s.raft.membership import Identity
 from raftq_k8s.raft.messages import AppendEntries, AppendResponse, SnapshotResponse, VoteRequest
 from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.state import RaftState
-from raftq_k8s.raft.types import FOREVER, NEVER, Index, Instant, Milliseconds, Term, TransferId
+from raftq_k8s.raft.types import FOREVER, NEVER, Index, Instant, MemberId, Milliseconds, Term, TransferId
 from simulator import network
 from simulator.invariants import Invariant
 from simulator.mutations.fault_plans import (
     clocks_apart,
+    ineligible_member_ahead,
     late_transfer_target,
     mixed_lease_reads,
+    restart_after_lowered_timeout,
     restart_before_crash,
     restart_before_transfer,
+    survivor_behind_ineligible_member,
     without_lease_reads,
 )
 from simulator.mutations.registry import Mutation, mutation, register
@@ -132,6 +135,47 @@ def _forget_postponed_election(state: RaftState) -> None:
     pass
 
 
+# --------------------------------------------------------------------------------------------------- ineligible members
+
+
+@mutation(
+    "ineligible-blocks-election",
+    Invariant.LIVENESS,
+    "a member that may not lead never passes on its longer log",
+    election._campaign_if_blocking,
+    adjust_plan=survivor_behind_ineligible_member,
+)
+def _keep_blocking(state: RaftState, candidate: MemberId, now: Instant) -> None:
+    pass
+
+
+_become_leader = election._become_leader
+
+
+@mutation(
+    "ineligible-reports-leadership",
+    Invariant.ELIGIBILITY,
+    "a member that only passes on its log reports that it is the leader",
+    election._become_leader,
+    adjust_plan=ineligible_member_ahead,
+)
+def _lead_during_transfer(state: RaftState, on_behalf_of: MemberId | None, now: Instant) -> None:
+    _become_leader(state, on_behalf_of, now)
+    assert isinstance(state.role, Leader)
+    state.role.only_passes_on_log = False
+
+
+@mutation(
+    "eligibility-ignored",
+    Invariant.ELIGIBILITY,
+    "a member that may not lead campaigns like any other",
+    consensus.Consensus.set_eligible,
+    adjust_plan=ineligible_member_ahead,
+)
+def _stay_eligible(self: consensus.Consensus, eligible: bool, now: Instant) -> None:
+    pass
+
+
 # --------------------------------------------------------------------------------------------------------------- leases
 
 register(
@@ -177,6 +221,31 @@ def _no_refusal_period(state: RaftState, now: Instant) -> Milliseconds:
 def _forget_refusal_period(state: RaftState, now: Instant) -> None:
     state.refuse_votes_until = NEVER
     state.reset_election_timer(now)
+
+
+@mutation(
+    "period-lowered-too-early",
+    Invariant.ONE_LEASE_HOLDER,
+    "a member stores a shorter vote refusal period while an earlier promise still lasts",
+    lease.lower_stored_period,
+    adjust_plan=restart_after_lowered_timeout,
+)
+def _lower_period_at_once(state: RaftState, now: Instant) -> None:
+    _lower_stored_period(state, FOREVER)
+
+
+_lower_stored_period = lease.lower_stored_period
+
+
+@mutation(
+    "period-never-lowered",
+    Invariant.LIVENESS,
+    "a member keeps the longest vote refusal period that it has ever used",
+    lease.lower_stored_period,
+    adjust_plan=restart_after_lowered_timeout,
+)
+def _keep_longest_period(state: RaftState, now: Instant) -> None:
+    pass
 
 
 @mutation(

@@ -8,7 +8,15 @@ from raftq_k8s.node.snapshots import SnapshotBounds
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.types import Milliseconds
 from simulator.determinism import SimulationRng
-from simulator.faults import Fault, FaultPlan, scripted_plan
+from simulator.faults import (
+    AGENT_TIMINGS,
+    LIBRARY_TIMINGS,
+    Fault,
+    FaultPlan,
+    calm_plan,
+    scripted_plan,
+    with_agent_settings,
+)
 
 
 def clocks_apart(plan: FaultPlan) -> FaultPlan:
@@ -109,6 +117,30 @@ def _after_restarts(plan: FaultPlan, following: Fault) -> FaultPlan:
         session_clients=0,
         faults=tuple(faults),
     )
+
+
+def restart_after_lowered_timeout(plan: FaultPlan) -> FaultPlan:
+    """A voter restarts with a much shorter election timeout, and restarts again while its earlier promise lasts."""
+    voter = plan.seed % 3
+    faults = (Fault("reconfigure", 2500.0, node=voter, timings=LIBRARY_TIMINGS[0]), Fault("crash", 3000.0, 10.0, voter))
+    slowest = max(AGENT_TIMINGS, key=lambda timings: timings.minimum_election)
+    return msgspec.structs.replace(with_agent_settings(calm_plan(plan.seed, duration=3500.0), slowest), faults=faults)
+
+
+def ineligible_member_ahead(plan: FaultPlan) -> FaultPlan:
+    """Of three members, one may not lead and one misses some writes. The leader goes down as that one returns."""
+    faults = (
+        Fault("nofailover", 0.0, node=0),
+        Fault("crash", 0.0, 1500.0, node=1),
+        Fault("crash", 1500.0, 10_000.0, node=2),
+    )
+    calm = calm_plan(plan.seed, clients=4, duration=4000.0)
+    return msgspec.structs.replace(calm, faults=faults)
+
+
+def survivor_behind_ineligible_member(plan: FaultPlan) -> FaultPlan:
+    """Like `ineligible_member_ahead`, but the leader stays down when the faults stop."""
+    return msgspec.structs.replace(ineligible_member_ahead(plan), duration=1499.0, lost_members=1)
 
 
 def cut_off_during_change(plan: FaultPlan) -> FaultPlan:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar
 
-from simulator.faults import FAULT_KINDS, FaultPlan, swarm_plan
+from simulator.faults import BASIC_KINDS, FaultPlan, swarm_plan
 from simulator.invariants import Invariant
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -27,7 +27,7 @@ class Mutation(NamedTuple):
     target: Invariant
     description: str
     replacements: tuple[tuple[Original, Any], ...]
-    faults: tuple[str, ...] = tuple(FAULT_KINDS)
+    faults: tuple[str, ...] = tuple(BASIC_KINDS)
     """Kinds of faults that expose the bug soonest."""
     frequency: float = 1.0
     adjust_plan: Callable[[FaultPlan], FaultPlan] = _unchanged
@@ -55,7 +55,7 @@ def mutation(
     description: str,
     original: Callable[..., Any],
     *,
-    faults: tuple[str, ...] = tuple(FAULT_KINDS),
+    faults: tuple[str, ...] = tuple(BASIC_KINDS),
     frequency: float = 1.0,
     adjust_plan: Callable[[FaultPlan], FaultPlan] = _unchanged,
     seed: int = 0,

@@ -31,6 +31,7 @@ QUICK = (
     "quorum-counted-too-long",
     "next-program-does-not-wait",
     "write-ignores-term",
+    "ineligible-reports-leadership",
 )
 """At least one mutation for each invariant."""
 
@@ -42,6 +43,16 @@ FIRST_SEED = 17
 @pytest.mark.slow
 def test_mutation_is_caught(name: str) -> None:
     assert run_mutation(name, max_seeds=MAX_SEEDS).caught_by is not None
+
+
+@pytest.mark.parametrize(
+    "name", ["ineligible-blocks-election", "eligibility-ignored", "period-lowered-too-early", "period-never-lowered"]
+)
+def test_plan_violates_the_targeted_invariant_only_with_the_mutation(name: str) -> None:
+    mutation = MUTATIONS[name]
+    result = run_mutation(name, max_seeds=MAX_SEEDS)
+    assert result.caught_by is mutation.target
+    assert simulate(mutation.plan(result.seed)).violation is None
 
 
 def test_abandoned_search_fails_a_simulation_but_proves_no_violation(monkeypatch) -> None:

@@ -1,15 +1,18 @@
 """Runs simulations with all kinds of faults, from fixed and random seeds. `make soak` runs many more seeds."""
 
 import secrets
+from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
+from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.raft.config import RaftConfig
 from simulator.cluster import SimulatedCluster
-from simulator.faults import FAULT_KINDS, calm_plan, describe_fault, election_plan, plan_for_seed, swarm_plan
-from simulator.simulation import simulate
+from simulator.faults import FAULT_KINDS, Fault, calm_plan, describe_fault, election_plan, plan_for_seed, swarm_plan
+from simulator.runner import ViolationReport
+from simulator.simulation import Simulation, simulate
 
 KNOWN_SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (3, 4, 5))]
 SLOW_DISK_SEED = 268424734258
@@ -30,6 +33,33 @@ def test_known_seed_breaks_no_invariant(seed: int) -> None:
 
 def test_liveness_allows_for_the_timeout_of_a_disk_that_was_slow() -> None:
     assert simulate(swarm_plan(SLOW_DISK_SEED, duration=8_000.0)).violation is None
+
+
+@pytest.mark.slow
+def test_disk_that_was_slow_in_one_election_does_not_delay_the_next() -> None:
+    saved = Path(__file__).with_name("slow_disk_delays_a_later_election.json")
+    report = msgspec.json.decode(saved.read_bytes(), type=ViolationReport)
+    assert simulate(report.plan).violation is None
+
+
+def test_random_plans_include_the_settings_of_the_agent() -> None:
+    plans = [plan_for_seed(seed, tuple(FAULT_KINDS), 1000.0) for seed in range(30)]
+    configs = [plan.configs[0] for plan in plans if plan.lost_members and not plan.resign_if_disk_full]
+    timings = {(each.heartbeat, each.minimum_election_timeout, each.maximum_election_timeout) for each in configs}
+    assert timings == set(PROFILES.values())
+    assert any(config.max_unsynced_bytes for config in configs)
+
+
+@pytest.mark.parametrize(("resigns", "paused", "elections"), [(True, False, 2), (True, True, 1), (False, False, 1)])
+def test_leader_with_little_space_stays_in_a_pause_or_as_an_agent(resigns: bool, paused: bool, elections: int) -> None:
+    calm = calm_plan(0, duration=3000.0)
+    control = Simulation(calm)
+    control.run()
+    faults = [Fault("low-space", 2000.0, 500.0, established_leader(control.cluster).number)]
+    if paused:
+        faults.append(Fault("pause-cluster", 1500.0, 1200.0))
+    result = simulate(msgspec.structs.replace(calm, faults=tuple(faults), resign_if_disk_full=resigns))
+    assert (result.violation, result.elections) == (None, elections)
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
