@@ -8,6 +8,7 @@ import os
 import shutil
 import socket
 import sys
+import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -68,6 +69,12 @@ def _has_ipv6() -> bool:
     return True
 
 
+def _can_mount_loop_devices() -> bool:
+    with tempfile.TemporaryDirectory() as folder:
+        image = f"{folder}/image"
+        return _succeeds("mkfs.ext4", image, "4M") and _succeeds("unshare", "--mount", "mount", "-oloop", image, folder)
+
+
 _MAKE_TOOLS = "make tools"
 HELM = Prerequisite("helm is not installed", _MAKE_TOOLS, _on_path("helm"))
 HELM_3 = Prerequisite("helm3 (Helm 3, to compare it with Helm 4) is not installed", _MAKE_TOOLS, _on_path("helm3"))
@@ -110,6 +117,11 @@ USER_NAMESPACES = Prerequisite(
     "user namespaces are not allowed",
     "sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 (Ubuntu), or run outside of a container",
     lambda: _succeeds("unshare", "-Urpfm", "--mount-proc", "mount", "-t", "tmpfs", "tmpfs", "/dev"),
+)
+LOOP_MOUNTS = Prerequisite(
+    "an ext4 image cannot be created and mounted",
+    f"sudo apt-get install e2fsprogs, and outside of a container: {ROOT_USER.remedy}",
+    _can_mount_loop_devices,
 )
 IPV6 = Prerequisite("the address ::1 is missing", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0", _has_ipv6)
 
