@@ -91,6 +91,21 @@ def test_transfers_in_quick_succession_lose_no_acknowledged_write(cluster):
     assert [is_open(pod) for pod in cluster.settle()] == [True, False, False]
 
 
+@pytest.mark.long
+def test_drained_member_that_passes_on_its_raft_log_is_not_promoted(cluster):
+    primary, standby, drained = cluster.settle()
+    promoted_in = drained.report()["state"]["promoted_in"]
+    with no_write_lost(cluster):
+        drained.drain()
+        standby.kill("agent")
+        primary.extend_raft_log()
+        primary.kill()
+        standby.start()
+        eventually(lambda: is_open(standby), "the standby to become the primary")
+        assert drained.report()["state"]["promoted_in"] == promoted_in
+        drained.kill("agent")
+
+
 def test_lagging_successor_fetches_the_missing_writes_while_keys_expire(cluster):
     primary, first, second = cluster.settle()
     with no_write_lost(cluster, confirms=False) as writer:

@@ -105,6 +105,12 @@ class Pod:
     def transfer(self, successor: "Pod") -> None:
         self.request(_HTTP_PORT, "/v1/transfer", {"to": successor.name})
 
+    def drain(self) -> None:
+        self.request(_HTTP_PORT, "/v1/drain", {})
+
+    def extend_raft_log(self) -> None:
+        self.request(_HTTP_PORT, "/v1/sessions", {})
+
     def report(self) -> dict:
         return json.loads(self.request(6381, "/report"))
 

@@ -133,3 +133,20 @@ async def test_mock_of_a_node_has_asynchronous_methods():
     await node.dispatch("replicateData", {})
     await node.destroy()
     assert node.dispatch.await_count == node.destroy.await_count == 1
+
+
+@in_fake_time
+async def test_ineligible_node_passes_on_a_write_without_being_announced_as_leader():
+    seen = []
+    async with LibraryNetwork(on_role=lambda node, role: seen.append((node, role))) as network:
+        await asyncio.sleep(5)
+        leader = await network.leader()
+        ineligible, standby = (node for node in network.nodes.values() if node is not leader)
+        ineligible.set_eligible(False)
+        network.cut = {standby.get_node().id}
+        await leader.dispatch("replicateData", {"orders": 1})
+        network.cut = {leader.get_node().id}
+        await until(lambda: standby.get_role() is RaftRole.LEADER)
+        assert standby.get_data() == {"orders": 1}
+        assert ineligible.status().elections["won"] == 1
+        assert (ineligible, RaftRole.LEADER) not in seen
