@@ -58,7 +58,7 @@ async def status(
     and whether the direct route has its address. If not, it tells why. The command
     does not read your own Services: use raftq doctor to check those too.
 
-    In the table, ● marks the leader, and ✗ marks an unreachable member, whose
+    In the table, ● marks the leader, and ✗ marks an unavailable member, whose
     role is shown as "away". The column "lag" counts the log entries that a member
     has not acknowledged, and "rtt" is its round-trip time. A narrow terminal shows
     fewer columns. If the agent that responds is cut off from the others, the
@@ -90,7 +90,7 @@ def _essentials(view: ClusterView) -> tuple[object, ...]:
     Piped output is printed again only if one of these fields changes.
     """
     members = tuple(
-        (each.name, each.role, each.pod_ready, each.application_healthy, each.disk_stalled_s is None)
+        (each.name, each.role, each.waiting_for, each.pod_ready, each.application_healthy, each.disk_stalled_s is None)
         for each in view.members
     )
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
@@ -125,8 +125,9 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
         yield Text(f"paused{reason} (to end the pause, run {selected().raftq('resume')})", style="yellow")
-    if view.waiting_for is not None:
-        yield Text(f"{view.asked}: {selected().fill_in(view.waiting_for)}", style="yellow")
+    for name, waiting_for in {view.asked: view.waiting_for, **view.absence_reasons}.items():
+        if waiting_for is not None:
+            yield Text(f"{name}: {selected().fill_in(waiting_for)}", style="yellow")
     if stalled := describe_stalled_disks(view):
         yield Text(f"stalled disks: {stalled}", style="red")
     if slow := describe_slow_disks(view):

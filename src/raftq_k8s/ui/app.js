@@ -205,6 +205,7 @@ function Member({ member, view }) {
     role === "leader"
       ? { term, "leader for": duration(leaderships(view).at(-1)?.lasted ?? 0) }
       : { term: term ?? "–", "entries behind": lag ?? "–", "round trip": roundTrip };
+  const absence = member.waiting_for && !member.problem ? "not voting" : "unreachable";
   const isFailing = role === "leader" && routingProblems(view).length > 0;
   const tone = role === "leader" ? "bad" : "warn";
   const health = {
@@ -213,7 +214,7 @@ function Member({ member, view }) {
   };
   return html`<li class=${`panel card ${role}${isFailing ? " failing" : ""}`}>
     <h3>${name}</h3>
-    <span class="role">${role === "away" ? "unreachable" : role}</span>
+    <span class="role">${role === "away" ? absence : role}</span>
     <${Facts} kind="numbers" facts=${numbers} />
     <${Facts} kind="about" facts=${{ ...health, node, address, version: describeRelease(member), label }} />
     ${warnings(member, view).map((warning) => html`<p class="warning" key=${warning}>${warning}</p>`)}

@@ -101,6 +101,7 @@ class MemberView(msgspec.Struct, frozen=True):
     role: str
     """Role of the member: `leader`, `follower`, `learner`, `candidate` or `away`. `away` means that the leader has no
     connection to the member. If the leader is unavailable, the connections of the responding agent are used instead.
+    A member is also `away` if its volume was emptied, or if it has stopped on a full volume. `waiting_for` says so.
     """
     kind: str
     """Kind of membership: `voter` or `learner`."""
@@ -198,8 +199,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     voters: int
     """Number of voting members."""
     tolerates: int
-    """Number of additional voters that can fail while the cluster keeps its quorum. A voter counts if it is
-    connected and its disk has not stalled. The value is -1 if too few voters count for a quorum. If the leader is
+    """Number of additional voters that can fail while the cluster keeps its quorum. A voter counts unless it is
+    `away` or its disk has stalled. The value is -1 if too few voters count for a quorum. If the leader is
     unavailable, the connections of the responding member are used, so the other members may still have a quorum.
     """
     paused: str | None
@@ -241,6 +242,12 @@ class ClusterView(msgspec.Struct, frozen=True):
     def stalled_disks(self) -> dict[MemberId, float]:
         """The members whose disks have stalled, each with the seconds for which it has been waiting."""
         return {each.name: each.disk_stalled_s for each in self.members if each.disk_stalled_s is not None}
+
+    @property
+    def absence_reasons(self) -> dict[MemberId, str]:
+        """The members that are `away` although their agents respond, each with the reason that its agent gives."""
+        responding = (each for each in self.members if each.role == "away" and each.problem is None)
+        return {each.name: each.waiting_for for each in responding if each.waiting_for is not None}
 
     def has_problem(self, code: str) -> bool:
         """Return whether `routing_problems` has a problem of this kind."""

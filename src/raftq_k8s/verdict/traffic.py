@@ -141,8 +141,9 @@ def _judge_pods(view: ClusterView | None, routes: Sequence[Route]) -> TrafficVer
 
 def may_be_cut_off(view: ClusterView) -> bool:
     """Return whether the responding agent knows no leader, and more than half of the voters are unreachable for it."""
-    away = sum(each.kind == "voter" and each.role == "away" for each in view.members)
-    return view.version is not None and view.leader is None and 2 * away > view.voters
+    away = {each.name for each in view.members if each.kind == "voter" and each.role == "away"}
+    unreachable = away.difference(view.absence_reasons)
+    return view.version is not None and view.leader is None and 2 * len(unreachable) > view.voters
 
 
 def _find_endpoints(view: ClusterView) -> Sequence[str] | None:

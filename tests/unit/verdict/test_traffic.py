@@ -12,6 +12,7 @@ from raftq_k8s.node.status import MemberStatus, RaftRole
 from raftq_k8s.verdict.condition import Condition, find_condition, judge_scrape
 from raftq_k8s.verdict.facts import MOVING_S, HealthReport, LabelReport
 from raftq_k8s.verdict.traffic import NO_READY_LEADER, TrafficState, judge_traffic
+from tests.support.cli.cluster_views import cluster
 
 NAMES = A, B, C = "web-0", "web-1", "web-2"
 LABELLED = LabelReport(leaders=(A,))
@@ -64,6 +65,13 @@ def test_older_agents_give_the_same_verdict_without_a_time(seen):
 def test_unready_agent_that_may_be_cut_off_does_not_deny_the_traffic():
     """With a wrong readiness probe, the others may have an unready leader that answers."""
     assert judge_traffic(view((), leader=None, unready=NAMES, away=[A, C])).headline == NO_READY_LEADER
+
+
+@pytest.mark.parametrize(("problem", "state"), [(None, TrafficState.DOWN), ("timeout", TrafficState.UNKNOWN)])
+def test_voter_that_responds_but_cannot_vote_is_not_part_of_an_unseen_quorum(problem, state):
+    stopped = {"role": "away", "waiting_for": "its volume is full", "problem": problem}
+    seen = cluster(by_member={1: stopped, 2: {"role": "away"}}, leader=None, tolerates=-1)
+    assert judge_traffic(seen).state is state
 
 
 def test_restarted_agent_does_not_shorten_the_outage():

@@ -4,7 +4,7 @@ import asyncio
 import math
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -22,6 +22,7 @@ from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.config.resolve import PROFILES
+from raftq_k8s.handover.peer_health import ELIGIBLE_HEADER
 from raftq_k8s.models.change_reasons import CHANGE_REASONS, describe_change
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import NodeStatus
@@ -126,12 +127,25 @@ async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext
     reports = await asyncio.gather(*(fetch_timing(client, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
     timings = {member.name: report for member, report in named if report is not None}
-    findings = list(check_members(cluster, timings, place))
+    reached = [each for each in cluster.members if each.name in timings]
+    ineligible = [] if cluster.leader else [each.name for each in reached if await _is_ineligible(client, each)]
+    findings = list(check_members(cluster, timings, place, ineligible))
     if _find_lagging(cluster) and not any(_check_replication(cluster, timings)):
         await asyncio.sleep(_SECOND_LOOK_S)  # a member that stores nothing still responds once after each reconnection
         if isinstance(later := await fetch_view(client), ClusterView):
             findings += _check_replication(later, timings)
     return findings
+
+
+async def _is_ineligible(client: Client, member: MemberView) -> bool:
+    """Ask a member whether it has `nofailover` or was drained. Return `False` if that is unknown."""
+    if member.http_address is None:
+        return False
+    try:
+        response = await client.send_once(HttpRequest("GET", "/is-application-healthy"), member.http_address)
+    except ClientError:
+        return False
+    return response.headers.get(ELIGIBLE_HEADER.lower()) == "false"
 
 
 async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | None:
@@ -179,16 +193,22 @@ def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
 
 
 def check_members(
-    cluster: ClusterView, reports: Mapping[MemberId, MemberTiming], place: KubeContext = NO_KUBECONFIG
+    cluster: ClusterView,
+    reports: Mapping[MemberId, MemberTiming],
+    place: KubeContext = NO_KUBECONFIG,
+    ineligible: Collection[MemberId] = (),
 ) -> Iterator[Finding]:
     """Yield the findings about the cluster and its members.
 
-    `reports` has the timing of each member that this machine could reach directly.
+    `reports` has the timing of each member that this machine could reach directly. `ineligible` names the members
+    that are known to have `nofailover` or to be drained.
     """
     members = cluster.members
-    yield _check_leader(cluster, reports)
+    yield _check_leader(cluster, reports, ineligible)
     yield from _check_elections(cluster, reports)
     yield _check_voters(cluster, place)
+    if cluster.waiting_for is not None and all(member.name != cluster.asked for member in members):
+        yield Finding.error("cluster", f"{cluster.asked} is not a member of the cluster", cluster.waiting_for)
     for member in members:
         if member.other_clusters:
             status = NodeStatus(member.name, cluster.cluster, other_clusters=member.other_clusters)
@@ -255,7 +275,9 @@ def _describe_leader(cluster: ClusterView) -> str:
     return "; ".join(facts)
 
 
-def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Finding:
+def _check_leader(
+    cluster: ClusterView, reports: Mapping[MemberId, MemberTiming], ineligible: Collection[MemberId]
+) -> Finding:
     """Check that the cluster has a leader.
 
     Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable
@@ -278,14 +300,8 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     if blank:
         found += f"; {', '.join(blank)} cannot vote, because the volume is empty or not open yet"
     if 2 * len({*missing, *blank}) < cluster.voters:
-        slow = any(member.slow_sync_ms for member in cluster.members)
-        advice = "a majority of the voters is running, so wait for them to elect a leader; "
-        advice += (
-            "slow disks (see the check disks) may delay the Raft election"
-            if slow
-            else "if they do not, read their logs"
-        )
-        return Finding.error("leader", found, advice)
+        running = [each for each in cluster.members if each.kind == "voter" and each.name not in (*missing, *blank)]
+        return Finding.error("leader", found, _advise_running_majority(cluster, running, ineligible))
     advice = f"start {', '.join(missing)}, or repair the network between the members"
     if not missing:
         advice = "read their logs, and check that they have their original volumes"
@@ -294,6 +310,25 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]
     else:
         advice += "; if the quorum is permanently lost, see docs/recovery.md and raftq recover --help"
     return Finding.error("leader", found, advice)
+
+
+def _advise_running_majority(
+    cluster: ClusterView, running: Collection[MemberView], ineligible: Collection[MemberId]
+) -> str:
+    """Return the remedy for a missing leader, given that the voters that run with their data are a majority."""
+    stopped = [each.name for each in running if each.volume_full and each.waiting_for]
+    voting = [each.name for each in running if each.name not in stopped]
+    if 2 * len(voting) <= cluster.voters:
+        return f"too few voters can vote, so free some space on {', '.join(stopped)} (see the check volumes)"
+    if all(name in ineligible for name in voting):
+        return (
+            f"waiting does not help, because every available voter ({', '.join(voting)}) has the setting nofailover "
+            "or was drained; bring back another voter, restart a drained agent, or turn nofailover off"
+        )
+    advice = "a majority of the voters is running, so wait for them to elect a leader"
+    if any(member.slow_sync_ms for member in cluster.members):
+        return f"{advice}; slow disks (see the check disks) may delay the Raft election"
+    return f"{advice}; if they do not, read their logs"
 
 
 def _check_elections(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
@@ -346,15 +381,7 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     away = [member.name for member in cluster.members if (member.kind, member.role) == ("voter", "away")]
     voters = cluster.voters
     if away:
-        advice = "check that these voters are running, and that the other members can reach them"
-        # A leader's hung disk counts only as slow for its first 10 seconds, and in agents before 0.11.0.
-        if cluster.stalled_disks or any(each.role == "leader" and each.slow_sync_ms for each in cluster.members):
-            advice = (
-                "a member that waits for its disk cannot accept a restarted voter, so see the check disks first; "
-                f"then {advice}"
-            )
-        elif cluster.tolerates >= 0:  # replacing or removing a member requires a quorum
-            advice += f"; {_advise_on_loss(away[0], cluster, place)}"
+        advice = _advise_on_absence(away, cluster, place)
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
         return Finding.error("voters", f"{found}; {_describe_tolerance(cluster)}", advice)
     if voters == 2:
@@ -366,6 +393,25 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     return Finding.ok(
         "voters", f"all {voters} voters are connected" if voters > 1 else "the cluster has a single voter"
     )
+
+
+def _advise_on_absence(away: list[MemberId], cluster: ClusterView, place: KubeContext) -> str:
+    """Return the remedy for unavailable voters. A voter that responds knows the cause best."""
+    reasons = cluster.absence_reasons
+    advice = [f"{name} reports: {place.fill_in(reasons[name])}" for name in away if name in reasons]
+    # A leader's hung disk counts only as slow for its first 10 seconds, and in agents before 0.11.0.
+    has_hung_disk = bool(cluster.stalled_disks) or any(
+        each.role == "leader" and each.slow_sync_ms for each in cluster.members
+    )
+    if has_hung_disk:
+        advice.append("a member that waits for its disk cannot accept a restarted voter, so see the check disks first")
+    if silent := [name for name in away if name not in reasons]:
+        which = "these" if silent == away else "the remaining"
+        check = f"check that {which} voters are running, and that the other members can reach them"
+        advice.append(f"then {check}" if has_hung_disk else check)
+        if cluster.tolerates >= 0 and not has_hung_disk:  # replacing or removing a member requires a quorum
+            advice.append(_advise_on_loss(silent[0], cluster, place))
+    return "; ".join(advice)
 
 
 def _advise_on_loss(voter: MemberId, cluster: ClusterView, place: KubeContext) -> str:

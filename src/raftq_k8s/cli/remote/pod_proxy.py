@@ -12,6 +12,7 @@ from aiohttp import web
 
 from raftq_k8s.cli.remote.port_forward import describe_problem
 from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
+from raftq_k8s.handover.peer_health import ELIGIBLE_HEADER
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import PODS
@@ -19,7 +20,7 @@ from raftq_k8s.kube.verbs import KubeRequest
 
 _COPIED_HEADERS = (
     *("Content-Type", "Date", "ETag", "Location", "Retry-After"),
-    *("X-Raftq-Applied-Index", "X-Raftq-Cluster", "X-Raftq-Term"),
+    *("X-Raftq-Applied-Index", "X-Raftq-Cluster", "X-Raftq-Term", ELIGIBLE_HEADER),
 )
 _RELAYED_HEADERS = ("If-None-Match", "Last-Event-ID", SERVICE_ACCOUNT_HEADER)
 FOR_ADMINISTRATORS = (

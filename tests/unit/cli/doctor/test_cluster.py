@@ -92,6 +92,7 @@ def test_healthy_cluster_needs_nothing():
     [
         (cluster(leader=None, leaderless_s=9.0), reports(), "leader", Severity.ERROR),
         (cluster(by_member={2: AWAY}, tolerates=0), reports(), "voters", Severity.ERROR),
+        (cluster(asked="raftq-3", waiting_for="raftq-3 was removed"), reports(), "cluster", Severity.ERROR),
         (cluster(members=2), reports(), "voters", Severity.WARNING),
         (cluster(by_member={2: {"lag": 50_000}}), reports(), "lag", Severity.WARNING),
         (cluster(), reports(0), "http", Severity.SKIPPED),
@@ -143,6 +144,23 @@ def test_recovery_is_advised_only_if_quorum_is_gone(by_member, members_say, lead
     [leader] = [finding for finding in check_members(seen, members_say) if finding.check == "leader"]
     snapshot(leader.advice)
     assert ("raftq recover" in leader.advice) == recovers
+
+
+@pytest.mark.parametrize(
+    ("second", "ineligible", "remedy"),
+    [
+        ({}, ["raftq-1"], "wait for them"),
+        ({"volume_full": True}, [], "wait for them"),
+        ({}, ["raftq-0", "raftq-1"], "nofailover"),
+        ({"role": "away", "volume_full": True, "waiting_for": "stopped"}, [], "space on raftq-1"),
+    ],
+    ids=["one may lead", "full but voting", "none may lead", "stopped on a full volume"],
+)
+def test_waiting_is_advised_only_if_the_surviving_voters_can_elect_a_leader(second, ineligible, remedy):
+    seen = cluster(by_member={1: second, 2: AWAY}, leader=None, leaderless_s=90.0)
+    leader = next(check_members(seen, reports(0, 1), ineligible=ineligible))
+    assert remedy in leader.advice
+    assert "raftq recover" not in leader.advice
 
 
 @pytest.mark.parametrize("size", [DocumentSize(799, 1000, 5), None], ids=["below 80%", "older agents"])
