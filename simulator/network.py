@@ -214,10 +214,19 @@ class SimulatedNetwork:
             end.process = frame.identity
             end.accepted = False
             end.machine.receive_hello(frame)
+            if frame.disk_full and not self._stream:
+                self._events.after(end.machine.config.minimum_election_timeout, self._repeat_hello, end.peer)
         elif end.accepted and end.process is not None:
             end.machine.receive(end.process, frame)
         else:
             end.waiting.append(frame)
+
+    def _repeat_hello(self, end: ConnectionEnd) -> None:
+        """Answer a peer that asks whether this disk is still full. This models `eventbus/transport.py`."""
+        if end.machine.frozen:
+            self._events.after(end.machine.config.minimum_election_timeout, self._repeat_hello, end)
+        elif end.open and end.boot == end.machine.boot:
+            self._transmit(end, end.machine.driver.hello())
 
     # ---------------------------------------------------------------------------------------------------------- closing
 

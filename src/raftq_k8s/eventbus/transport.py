@@ -49,6 +49,8 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     """
     accepts_us: bool = False
     rejection: Rejection | None = None
+    disk_full: bool = False
+    """Whether the last hello reported a full disk. Hellos can arrive out of order, so such a peer is asked again."""
     reads_only_earlier: bool = False
     """Whether the peer can read only the message format of the first 0.1.0 release."""
     next_hello_earlier: bool = False
@@ -112,10 +114,10 @@ class EventBusTransport:
             return
         match message:
             case HandshakeRequest(hello):
-                self._heard(sender, earlier)
+                self._heard(sender, earlier, hello.disk_full)
                 receiver.handshake(hello).add_done_callback(partial(self._handshake_finished, sender, earlier, True))
             case HandshakeResponse(hello, process, rejection):
-                self._heard(sender, earlier)
+                self._heard(sender, earlier, hello.disk_full)
                 if process.is_same_process(receiver.hello().identity):
                     self._handle_response(sender, rejection)
                 receiver.handshake(hello).add_done_callback(partial(self._handshake_finished, sender, earlier, False))
@@ -181,7 +183,7 @@ class EventBusTransport:
                 silent_ms = now - peer.last_heard_at
                 if peer.connected and silent_ms > self._silence_timeout_ms:
                     self._peer_lost(peer)
-                if not peer.connected or silent_ms > self._silence_timeout_ms / 3:
+                if not peer.connected or peer.disk_full or silent_ms > self._silence_timeout_ms / 3:
                     self._send_hello(peer)
             await asyncio.sleep(self._timeout_ms / 1000.0)
 
@@ -216,7 +218,7 @@ class EventBusTransport:
             peer.next_hello_earlier = not earlier
             self._send(peer, HandshakeRequest(self._receiver.hello()), earlier)
 
-    def _heard(self, process: Identity, earlier: bool) -> None:
+    def _heard(self, process: Identity, earlier: bool, disk_full: bool) -> None:
         """Mark a peer as available, because a handshake message from it has arrived.
 
         This overrides an earlier report by the application that the peer is unavailable.
@@ -229,6 +231,7 @@ class EventBusTransport:
         if peer.accepted is None or peer.accepted.is_same_process(process):
             peer.last_heard_at = self._clock()
             peer.reads_only_earlier = peer.next_hello_earlier = earlier
+            peer.disk_full = disk_full
 
     def _handle_response(self, sender: Identity, rejection: Rejection | None) -> None:
         peer = self._peers[sender.member]

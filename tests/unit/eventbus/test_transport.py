@@ -137,6 +137,24 @@ def test_rejection_by_a_peer_is_logged_once(snapshot: Callable[..., None]) -> No
     run(scenario())
 
 
+@pytest.mark.parametrize("reports", [(False, True), (True, False)])
+def test_busy_peer_is_asked_again_while_its_disk_seems_full(reports: tuple[bool, bool]) -> None:
+    """The report of a full disk may have been overtaken by the report that it has space again."""
+
+    async def scenario() -> None:
+        node = await (await Node().start()).connect()
+        for disk_full in reports:
+            node.deliver(HandshakeRequest(Hello(1, 1, identity(B), None, "", disk_full=disk_full)))
+        for _ in range(10):
+            node.deliver(VoteResponse(B, A, Term(3), granted=False, pre_vote=True, refusal_remaining=0.0))
+            await asyncio.sleep(0.1)
+        assert any(isinstance(sent, HandshakeRequest) for sent in node.take_sent()) == reports[-1]
+        assert node.transport.connected(B)
+        await node.transport.close()
+
+    run(scenario())
+
+
 def test_hello_is_repeated_until_answered() -> None:
     async def scenario() -> None:
         node = await Node().start()
