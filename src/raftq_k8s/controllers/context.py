@@ -9,6 +9,7 @@ from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.handover.successors import AskPeer
 from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.objects import Uid
@@ -67,6 +68,8 @@ class Context:
     manager: Manager
     node: Raftq
     transfers: Transfers
+    ask_peer: AskPeer
+    """Queries the health of another agent."""
     discovery: DiscoveryPoller
     application: PromotedApplication | None
     """The application that this agent starts and stops, if there is one."""

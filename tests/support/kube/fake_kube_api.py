@@ -45,6 +45,8 @@ class FakeKubeApi(InMemoryKubeApi):
         self.accepts: list[str] = []
         self.refuse: Callable[[Request], int | None] = lambda request: None
         """Returns a status to respond with instead of processing the request."""
+        self.delay_s: Callable[[Request], float] = lambda request: 0
+        """Returns the seconds for which a request waits before it is processed."""
         self.retry_after: str | None = None
         """Header of refused requests."""
         self.before: Callable[[Request, Any], None] = lambda request, body: None
@@ -216,6 +218,8 @@ class FakeKubeApi(InMemoryKubeApi):
             self.tokens.append(request.headers.get("Authorization", ""))
             self.accepts.append(request.headers.get("Accept", ""))
             await self._thawed.wait()
+            if delay_s := self.delay_s(request):
+                await asyncio.sleep(delay_s)
             self.before(request, body)
             refused = self.refuse(request)
             response = error_response(refused, "as configured by the test") if refused else operation(request, body)

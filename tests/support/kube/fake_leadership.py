@@ -1,6 +1,7 @@
 """A node and an application whose roles a test decides."""
 
 import asyncio
+from types import SimpleNamespace
 
 import msgspec
 
@@ -23,6 +24,7 @@ class FakeNode:
         self.leaderless_ms = 0.0
         self.observed = []
         self.connected = ()
+        self.members = SimpleNamespace(statuses=tuple)
         self.history = (Failover(0.0, "raftq-1", "raftq-0", 5, "connection-lost", 290.0),)
 
     def leadership(self):

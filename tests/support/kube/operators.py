@@ -1,7 +1,7 @@
 """An `Operator` with all its real controllers, on a fake Kubernetes API and a fake Raft node."""
 
 import contextlib
-from unittest.mock import Mock, create_autospec
+from unittest.mock import AsyncMock, Mock, create_autospec
 
 from raftq_k8s.agent.operator_setup import operator_settings
 from raftq_k8s.api.server import HttpApi
@@ -35,6 +35,7 @@ async def context_for(api, data, *, application=None, **settings):
             manager=Manager(),
             node=(node := FakeNode()),
             transfers=Transfers(node),
+            ask_peer=AsyncMock(return_value=None),
             discovery=create_autospec(DiscoveryPoller, instance=True),
             application=application,
             begin_shutdown=Mock(),

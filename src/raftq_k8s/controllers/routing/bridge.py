@@ -1,8 +1,8 @@
 """Keeps the former leader in the Services that select the label while the label moves. `bridge_rules.py` has the rules.
 
 After its election, the leader lists the Services and their EndpointSlices, and copies the former leader's endpoints.
-The label controller waits a moment for that (`wait_until_prepared`). The leader then polls Kubernetes' slices until it
-can withdraw the copies. For the rest of its term, it only checks that the bridge's slices stay empty.
+The label controller waits for that (`wait_until_prepared`). The leader then polls Kubernetes' slices until it can
+withdraw the copies. For the rest of its term, it only checks that the bridge's slices stay empty.
 """
 
 import asyncio

@@ -40,9 +40,10 @@ from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util.control_loop import loop_time
 
-SUCCESSION_S: Final = 1.0
+SUCCESSION_S: Final = 4.0
+"""This outlasts a deferral and the successor's wait for the bridge (`LabelTimings.bridge_while_served`)."""
 DEFERRAL_S: Final = 0.7
-"""This leaves time for the bridge before the holder lets go. The winner's list of the pods may take half of it."""
+"""The winner's list of the pods may take half of this time."""
 CONFIRMATION_S: Final = 1.0
 """Seconds for which a read of the holder's pod confirms its label. This is also the timeout of that read."""
 

@@ -6,9 +6,9 @@ already correct. Errors of the Kubernetes API never reach the caller. The agent 
 (`clear_own_label`) and at shutdown (`release`), both times with a timeout. `endpoint_check.py` contains the steps that
 follow once the label is set.
 
-Three parts postpone writes, which the protocol allows at any time. A new leader gives the bridge a moment to copy the
-former leader's endpoints (`bridge.py`), and Kubernetes a moment to notice the fence (`endpoint_check.py`). A former
-leader may hold its label until it has a successor (`hold.py`).
+Three parts postpone writes, which the protocol allows at any time. A new leader gives the bridge time to copy the
+former leader's endpoints (`bridge.py`, `predecessor.py`), and Kubernetes a moment to notice the fence
+(`endpoint_check.py`). A former leader may hold its label until it has a successor (`hold.py`).
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.endpoint_check import EndpointCheck
 from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.label_rules import label_patch
+from raftq_k8s.controllers.routing.predecessor import Predecessor
 from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import (
@@ -68,6 +69,8 @@ class LabelTimings(RetryDelays, frozen=True):
     """
     bridge: float = 0.2
     """Maximum seconds that a new leader waits for the bridge before it moves the label."""
+    bridge_while_served: float = 3.0
+    """The same limit while the former leader still serves. The label must move within `bridge_rules.LIMIT_S`."""
     removal: float = 0.2
     """Maximum seconds that a new leader waits for Kubernetes to remove the former leader from the Services."""
     endpoints: float = 3.0
@@ -104,8 +107,10 @@ def setup(context: Context) -> None:
     bridge = manager.find(BridgeController)
     if bridge is None:
         services = LabelServices(context.client, manager.get(PodReadiness), settings.pods, settings.member)
+        predecessor = None
     else:
         services = bridge.services
+        predecessor = Predecessor(context.node, settings.member, manager.get(PodReadiness), context.ask_peer)
     controller = LabelController(
         context.client,
         context.node,
@@ -115,6 +120,7 @@ def setup(context: Context) -> None:
         services=services,
         hold=manager.get(LabelHold),
         bridge=bridge,
+        predecessor=predecessor,
         application=context.application,
     )
     context.transfers.subscribe(lambda target: controller.leave_label_to_successor())
@@ -133,13 +139,14 @@ class LabelController(Reconciler):
         services: LabelServices,
         hold: LabelHold,
         bridge: BridgeController | None = None,
+        predecessor: Predecessor | None = None,
         application: PromotedApplication | None = None,
         timings: LabelTimings = LabelTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
         """Create the label controller for this agent's pod.
 
         `uid` is the uid of this process's pod, from the downward API. Without it, the first pod that is found with the
-        member's name is taken to be that pod.
+        member's name is taken to be that pod. A `bridge` needs a `predecessor`.
         """
         super().__init__(log, timings)
         self._client = client
@@ -150,6 +157,7 @@ class LabelController(Reconciler):
         self.state = label_rules.LabelState(member, uid)
         self._hold = hold
         self._bridge = bridge
+        self._predecessor = predecessor
         self._application = application
         self._timings = timings
 
@@ -172,6 +180,8 @@ class LabelController(Reconciler):
         self._reconciled_as: Leading | NotLeading | None = None
         """This member's role at the end of the last reconciliation."""
         self._elected_at: float | None = None
+        self._bridge_timer: asyncio.Task[None] | None = None
+        """Runs from this member's election until the label may wait no longer for the bridge."""
         self._foreign_leaders: tuple[str, ...] = ()
         self._endpoint_check = EndpointCheck(
             client,
@@ -265,16 +275,22 @@ class LabelController(Reconciler):
         """Keep the pods' role labels up to date until cancelled."""
         self._role = None
         self.pending = True  # the first reconcile starts before the first call of `_role_changed`
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(watch_serving_role(self._node, self._application, self._role_changed))
-            tasks.create_task(super().run())
-            tasks.create_task(self._endpoint_check.run())
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(watch_serving_role(self._node, self._application, self._role_changed))
+                tasks.create_task(super().run())
+                tasks.create_task(self._endpoint_check.run())
+        finally:
+            self._cancel_bridge_timer()
 
     def _role_changed(self) -> None:
         role = self._current_role()
         if role != self._role:
             self._role = role
             self._elected_at = asyncio.get_running_loop().time() if isinstance(role, Leading) else None
+            self._cancel_bridge_timer()
+            if self._predecessor is not None and isinstance(role, Leading):
+                self._bridge_timer = asyncio.create_task(self._run_bridge_timer(self._predecessor))
             self.labelled_leaders = None
             self.pending = True
             self._client.time_limits.start_again()
@@ -361,18 +377,34 @@ class LabelController(Reconciler):
         return write.name != self._member and isinstance(pod, ObservedPod) and pod.role == LEADER
 
     async def _wait_for_bridge(self, role: Leading | NotLeading) -> None:
-        if self._bridge is not None and self._elected_at is not None and isinstance(role, Leading):
-            try:
-                async with asyncio.timeout_at(self._elected_at + self._timings.bridge):
-                    await self._bridge.wait_until_prepared(role.term)
-            except TimeoutError:
-                self._loop.report(
-                    "moving the leader label without waiting longer for the bridge, so Services that select the label "
-                    "may be empty for a moment. The Kubernetes API or this agent is slow",
-                    source="bridge",
-                )
-            else:
-                self._loop.resolved(source="bridge")
+        timer = self._bridge_timer
+        if self._bridge is None or timer is None or self._elected_at is None or not isinstance(role, Leading):
+            return
+        prepared = asyncio.create_task(self._bridge.wait_until_prepared(role.term))
+        try:
+            done, _ = await asyncio.wait((prepared, timer), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            prepared.cancel()
+        if prepared in done:
+            self._loop.resolved(source="bridge")
+        elif not timer.cancelled():
+            self._loop.report(
+                "moving the leader label without waiting longer for the bridge, so Services that select the label "
+                "may be empty for a moment. The Kubernetes API or this agent is slow",
+                source="bridge",
+            )
+
+    async def _run_bridge_timer(self, predecessor: Predecessor) -> None:
+        earliest_end = loop_time() + self._timings.bridge
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._timings.bridge_while_served):
+                await predecessor.wait_while_serving(first_answer_s=self._timings.bridge)
+        await asyncio.sleep(earliest_end - loop_time())
+
+    def _cancel_bridge_timer(self) -> None:
+        if self._bridge_timer is not None:
+            self._bridge_timer.cancel()
+            self._bridge_timer = None
 
     def _removal(self) -> tuple[label_rules.LabelWrite, ...]:
         """Return the write that labels this agent's pod as a follower.

@@ -115,7 +115,7 @@ async def test_silent_former_leader_is_copied_only_if_it_has_answered_since(api,
     await published_leader(api, members)
     leader = await patient(members, 1)
     leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, "silent", 900.0),)
-    leader.node.members = SimpleNamespace(statuses=lambda: [SimpleNamespace(name="raftq-0", match_index=match_index)])
+    leader.node.members.statuses = lambda: [SimpleNamespace(name="raftq-0", match_index=match_index, connected=False)]
     await leader.take_the_label(6)
     await reconciled(api, leader)
     assert (published(api, "web"), term_of_bridge(api)) == (copied, "6")

@@ -130,7 +130,7 @@ class HoldModel(RuleBasedStateMachine):
             member = self.members[other]
             self._step_down(member)
             member.knows_successor = True
-            member.may_keep_label_until = min(member.may_keep_label_until, self.now + 1)
+            member.may_keep_label_until = min(member.may_keep_label_until, self.now + 4)
         self._run()
 
     @rule()

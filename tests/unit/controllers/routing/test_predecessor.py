@@ -1,0 +1,67 @@
+"""How long the label waits for a bridge that hangs, on a fake Kubernetes API."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from raftq_k8s.controllers.routing import bridge_rules, hold, predecessor
+from raftq_k8s.controllers.routing.label import LabelTimings
+from raftq_k8s.handover.listeners import Listeners
+from raftq_k8s.handover.peer_health import PeerHealth
+
+SERVING = PeerHealth(pod_ready=True)
+NOT_SERVING = {
+    "no answer": None,
+    "closed port": SERVING._replace(listeners=Listeners(lost=frozenset({8080}))),
+    "failed health check": SERVING._replace(application_healthy=False),
+    "shutdown": SERVING._replace(may_lead=False),
+    "unready": SERVING._replace(pod_ready=False),
+    "lost API": SERVING._replace(pod_ready=None),
+}
+
+
+@pytest.fixture
+def elect(members, monkeypatch):
+    """Return a function that elects raftq-1 while raftq-0 has the label. It returns the mock that asks raftq-0."""
+    monkeypatch.setattr(predecessor, "_POLL_S", 0.005)
+
+    async def elect(answer, limit_s=600):
+        await (await members(0)).take_the_label(5)
+        leader = await members(1, LabelTimings(bridge=0.001, bridge_while_served=limit_s))
+        former = SimpleNamespace(name="raftq-0", connected=True, http_address="raftq-0:7480")
+        leader.node.members.statuses = lambda: [former]
+        leader.operator.context.ask_peer.return_value = answer
+        monkeypatch.setattr(leader.operator.bridge, "_list_slices", asyncio.Event().wait)
+        await leader.lead(6)
+        return leader.operator.context.ask_peer
+
+    return elect
+
+
+@pytest.mark.parametrize("case", NOT_SERVING)
+async def test_former_leader_that_does_not_serve_gets_only_the_short_limit(api, elect, case):
+    ask = await elect(NOT_SERVING[case])
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+    ask.assert_awaited_once_with("raftq-0:7480", 0.001, check_api=False)
+
+
+@pytest.mark.parametrize("event", ["crash", "deletion"])
+async def test_label_waits_until_the_former_leader_stops_serving(api, elect, event):
+    ask = await elect(SERVING)
+    await api.until(lambda: ask.await_count > 20)
+    assert api.labelled() == {"raftq-0"}
+    if event == "crash":
+        ask.return_value = NOT_SERVING["closed port"]
+    else:
+        api.condemn("raftq-0")
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+
+
+async def test_label_moves_after_the_limit_although_the_former_leader_serves(api, elect):
+    await elect(SERVING, limit_s=0.05)
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+
+
+def test_held_label_and_copy_outlast_the_wait():
+    assert hold.DEFERRAL_S + LabelTimings().bridge_while_served < min(hold.SUCCESSION_S, bridge_rules.LIMIT_S)
