@@ -161,7 +161,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _doc(
             "number of voters at which the leader stops promoting new members. Further members remain learners, which "
             "replicate data but do not vote. All initial members are voters, even if they exceed this number. Lowering "
-            "the number does not demote any voter",
+            "the number does not demote any voter, so lower it in a separate rollout before you add members",
             ge=1,
         ),
     ] = 5
@@ -169,7 +169,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Annotated[float, Meta(ge=1, le=1 << 31)] | None,
         _doc(
             "number of seconds after which an unresponsive voter is replaced by a learner (default: never). The "
-            "learner must have caught up with the leader, and the cluster must not be paused"
+            "learner must have caught up with the leader, and the cluster must not be paused. If the replaced voter "
+            "was only frozen or cut off, delete its pod, which otherwise stays unready and blocks node drains"
         ),
     ] = None
 
