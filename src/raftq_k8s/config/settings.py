@@ -510,8 +510,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _Wait | None,
         _doc(
             "maximum time in milliseconds for which an agent delays its shutdown until a missing voter returns. The "
-            "agent waits only if its shutdown would leave the cluster without a quorum. The default is 10000 if the "
-            "agent uses the Kubernetes API, and otherwise 0"
+            "agent waits only if its shutdown would leave the cluster without a quorum, and not if all pods are "
+            "terminating. It checks that when its shutdown begins and again before it exits, and this time covers both "
+            "waits. The default is 10000 if the agent uses the Kubernetes API, and otherwise 0"
         ),
     ] = None
     endpoint_settle_ms: Annotated[
