@@ -84,7 +84,7 @@ def _forget_term(self: consensus.Consensus, identity: Any, restored: Any, config
     Invariant.LEADER_COMPLETENESS,
     "a voter votes for a candidate whose log is out of date",
     Log.is_up_to_date,
-    seed=10,
+    seed=53,
 )
 def _accept_any_log(self: Log, last_index: Index, last_term: Term) -> bool:
     return True

@@ -33,7 +33,7 @@ def _start_at_once(
     "a leader renews a singleton's lease for a candidate that is not the holder",
     ElectionCoordinator.renew,
     adjust_plan=_with_programs,
-    seed=2,
+    seed=41,
 )
 def _renew_everybody(
     self: ElectionCoordinator,

@@ -104,7 +104,7 @@ def _commit_past_agreed(state: RaftState, append: AppendEntries, now: Instant) -
     Invariant.LIVENESS,
     "a leader does not retry from an earlier index when a follower rejects an append",
     Progress.record_rejected,
-    seed=1,
+    seed=53,
 )
 def _ignore_rejection(self: Progress, previous: Index, agreed_at_most: Index) -> bool:
     return True

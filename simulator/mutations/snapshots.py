@@ -109,6 +109,7 @@ def _keep_sessions(self: StateMachine, restoring: SnapshotRestore) -> None:
     RaftState.membership_at,
     faults=("join", "leave", "replace-voters", "slow-disk"),
     frequency=3.0,
+    seed=54,
 )
 def _latest_configuration(self: RaftState, index: Index) -> Membership:
     return self.configuration.membership
