@@ -21,7 +21,8 @@ def keeps_serving(answer: PeerHealth | None) -> bool:
     """Return whether an agent's answer shows a working application in a pod that is not shutting down."""
     if answer is None:
         return False
-    return answer.application_healthy and answer.may_lead and answer.pod_ready is True and not answer.listeners.lost
+    listens = not answer.listeners.lost and not answer.silent_ports
+    return answer.application_healthy and answer.may_lead and answer.pod_ready is True and listens
 
 
 class Predecessor:

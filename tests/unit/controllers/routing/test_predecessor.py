@@ -14,6 +14,7 @@ SERVING = PeerHealth(pod_ready=True)
 NOT_SERVING = {
     "no answer": None,
     "closed port": SERVING._replace(listeners=Listeners(lost=frozenset({8080}))),
+    "still starting": SERVING._replace(silent_ports=frozenset({8080})),
     "failed health check": SERVING._replace(application_healthy=False),
     "shutdown": SERVING._replace(may_lead=False),
     "unready": SERVING._replace(pod_ready=False),
