@@ -9,7 +9,7 @@ successor needs depends on the cause of the transfer:
 - After a failed health check, and if the leader's pod does not match the selector, the successor needs neither a Ready
   pod nor the API. Some applications are Ready only while they lead, and some clients find the leader without a Service.
 - If the leader's volume is full, the successor needs room on its own. A preferred leader must be fit, and so must
-  the successor of a leader whose disk has stalled. A preferred leader's application must also have started.
+  the successor of a leader whose disk has stalled.
 
 The acceptable members are compared by these criteria, and the first difference decides:
 
@@ -146,9 +146,7 @@ def _is_acceptable(peer: Peer, cause: TransferCause) -> bool:
             return peer.can_serve and peer.reaches_api is True
         case TransferCause.DISK_FULL:  # the application may be failing everywhere because the leader refuses writes
             return peer.may_lead and peer.caught_up and not peer.volume_full and peer.pod != UNSELECTED
-        case TransferCause.PREFERENCE:
-            return peer.is_fit and not peer.is_starting
-        case TransferCause.DISK_STALLED:
+        case TransferCause.PREFERENCE | TransferCause.DISK_STALLED:
             return peer.is_fit
 
 

@@ -48,7 +48,7 @@ def test_first_difference_decides_at_a_shutdown(count):
     [
         ({}, set(TransferCause)),
         ({"disk_wait_s": 9.0}, set(TransferCause)),
-        ({"is_starting": True}, set(TransferCause) - {"preference"}),
+        ({"is_starting": True}, set(TransferCause)),
         ({"reaches_api": None}, set(TransferCause) - {"api-unreachable"}),
         ({"reaches_api": False}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
         ({"pod": PodHealth(False)}, {*PLANNED, "application-unhealthy", "pod-not-selected", "disk-full"}),
