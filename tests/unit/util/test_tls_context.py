@@ -112,7 +112,7 @@ async def test_registry_client_follows_the_table(shape, files, trust_in_system):
 async def test_webhook_follows_the_table(shape, files, trust_in_system):
     trust_in_system(files)
     with serving(files) as port, verdict(shape, HookFailed, "CERTIFICATE_VERIFY_FAILED"):
-        webhook = Webhook(f"https://{NAME}:{port}", {"follower": 60.0}, lambda term: None)
+        webhook = Webhook(f"https://{NAME}:{port}", {"follower": 60.0})
         await webhook.stop(RoleNotice("follower", 1, NAME, None, None))
 
 

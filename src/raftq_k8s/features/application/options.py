@@ -113,7 +113,7 @@ def _create_hooks(config: AgentConfig, timeouts: HookTimeouts, on_exit: Callable
         hooks.append(ExecHook(_split_command(config.application_exec)))
     if config.application_webhook:
         follower_s = max(timeouts.stop, timeouts.announce)
-        hooks.append(Webhook(config.application_webhook, {"leader": timeouts.start, "follower": follower_s}, on_exit))
+        hooks.append(Webhook(config.application_webhook, {"leader": timeouts.start, "follower": follower_s}))
     if config.application_file:
         hooks.append(FileHook(Path(config.application_file), config.application_stop_timeout_ms, on_exit))
     if config.application_status_source == "put":

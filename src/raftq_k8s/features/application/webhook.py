@@ -8,11 +8,12 @@ These rules make the last call win:
  3. A stop succeeds only with a request that was sent while no `leader` request was open.
  4. A start waits for no `follower` request, and is not repeated while its own response is still to come. An application
     that handles one call at a time responds in order, and is therefore not promoted twice.
+ 5. The failure of a repeated start is only logged, because an application that is still active may refuse it.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
@@ -20,7 +21,6 @@ import aiohttp
 import msgspec
 
 from raftq_k8s.features.application.hooks import HookFailed, HookRole, NotifyHook, RoleNotice
-from raftq_k8s.raft.types import Term
 from raftq_k8s.util.tls_context import system_tls_context
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
@@ -35,11 +35,9 @@ class Webhook(NotifyHook):
 
     name = "webhook"
 
-    def __init__(self, url: str, timeouts_s: Mapping[HookRole, float], on_exit: Callable[[Term], None]) -> None:
-        """Create the hook. `on_exit` is called with the term if a repeated `leader` call fails."""
+    def __init__(self, url: str, timeouts_s: Mapping[HookRole, float]) -> None:
         self._url = url
         self._timeouts_s = timeouts_s
-        self._on_exit = on_exit
         # Loading the CAs blocks the event loop, so it must not wait for a failover.
         self._tls = system_tls_context() if urlsplit(url).scheme == "https" else None
         self._requests: dict[_Request, HookRole] = {}
@@ -83,7 +81,6 @@ class Webhook(NotifyHook):
             self._repeat_latest()
         elif failure is not None and is_repeat and notice.role == "leader":
             log.warning("the webhook's repeated call with the role leader failed: %s", failure)
-            self._on_exit(notice.term)
         return failure
 
     def _repeat_latest(self) -> None:

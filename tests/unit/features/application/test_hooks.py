@@ -23,7 +23,7 @@ def lease(for_ms):
 
 
 def webhook(url):
-    return Webhook(url, {"leader": 60.0, "follower": 60.0}, lambda term: None)
+    return Webhook(url, {"leader": 60.0, "follower": 60.0})
 
 
 @pytest.fixture

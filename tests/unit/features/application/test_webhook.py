@@ -144,12 +144,12 @@ async def test_application_that_responds_in_order_is_promoted_once():
         await member.stays("promoted")
 
 
-async def test_failure_of_a_repeated_promotion_causes_a_transfer():
+async def test_application_that_refuses_a_repeated_promotion_stays_the_leader():
     async with stopped_member() as member:
         finish_notice = await member.is_elected_during_notice()
         await member.responds("leader", 3)
         await member.reaches("promoted")
         finish_notice(204)
-        await member.responds("leader", 3, 500)
-        await member.responds("follower", 3)
-        await until(lambda: member.node.transfers)
+        await member.responds("leader", 3, 409)
+        await member.stays("promoted")
+        assert not member.node.transfers
