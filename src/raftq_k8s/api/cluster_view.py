@@ -117,7 +117,7 @@ def summarize(
     current = {name: answer for name, answer in answers.items() if name not in problems}
     stalled = {name for name, answer in current.items() if answer.status.is_disk_stalled}
     newest = max((answer.status for answer in current.values()), key=_rank_by_term)
-    leader = newest.leader
+    leader = _confirmed_leader(newest, current)
     # Prefer the leader's report, because the leader has the most accurate information about the other members.
     leading = current.get(leader) if leader is not None else None
     best = leading if leading is not None and leading.status.role is RaftRole.LEADER else own
@@ -169,6 +169,14 @@ def summarize(
 def _rank_by_term(status: StatusReport) -> tuple[bool, int, str]:
     """Return a sort key that puts the newest report last. A term that a candidate cannot store deposes no leader."""
     return status.leader is not None or not status.is_disk_stalled, status.term, status.leader or ""
+
+
+def _confirmed_leader(newest: StatusReport, current: Mapping[MemberId, Answer]) -> MemberId | None:
+    """Return the leader that `newest` names, unless that member has stepped down or only passes on its log."""
+    named = current.get(newest.leader) if newest.leader is not None else None
+    if named is not None and named.status.term == newest.term and named.status.role is not RaftRole.CANDIDATE:
+        return named.status.leader
+    return newest.leader
 
 
 def _is_replacing_predecessor(route: DirectRouteReport | None, leader_for_s: float | None) -> bool:

@@ -81,6 +81,13 @@ def test_member_that_raft_reaches_is_not_away() -> None:
     assert (roles(view)[OTHER], view.tolerates) == ("follower", 1)
 
 
+@pytest.mark.parametrize(
+    ("role", "term", "leader"), [(RaftRole.FOLLOWER, 8, None), (RaftRole.CANDIDATE, 8, ME), (RaftRole.FOLLOWER, 7, ME)]
+)
+def test_member_that_denies_leading_is_no_leader_unless_its_report_is_older(role, term, leader) -> None:
+    assert view_of(answer(ME, role, term, None), answer(OTHER, RaftRole.FOLLOWER, 8, ME)).leader == leader
+
+
 def test_dead_leader_no_longer_leads() -> None:
     view = view_of(
         answer(ME, RaftRole.FOLLOWER, 8, None, OTHER),
