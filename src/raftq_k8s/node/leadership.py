@@ -194,7 +194,8 @@ class FailoverHistory:
         return "deposed" if after.term > before.term else "quorum-lost"
 
     def _record(self, last: LeadershipState | None, leader: MemberId, term: Term, now: Instant) -> None:
-        reason = "transfer" if last is not None and self._transfer_term == term else self._reason
+        was_transferred = last is not None and self._transfer_term == term == last.term + 1
+        reason = "transfer" if was_transferred else self._reason
         duration_ms = now - self._leader_seen_at
         previous = last.leader if last is not None else None
         cause = self.transfer_cause if (reason, previous) == ("transfer", self._member) else None

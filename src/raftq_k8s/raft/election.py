@@ -21,7 +21,7 @@ voter's disk. A candidate waits accordingly, and a node that has granted a vote 
 timeout expires meanwhile, it campaigns as soon as it has loaded, unless it has heard from a leader or voted since.
 
 **Ineligible voters.** A voter that may not lead still refuses its vote to a shorter log, so it could block every
-election. If it has turned down candidates for a minimum election timeout, it answers the next such pre-vote with a
+election. If it has turned down candidates for about an election timeout, it answers the next such pre-vote with a
 campaign of its own, and uses the term only to pass on its log (`transfer`). Each campaign needs a new request, so the
 term stops rising when no candidate is left.
 
@@ -84,7 +84,9 @@ def _campaign_if_blocking(state: RaftState, candidate: MemberId, now: Instant) -
     if candidate not in state.configuration.all_voters:
         return
     state.turning_down_since = min(state.turning_down_since, now)
-    due_at = max(state.turning_down_since + state.config.minimum_election_timeout, state.yield_until)
+    minimum = state.config.minimum_election_timeout
+    spread = state.config.maximum_election_timeout - minimum  # an eligible voter may time out this much later
+    due_at = max(state.turning_down_since + max(minimum, spread), state.yield_until)
     if now >= due_at and isinstance(state.role, Follower) and _may_stand(state):
         state.turning_down_since = now
         start_pre_vote(state, now, on_behalf_of=candidate)

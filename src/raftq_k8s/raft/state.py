@@ -251,6 +251,10 @@ class RaftState:
         return Member(name, self.configuration.incarnations[name])
 
     @property
+    def only_passes_on_log(self) -> bool:
+        return isinstance(self.role, Leader) and self.role.only_passes_on_log
+
+    @property
     def leading(self) -> Leader | None:
         """This node's role if it acts as the leader for its callers. A node that only passes on its log does not."""
         role = self.role
@@ -268,9 +272,7 @@ class RaftState:
 
     @property
     def leadership(self) -> output.LeadershipState:
-        role = self.role
-        if isinstance(role, Leader) and role.only_passes_on_log:
-            role = Follower(None)
+        role = Follower(None) if self.only_passes_on_log else self.role
         established = isinstance(role, Leader) and self.commit >= role.first_index
         return output.LeadershipState(progress.ROLE_NAMES[type(role)], self.term, self.leader, established)
 

@@ -269,6 +269,19 @@ def test_ineligible_node_starts_no_election_after_bootstrap() -> None:
     assert cluster["b"].driver.leadership.established, "the leader continues"
 
 
+def test_node_that_has_passed_on_its_log_does_not_record_the_lost_leader_as_a_transfer() -> None:
+    cluster = DriverCluster("a", "b", "c")
+    leader = cluster.elect()
+    candidate, ineligible = cluster.others(leader)
+    cluster[ineligible].driver.set_eligible(False, cluster.now)
+    cluster.cut = {candidate}
+    cluster.submit(leader, PUT)
+    cluster.cut = {leader}
+    assert cluster.elect() == candidate
+    last = history(cluster, ineligible)[-1]
+    assert (last.from_, last.to, last.reason) == (leader, candidate, "silent")
+
+
 def applied(cluster: DriverCluster, name: str) -> int:
     return cluster[name].driver.status(cluster.now).applied_index
 

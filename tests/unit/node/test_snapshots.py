@@ -333,6 +333,22 @@ def test_70_deleting_keys_ends_a_full_disk() -> None:
     assert isinstance(cluster[leader].resolved[cluster.submit(leader, put(1))], Applied)
 
 
+def test_ineligible_voter_wins_no_term_until_the_candidate_has_space_for_its_snapshot() -> None:
+    cluster = tight(*ABC)
+    leader = cluster.elect()
+    candidate, ineligible = cluster.others(leader)
+    driver = cluster[ineligible].driver
+    driver.set_eligible(False, cluster.now)
+    with_space(cluster, candidate, free_bytes=500)
+    write_without(cluster, leader, candidate, 1, 80)
+    cluster.advance(3_000)
+    cluster.cut = {leader}
+    cluster.advance(20_000)
+    assert driver.status(cluster.now).elections["won"] == 0
+    with_space(cluster, candidate, free_bytes=PLENTY_BYTES)
+    assert cluster.elect() == candidate
+
+
 def test_70_follower_waits_for_space_before_it_receives_a_snapshot() -> None:
     cluster = tight(*ABC)
     leader = cluster.elect()
