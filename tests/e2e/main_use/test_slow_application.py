@@ -140,7 +140,8 @@ def test_rollout_without_a_probe_fails_no_request_while_another_pod_listens(
         old = restart(release)
         wait_terminating(release, "raftq-0")
         has_successor = answers(release, release.place(release.pods["raftq-2"]))
-        may_fail_from = math.inf if has_successor else time.monotonic()
+        # Without a listening successor, the requests that are still in flight may fail too.
+        may_fail_from = math.inf if has_successor else time.monotonic() - PatientVisitors.TIMEOUT_S
         wait_replaced(release, old)
     figures.append(f"without a probe, {'a' if has_successor else 'no'} new pod listened when the last old one left")
     assert [each for each in by_label + direct if each.started_at < may_fail_from] == []
