@@ -250,6 +250,7 @@ class Cluster:
         health = None if ready is None else PodHealth(ready, pod.terminating)
         listeners = Listeners() if pod.silent else pod.ports.listeners
         has_crashed = bool(listeners.lost) and bool(listeners.crashed_ports(self._counting_ports()))
+        reports_silent_port = not pod.silent and pod.listens is False and bool(pod.ports.silent([PORT]))
         return Peer(
             name=pod.name,
             caught_up=not pod.lagging,
@@ -259,6 +260,8 @@ class Cluster:
             pod=UNSELECTED if self.leader.has_api and not pod.selected else health,
             application_healthy=pod.unhealthy_since == math.inf and not has_crashed,
             open_ports=listeners.open,
+            is_starting=reports_silent_port and PORT in self._counting_ports(),
+            pod_age_s=self.now - pod.created_at,
             reaches_api=None if pod.silent else pod.contact.reaches_api(self.now),
             ready_as_follower=pod.history.ready_as_follower and not pod.silent,
             answered=not pod.silent,
