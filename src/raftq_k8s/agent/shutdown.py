@@ -229,7 +229,7 @@ def _can_keep_quorum(status: NodeStatus, terminating: Collection[MemberId]) -> b
 
 
 def _are_too_few(others: Collection[MemberId], status: NodeStatus) -> bool:
-    """Return whether these other voters are no quorum, and a further voter could join them."""
+    """Return whether these other voters do not form a quorum, and a further voter could join them."""
     voters = len(status.voters)
     return len(others) < majority(voters) and len(others) < voters - 1
 
