@@ -16,6 +16,7 @@ from tests.support.releases.records import NAMES, first_releases
 from tests.support.releases.released_main import RELEASED
 
 NOT_KEPT = NAMES.with_name("not-kept.txt")
+PATCH_RELEASES = ("dd246240",)
 
 pytestmark = [
     pytest.mark.xdist_group("public names"),  # they share one look at an agent
@@ -54,9 +55,9 @@ def test_names_of_a_released_main_still_exist(main: str) -> None:
     assert missing == [], f"keep these names beside the new ones, or say in {NOT_KEPT.name} why they were never public"
 
 
-def test_each_name_is_recorded_once_and_each_release_has_added_names() -> None:
+def test_each_name_is_recorded_once_and_each_release_but_a_patch_has_added_names() -> None:
     assert len(first_releases()) == len(NAMES.read_text().splitlines()) > 2000
-    assert tuple(dict.fromkeys(first_releases().values())) == RELEASED
+    assert [*dict.fromkeys(first_releases().values())] == [each for each in RELEASED if each not in PATCH_RELEASES]
 
 
 def test_documented_names_below_the_attributes_of_a_node_still_exist() -> None:

@@ -33,6 +33,7 @@ RELEASED = (
     "c26f0544",
     "f98a58de",
     "c5b2a643",
+    "dd246240",
 )
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
