@@ -4,7 +4,7 @@ leaderPorts: [8080]
 extraContainers:
   - name: tickets
     # The agents' image contains Python, aiohttp and raftq's client.
-    image: localhost/raftq:0.12.1
+    image: localhost/raftq:0.13.0
     command: [/opt/raftq/bin/python, /app/server.py]
     env:
       - name: TOKEN
