@@ -54,7 +54,9 @@ class DropReason(StrEnum):
     MEMORY = "memory"
 
 
-_MORE_MEMORY = "raise the container's memory limit above {memory} MiB (in the chart value proxy.resources)"
+_MORE_MEMORY = (
+    "raise the container's memory limit above {memory} MiB (in the chart value proxy.resources or nodeProxy.resources)"
+)
 _ADVICE = {
     DropReason.NO_LEADER: "no leader is known; run {doctor}",
     DropReason.UNREACHABLE: "the leader did not accept it in time; check that the application listens on the leader's "

@@ -10,6 +10,8 @@
    the address of a deleted pod can pass to an agent of another cluster.
 5. A former leader that holds its label counts as the leader of the term in which it led. Its report never replaces a
    higher term, not even after `FORGET_TERM_S`.
+6. If `--server` is a headless Service, DNS can still give such an address, so even that agent may be of another
+   cluster. An agent then counts only if all members that it lists are pods of that Service (`find_foreign_member`).
 """
 
 import math
@@ -27,6 +29,16 @@ class ListedMember(msgspec.Struct, frozen=True):
     http_address: str | None = None
     pod_ip: str | None = None
     pod_ports: Mapping[str, int] = {}
+
+
+def find_foreign_member(members: Sequence[ListedMember], service: str) -> str | None:
+    """Return the address of a member that is not a pod of the headless Service with the host name `service`.
+
+    Either name may have `.svc` and the cluster's domain, so only the Service's name and namespace are compared.
+    """
+    suffix = service.lower().split(".")[:2]
+    addresses = (each.http_address for each in members if each.http_address)
+    return next((each for each in addresses if each.rpartition(":")[0].split(".")[1:3] != suffix), None)
 
 
 class LeaderChoice:

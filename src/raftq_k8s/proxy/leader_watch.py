@@ -4,6 +4,8 @@ Each agent's event stream announces a new leader without delay. A frozen agent's
 that needs confirmations also polls `/v1/members`. The responses name the other agents to follow, and the IP addresses
 of their pods, which are correct even while a DNS cache still has the address of a replaced pod.
 
+The name of a headless Service leads to any of the agents. It is only polled, to learn the members.
+
 An agent's silence is measured in `RunningTime`, so that the proxy never takes its own delay for a lost leader.
 """
 
@@ -16,6 +18,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing
 from time import monotonic
 from typing import Any, NoReturn, TypeAlias, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -25,7 +28,7 @@ from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import STREAM_IDLE_TIMEOUT_S
 from raftq_k8s.proxy.events import LeaderUnknown, Report
 from raftq_k8s.proxy.forwarder import Destination
-from raftq_k8s.proxy.leader_choice import LeaderChoice, ListedMember
+from raftq_k8s.proxy.leader_choice import LeaderChoice, ListedMember, find_foreign_member
 from raftq_k8s.proxy.running_time import TICK_S, RunningTime
 from raftq_k8s.util.control_loop import ControlLoop
 
@@ -85,11 +88,14 @@ class LeaderWatch:
         needs_confirmation: bool,
         follows_held_label: bool = False,
         by_name: bool = False,
+        is_headless: bool = False,
     ) -> None:
         """Prepare to follow the URLs in `servers`, and with `needs_confirmation` also the other members' agents.
 
-        With `by_name`, hosts are not resolved, because ports are forwarded through the Kubernetes API.
+        With `by_name`, hosts are not resolved, because ports are forwarded through the Kubernetes API. With
+        `is_headless`, which requires `needs_confirmation`, the only URL names the agents' headless Service.
         """
+        self._headless_url = servers[0] if is_headless else None
         self._follows_held_label = follows_held_label
         self._by_name = by_name
         self._transport = transport
@@ -103,8 +109,11 @@ class LeaderWatch:
         self._changed = ControlLoop(log)
         self._next_warning = -math.inf
         self._time = RunningTime(monotonic())
-        self.has_reached_agent = False
-        """Whether any agent has ever reported its leader, or that it knows none."""
+        self._reported_at = -math.inf
+
+    def silence_s(self) -> float:
+        """Return the seconds since any agent reported its leader, or that it knows none. At first, this is infinite."""
+        return self._now() - self._reported_at
 
     async def run(self, publish: Callable[[Destination | None], None]) -> None:
         """Call `publish` whenever the destination may have changed. This runs until it is cancelled."""
@@ -186,13 +195,11 @@ class LeaderWatch:
                 if urls := self._urls(agent):
                     url = urls[attempt % len(urls)]
                     announced = ControlLoop(log)
+                    work = [] if agent == self._headless_url else [self._read_stream]
                     if self._needs_confirmation:
                         await self._poll(agent, url, announced)  # learn the addresses before forwarding to any
-                        await run_until_first_ends(
-                            self._read_stream(agent, url, announced), self._keep_polling(agent, url, announced)
-                        )
-                    else:
-                        await self._read_stream(agent, url, announced)
+                        work.append(self._keep_polling)
+                    await run_until_first_ends(*(each(agent, url, announced) for each in work))
             except (ClientError, http.RequestNotSent, http.NoResponse) as error:
                 if agent not in self._errors:
                     log.warning("cannot follow an agent: %s; retrying", error)
@@ -209,11 +216,15 @@ class LeaderWatch:
         return [f"{self._scheme}://{host}:{agent.rpartition(':')[2]}" for host in hosts]
 
     def _request(self, agent: str, path: str) -> http.HttpRequest:
-        """Build a request that names a member in `Host`, although it is sent to the member's IP address.
-
-        Istio's sidecar recognizes the destination by this header, and sends plain text to one that it does not know.
-        """
-        return http.HttpRequest("GET", path, headers={} if agent in self._servers else {"Host": agent})
+        headers = {}
+        if agent not in self._servers:
+            # The request goes to an IP address. Istio's sidecar recognizes the destination by this header, and sends
+            # plain text to one that it does not know.
+            headers["Host"] = agent
+        elif agent == self._headless_url and (agent in self._errors or not self._choice.is_confirmed(self._now())):
+            # This agent may be useless, and the next connection goes to the Service's next address.
+            headers["Connection"] = "close"
+        return http.HttpRequest("GET", path, headers=headers)
 
     async def _read_stream(self, agent: str, url: str, announced: ControlLoop) -> None:
         decoder = http.EventStreamDecoder()
@@ -243,12 +254,22 @@ class LeaderWatch:
         request = self._transport.send(url, self._request(agent, "/v1/members"), _POLL_BACKSTOP_S)
         response = await run_until_first_ends(request, self._time_out(url))
         polled = decode(_body_of(response), _PolledMembers)
+        self._check_members(url, polled.members)
         self._choice.members_reported(agent, polled.members)
         if not announced.is_queued:  # otherwise the response may be older than the event
             addresses: dict[str | None, str | None] = {each.name: each.http_address for each in polled.members}
             self._leader_reported(agent, addresses.get(polled.leader), polled.term)
             if self._follows_held_label and (holder := polled.label_holder):
                 self._choice.holder_reported(agent, addresses.get(holder.name), holder.term, self._now())
+
+    def _check_members(self, url: str, members: Sequence[ListedMember]) -> None:
+        """Raise `Unreachable` if the agent at `url` lists members outside of the headless Service."""
+        service = self._headless_url and urlsplit(self._headless_url).hostname
+        if service and (foreign := find_foreign_member(members, service)):
+            raise Unreachable(
+                f"{url} lists the member {foreign}, which is not a pod of the headless Service {service}; either that "
+                "agent belongs to another raftq cluster, or the setting advertise_http has changed the member's name"
+            )
 
     async def _time_out(self, url: str) -> NoReturn:
         deadline = self._now() + POLL_TIMEOUT_S
@@ -257,7 +278,7 @@ class LeaderWatch:
         raise Unreachable(f"{url} did not respond within {POLL_TIMEOUT_S:g} s")
 
     def _leader_reported(self, agent: str, leader: str | None, term: int) -> None:
-        self.has_reached_agent = True
+        self._reported_at = self._now()
         if self._errors.pop(agent, None):
             log.info("following the agent %s", agent)
         self._choice.leader_reported(agent, leader, term, self._now())

@@ -4,6 +4,7 @@ aiohttp's server and prometheus_client are not used, because they would add abou
 """
 
 import asyncio
+import math
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
@@ -11,6 +12,8 @@ from raftq_k8s.proxy.forwarder import DropReason, Forwarder
 from raftq_k8s.proxy.leader_watch import LeaderWatch
 
 _REQUEST_TIMEOUT_S = 5.0
+_MAX_SILENCE_S = {b"agent=1": math.inf, b"agent=recent": 10.0}
+"""For each query of `/readyz`, the time within which an agent must have answered."""
 
 
 def render_metrics(forwarders: Sequence[Forwarder]) -> str:
@@ -56,17 +59,18 @@ async def respond(
     """Answer one HTTP request. The probes ignore the leader, because readiness helps to decide which pod leads.
 
     `/readyz?agent=1` stops a rollout of proxies that cannot follow any agent, as with an expired certificate. It is a
-    query because earlier images ignore queries, but would fail a probe of an unknown path.
+    query because earlier images ignore queries, but would fail a probe of an unknown path. `/readyz?agent=recent` also
+    fails if the proxy loses all agents later. It is for proxies outside the members' pods.
     """
     with closing(writer), suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         async with asyncio.timeout(_REQUEST_TIMEOUT_S):
             head = await reader.readuntil(b"\r\n\r\n")
-        needs_agent = head.startswith(b"GET /readyz?agent=1 ")
+        max_silence_s = _MAX_SILENCE_S.get(head.partition(b"?")[2].partition(b" ")[0])
         match head.partition(b"?")[0].split()[:2]:
             case [b"GET", b"/metrics"]:
                 status, body = "200 OK", render_metrics(forwarders)
-            case [b"GET", b"/readyz"] if needs_agent and not watch.has_reached_agent:
-                status, body = "503 Service Unavailable", "no agent has answered yet; the proxy's log has the cause\n"
+            case [b"GET", b"/readyz"] if max_silence_s is not None and watch.silence_s() >= max_silence_s:
+                status, body = "503 Service Unavailable", "no agent answers; the proxy's log has the cause\n"
             case [b"GET", b"/readyz" | b"/livez"]:
                 status, body = "200 OK", "ok\n"
             case _:

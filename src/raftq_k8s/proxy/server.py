@@ -50,6 +50,8 @@ class ProxyOptions(msgspec.Struct, frozen=True):
     server_name: str | None
     port_names: dict[int, str] = {}
     """For some of the leader's ports, the name under which its pod may declare another number."""
+    is_headless: bool = False
+    """Whether the only server is the agents' headless Service."""
 
 
 class CannotListen(Exception):
@@ -136,6 +138,7 @@ async def serve(
                 needs_confirmation=options.close_after_s is not None,
                 follows_held_label=options.follows_held_label,
                 by_name=resolver is not None,
+                is_headless=options.is_headless,
             )
             if options.metrics is not None:
                 respond = partial(metrics.respond, list(forwarders.values()), watch)

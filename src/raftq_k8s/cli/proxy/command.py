@@ -5,6 +5,7 @@ import os
 import re
 import sys
 from typing import Annotated
+from urllib.parse import urlsplit
 
 import msgspec
 import typer
@@ -38,6 +39,17 @@ def _parse_followed_port(text: str, ports: list[int]) -> tuple[int, str]:
         message = f"{text!r} must have the form NAME=PORT, where PORT is a value of --port"
         raise typer.BadParameter(message, param_hint="'--follow-port'")
     return int(match["port"]), match["name"]
+
+
+def _check_headless(servers: list[str], close_after: float | None) -> None:
+    """Raise `typer.BadParameter` unless the other options suit `--headless`."""
+    has_namespace = re.match(r"[a-z][^.]*\.[^.]", urlsplit(servers[0]).hostname or "")
+    if close_after is None or len(servers) != 1 or not has_namespace:
+        raise typer.BadParameter(
+            "give --close-after, and one --server with the Service's name and namespace, such as "
+            "http://raftq-headless.raftq.svc:7480",
+            param_hint="'--headless'",
+        )
 
 
 @commands.command(
@@ -89,6 +101,14 @@ def proxy(
             "one (repeatable).",
         ),
     ] = None,
+    headless: Annotated[
+        bool,
+        typer.Option(
+            "--headless",
+            help="With --close-after, find the agents through the headless Service in --server, and follow only the "
+            "members that are its pods.",
+        ),
+    ] = False,
     metrics_listen: Annotated[
         str | None, typer.Option(metavar="HOST:PORT", help="Address at which to serve /metrics, /readyz and /livez.")
     ] = None,
@@ -114,6 +134,8 @@ def proxy(
     # Creating a client validates these options and RAFTQ_TOKEN.
     client_options.make_client(server, token_file, ca_file=ca_file, remote=remote)
     access = client_options.find_access(server, ca_file, remote=remote)
+    if headless:
+        _check_headless(access.servers, close_after)
     options = ProxyOptions(
         ports=list(zip(addresses, port, strict=True)),
         metrics=None if metrics_listen is None else parse_listen(metrics_listen, "--metrics-listen"),
@@ -127,6 +149,7 @@ def proxy(
         ca_pem=access.ca_pem,
         server_name=access.server_name or os.environ.get("RAFTQ_HTTP_TLS_SERVER_NAME"),
         port_names=dict(_parse_followed_port(each, port) for each in follow_port or ()),
+        is_headless=headless,
     )
     if sys.platform == "linux" and close_after is not None and remote is None:
         # The libraries that parsed the options take 15 MiB, which a sidecar would keep in every pod.
