@@ -24,7 +24,10 @@ import yaml
 HERE = Path(__file__).parent
 CHART = HERE.parent / "helm" / "raftq"
 MOUNTS = "/etc/prometheus"
-VALUES = "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,monitoring.prometheusRule.enabled=true"
+VALUES = (
+    "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,monitoring.prometheusRule.enabled=true,"
+    "networkPolicy.enabled=false"  # without the cluster, the chart cannot choose a policy for the node proxies
+)
 ANY_PROXY = '--set-json=proxy.ports=[{"name": "any", "port": 8081, "targetPort": 8080}]'
 """Adds the job for the proxies if the Helm release's values are unknown. Without proxies, that job has no targets."""
 
@@ -63,7 +66,7 @@ def scrape_config(pod_monitor: Mapping[str, Any], index: int = 0) -> dict[str, A
         "tls_config": _with_files(endpoint.get("tlsConfig", {})) or None,
         "authorization": _with_files(endpoint.get("authorization", {})) or None,
         "kubernetes_sd_configs": [{"role": "pod", "namespaces": {"names": [metadata["namespace"]]}}],
-        "relabel_configs": [*_targets(spec["selector"]["matchLabels"], endpoint["port"]), *_relabelings(endpoint)],
+        "relabel_configs": [*_targets(spec["selector"], endpoint["port"]), *_relabelings(endpoint)],
     }
     return {key: value for key, value in config.items() if value is not None}
 
@@ -85,11 +88,12 @@ def _snake_case(key: str) -> str:
     return re.sub(r"[A-Z]", lambda letter: f"_{letter[0].lower()}", key)
 
 
-def _targets(labels: Mapping[str, str], port: str) -> Iterator[dict[str, Any]]:
-    """Yield relabeling rules that keep one target per unfinished pod with `labels`, and set `namespace` and `pod`."""
+def _targets(selector: Mapping[str, Any], port: str) -> Iterator[dict[str, Any]]:
+    """Yield relabeling rules that keep one target per selected, unfinished pod, and set `namespace` and `pod`."""
     meta = "__meta_kubernetes_"
     yield {"source_labels": [f"{meta}pod_phase"], "regex": "Succeeded|Failed", "action": "drop"}
-    for label, value in labels.items():
+    alternatives = {each["key"]: "|".join(each["values"]) for each in selector.get("matchExpressions", ())}
+    for label, value in (selector["matchLabels"] | alternatives).items():
         name = re.sub(r"\W", "_", label)
         yield {"source_labels": [f"{meta}pod_label_{name}"], "regex": value, "action": "keep"}
     if port == "http":  # unlike the PodMonitor, this file stays as it is when an application takes that name

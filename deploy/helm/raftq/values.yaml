@@ -232,6 +232,36 @@ proxy:
   # slows down all clients. The proxy holds 8 connections for each MiB of its memory limit, from 4,096 to 16,384.
   resources: {}
 
+# A proxy on every node, behind the Service NAME-leader-local. Unlike the proxies in the members' pods, it closes its
+# clients' connections even if the leader's node is lost, so that they reconnect (docs/open-connections.md). It has the
+# ports and options under `proxy`, but none of the members' values for placement, labels and resources.
+nodeProxy:
+  # Create the DaemonSet NAME-node-proxy and the Service NAME-leader-local, which has the proxied TCP ports of
+  # `leaderPorts`. A client on a node without a Ready proxy gets no connection through that Service.
+  enabled: false
+  # Node selector of the node proxies. It must match every node on which clients run.
+  nodeSelector:
+    kubernetes.io/os: linux
+  # Affinity of the node proxies.
+  affinity: {}
+  # Tolerations of the node proxies. Add those of your clients. Do not tolerate every taint, because a lost node would
+  # then make `helm upgrade --wait` fail.
+  tolerations: []
+  # PriorityClass of the node proxies. With a higher priority than other pods, they also start on a full node.
+  priorityClassName: ""
+  # Additional labels of the node proxies' pods.
+  podLabels: {}
+  # Annotations of the node proxies' pods.
+  podAnnotations: {}
+  # Resource requests and limits of a node proxy. During an upgrade, each node needs room for two. The memory limit
+  # sets the connection limit, as in `proxy.resources`.
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
+    limits:
+      memory: 512Mi
+
 # Seconds for which a terminating pod keeps serving, so that traffic can move to another pod. Set it to at least 2 s
 # more than kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and the proxy. On Kubernetes
 # 1.30 or later, it also applies to `extraContainers` and native sidecars: the chart adds a `preStop` sleep to those
@@ -433,11 +463,11 @@ networkPolicy:
   # unless you render a chart with `leaderPorts` without access to the cluster and without `allowExternal`.
   enabled: null
   # If true, the policy admits every client on all other ports, which defeats stricter policies of your own. If false,
-  # it admits only the members and the backup job, and your own policies must admit the clients. Default: false if the
-  # installation finds other NetworkPolicies in the namespace, and true otherwise. Upgrades keep that choice. Set this
-  # value yourself if you may not list NetworkPolicies, or if you render the chart without access to the cluster, as
-  # Argo CD does. With `leaderPorts`, policies in `extraObjects` count too, and each upgrade lists the policies to warn
-  # of defeated ones.
+  # it admits only raftq's own pods, and your own policies must admit the clients. The same goes for the node proxies.
+  # Default: false if the installation finds other NetworkPolicies in the namespace, and true otherwise. Upgrades keep
+  # that choice. Set this value yourself if you may not list NetworkPolicies, or if you render the chart without access
+  # to the cluster, as Argo CD does. With `leaderPorts`, policies in `extraObjects` count too, and each upgrade lists
+  # the policies to warn of defeated ones.
   allowExternal: null
   # Service meshes whose tunnel, probes and control plane the policies allow: a list of `istio` and `linkerd`, or `[]`
   # for none. Default: the meshes that are installed in the cluster. Set this value yourself if you render the chart

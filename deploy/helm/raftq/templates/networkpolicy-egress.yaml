@@ -23,16 +23,7 @@ spec:
               {{- include "raftq.selector" . | nindent 14 }}
       ports:
         {{- include "raftq.memberPorts" . | nindent 8 }}
-    # DNS, at any address, because no selector matches a DNS cache on the node.
-    - ports:
-        - port: 53
-          protocol: UDP
-        - port: 53
-        {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
-        - port: 5353 # the port of OpenShift's DNS pods
-          protocol: UDP
-        - port: 5353
-        {{- end }}
+    {{- include "raftq.dnsRule" . }}
     {{- with $egress.apiServerPorts }}
     # The Kubernetes API. A policy sees the API server's own address and port, not those of the Service `kubernetes`.
     - ports:
@@ -47,15 +38,7 @@ spec:
         {{- end }}
       {{- end }}
     {{- end }}
-    {{- range include "raftq.meshes" . | fromJsonArray }}
-    # The control plane of a service mesh, in whichever namespace it is installed.
-    - to:
-        - namespaceSelector: {}
-          podSelector:
-            {{- toYaml .controlPlane.pods | nindent 12 }}
-      ports:
-        {{- toYaml .controlPlane.ports | nindent 8 }}
-    {{- end }}
+    {{- include "raftq.meshControlPlaneRules" . }}
     {{- with $egress.extraRules }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -32,6 +32,15 @@ spec:
       ports:
     {{- if not $isOpen }}
         {{- include "raftq.memberPorts" . | nindent 8 }}
+    {{- if .Values.nodeProxy.enabled }}
+    # The node proxies.
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "raftq.nodeProxySelector" . | nindent 14 }}
+      ports:
+        {{- include "raftq.portsForProxies" . | nindent 8 }}
+    {{- end }}
     {{- if .Values.backup.enabled }}
     # The backup job.
     - from:
@@ -60,15 +69,6 @@ spec:
           port: 1
           endPort: 65535
     {{- end }}
-    {{- range include "raftq.meshes" . | fromJsonArray }}
-    {{- with .probes }}
-    # The service mesh gives the kubelet's probes these source addresses, which are not routed between nodes.
-    - from:
-        {{- range . }}
-        - ipBlock:
-            cidr: {{ . | quote }}
-        {{- end }}
-    {{- end }}
-    {{- end }}
+    {{- include "raftq.meshProbeRules" . }}
 {{- end }}
 {{- end }}

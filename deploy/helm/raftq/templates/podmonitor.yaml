@@ -25,7 +25,13 @@ metadata:
 spec:
   selector:
     matchLabels:
+      {{- if $.Values.nodeProxy.enabled }}
+      app.kubernetes.io/instance: {{ include "raftq.instance" $ | quote }}
+    matchExpressions:
+      - {key: app.kubernetes.io/name, operator: In, values: [raftq, raftq-node-proxy]}
+      {{- else }}
       {{- include "raftq.selector" $ | nindent 6 }}
+      {{- end }}
   podMetricsEndpoints:
     - port: {{ include "raftq.apiPortName" $ }}
       path: /metrics

@@ -164,7 +164,7 @@ spec:
         {{- include "raftq.userContainers" (list $ .) | nindent 8 }}
         {{- end }}
         {{- if .Values.proxy.ports }}
-        {{- include "raftq.proxyContainer" . | nindent 8 }}
+        {{- include "raftq.proxyContainer" (list . "member") | nindent 8 }}
         {{- end }}
       volumes:
         - name: {{ include "raftq.volume" (list . "kubernetes-api") }}

@@ -10,6 +10,7 @@ the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
 {{- include "raftq.earlierPeersSecret" . -}}
 {{- $policy := .Values.networkPolicy -}}
 {{- $_ := set $policy "isRequested" (empty $policy.enabled | not) -}}
+{{- $_ := set $policy "isDeclined" (eq "false" (toString $policy.enabled)) -}}
 {{- if kindIs "invalid" $policy.enabled }}{{ $_ := set $policy "enabled" (include "raftq.isEarlier" . | empty) }}{{ end -}}
 {{- if include "raftq.isEarlier" . -}}
 {{- if gt (include "raftq.name" . | len) 49 -}}
@@ -65,6 +66,10 @@ networkPolicy:
   egress: {enabled: false, apiServerPorts: [443, 6443, 8443]}
 leaderPorts: []
 proxy: {ports: [], metricsPort: 7481}
+nodeProxy:
+  enabled: false
+  nodeSelector: {kubernetes.io/os: linux}
+  resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 512Mi}}
 monitoring:
   enabled: false
   labels: {}

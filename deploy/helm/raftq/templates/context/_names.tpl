@@ -54,6 +54,12 @@ app.kubernetes.io/instance: {{ include "raftq.instance" . | quote }}
 app.kubernetes.io/component: backup
 {{- end -}}
 
+{{/* Render the labels that select the node proxies' pods. As with the backup job, their name differs from the agents'. */}}
+{{- define "raftq.nodeProxySelector" -}}
+app.kubernetes.io/name: raftq-node-proxy
+app.kubernetes.io/instance: {{ include "raftq.instance" . | quote }}
+{{- end -}}
+
 {{- define "raftq.serviceAccount" -}}
 {{- .Values.serviceAccount.name | default (ternary (include "raftq.name" .) "default" .Values.serviceAccount.create) -}}
 {{- end -}}

@@ -34,7 +34,9 @@ Kubernetes, it therefore creates no policy, and the members' authentication prot
 {{- $selector := .spec.podSelector | default dict -}}
 {{- $applies := include "raftq.selectedRoles" (list $ $selector) | fromJsonArray -}}
 {{- if has "Ingress" .spec.policyTypes }}{{ $isolated = concat $isolated $applies | uniq }}{{ end -}}
-{{- $isForOtherRelease := and (not $applies) (eq "raftq" (dig "matchLabels" "app.kubernetes.io/name" "" $selector)) -}}
+{{- $selectedName := dig "matchLabels" "app.kubernetes.io/name" "" $selector -}}
+{{- $isForOurs := or $applies (include "raftq.selectsNodeProxies" (list $ $selector)) -}}
+{{- $isForOtherRelease := and (not $isForOurs) (has $selectedName (list "raftq" "raftq-node-proxy")) -}}
 {{- if or $isolated (not (or $running.statefulSet $isForOtherRelease)) -}}
 {{- $isOpen = false -}}
 {{- end -}}
@@ -74,7 +76,8 @@ count only with leaderPorts, so that other Helm releases keep their policy.
 {{- $defeated := list -}}
 {{- $existing := (include "raftq.lookUpPolicies" . | fromJson).items | default list -}}
 {{- range concat $existing (include "raftq.extraPolicies" . | fromJsonArray) -}}
-{{- $applies := include "raftq.selectedRoles" (list $ (.spec.podSelector | default dict)) | fromJsonArray -}}
+{{- $selection := list $ (.spec.podSelector | default dict) -}}
+{{- $applies := or (include "raftq.selectedRoles" $selection | fromJsonArray) (include "raftq.selectsNodeProxies" $selection) -}}
 {{- $restricts := has "Ingress" .spec.policyTypes -}}
 {{- range .spec.ingress }}{{ if not (or .from .ports) }}{{ $restricts = false }}{{ end }}{{ end -}}
 {{- if and $applies $restricts (ne .metadata.name (include "raftq.name" $)) -}}
@@ -91,20 +94,33 @@ context, selector.
 {{- define "raftq.selectedRoles" -}}
 {{- $roles := list -}}
 {{- $root := index . 0 -}}
-{{- $terms := (index . 1).matchExpressions | default list -}}
-{{- range $key, $value := (index . 1).matchLabels -}}
-{{- $terms = append $terms (dict "key" $key "operator" "In" "values" (list $value)) -}}
-{{- end -}}
 {{- range $role := list "leader" "follower" -}}
 {{- $labels := merge (dict $root.Values.roleLabel $role) (include "raftq.selector" $root | fromYaml) ($root.Values.podLabels | default dict) -}}
+{{- if include "raftq.matchesLabels" (list (index $ 1) $labels) }}{{ $roles = append $roles $role }}{{ end -}}
+{{- end -}}
+{{- toJson $roles -}}
+{{- end -}}
+
+{{/* Return "true" if a label selector matches this Helm release's node proxies. Arguments: context, selector. */}}
+{{- define "raftq.selectsNodeProxies" -}}
+{{- $own := (index . 0).Values.nodeProxy -}}
+{{- $labels := merge (include "raftq.nodeProxySelector" (index . 0) | fromYaml) ($own.podLabels | default dict) -}}
+{{- if $own.enabled }}{{ include "raftq.matchesLabels" (list (index . 1) $labels) }}{{ end -}}
+{{- end -}}
+
+{{/* Return "true" if a label selector matches a pod's labels, or else nothing. Arguments: selector, labels. */}}
+{{- define "raftq.matchesLabels" -}}
+{{- $labels := index . 1 -}}
+{{- $terms := (index . 0).matchExpressions | default list -}}
+{{- range $key, $value := (index . 0).matchLabels -}}
+{{- $terms = append $terms (dict "key" $key "operator" "In" "values" (list $value)) -}}
+{{- end -}}
 {{- $matches := true -}}
 {{- range $terms -}}
 {{- $isFound := and (hasKey $labels .key) (or (empty .values) (has (get $labels .key) .values)) -}}
 {{- if ne $isFound (has .operator (list "In" "Exists")) }}{{ $matches = false }}{{ end -}}
 {{- end -}}
-{{- if $matches }}{{ $roles = append $roles $role }}{{ end -}}
-{{- end -}}
-{{- toJson $roles -}}
+{{- if $matches }}true{{ end -}}
 {{- end -}}
 
 {{/*

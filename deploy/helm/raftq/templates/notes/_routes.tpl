@@ -41,6 +41,10 @@ label.
 {{- define "raftq.routeNotes" -}}
 {{- if .Values.routes -}}
 {{- $name := include "raftq.name" . -}}
+{{- if .Values.nodeProxy.enabled }}
+Clients in the cluster that keep their connections open should use the host {{ $name }}-leader-local.{{ .Release.Namespace }}
+instead, where they also reconnect if the leader's node is lost (docs/open-connections.md).
+{{- end }}
 {{- if .Values.directRoute.enabled }}
 For an Ingress or Gateway, use the Service {{ $name }}-leader-direct instead.
 {{- end }}
@@ -99,6 +103,10 @@ Allow the other connections to these pods in a policy of your own (docs/network-
 {{- end }}
 {{- range include "raftq.meshes" . | fromJsonArray }}
   - port {{ int .tunnel }} from those clients, if both they and these pods are in the service mesh that uses this port
+{{- end }}
+{{- if .Values.nodeProxy.enabled }}
+The members also admit the node proxies (app.kubernetes.io/name=raftq-node-proxy), which admit nobody. Allow the clients of
+{{ include "raftq.name" . }}-leader-local and Prometheus to connect to those pods, on the same ports of the proxy.
 {{- end }}
 To admit every client on all ports except 7400 instead, set `allowExternal: true` under `networkPolicy`.
 {{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}

@@ -1,11 +1,17 @@
-{{/* The ports in the chart's NetworkPolicies. */}}
+{{/* The ports in the chart's NetworkPolicies, and the rules that the members share with the node proxies. */}}
+
+{{/* Render the ports on which the members' pods connect to each other. */}}
+{{- define "raftq.memberPorts" -}}
+- port: 7400
+{{ include "raftq.portsForProxies" . }}
+{{- end -}}
 
 {{/*
-Render the ports on which the pods connect to each other: Raft, the HTTP API, the application's ports to which the
-proxies forward, and the meshes' tunnels. The ports on which the proxies listen are not among them.
+Render the members' ports to which a proxy connects: the HTTP API, the application's ports, and the meshes' tunnels.
+The ports on which the proxies listen are not among them.
 */}}
-{{- define "raftq.memberPorts" -}}
-{{- $ports := list (dict "port" 7400) (dict "port" 7480) -}}
+{{- define "raftq.portsForProxies" -}}
+{{- $ports := list (dict "port" 7480) -}}
 {{- range .Values.proxy.ports }}{{ $ports = append $ports (dict "port" (int .targetPort)) }}{{ end -}}
 {{- range include "raftq.meshes" . | fromJsonArray }}{{ $ports = append $ports (dict "port" (int .tunnel)) }}{{ end -}}
 {{- uniq $ports | toYaml -}}
@@ -39,4 +45,45 @@ range. A container that declares the Raft port does not open it.
 {{- $ports = append $ports $port -}}
 {{- end -}}
 {{- uniq $ports | toYaml -}}
+{{- end -}}
+
+{{/* Render the egress rule for DNS. Like the following rules, it starts a new line, and has its indentation. */}}
+{{- define "raftq.dnsRule" }}
+    # DNS, at any address, because no selector matches a DNS cache on the node.
+    - ports:
+        - port: 53
+          protocol: UDP
+        - port: 53
+        {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+        - port: 5353 # the port of OpenShift's DNS pods
+          protocol: UDP
+        - port: 5353
+        {{- end }}
+{{- end -}}
+
+{{/* Render the egress rules of the service meshes. */}}
+{{- define "raftq.meshControlPlaneRules" }}
+    {{- range include "raftq.meshes" . | fromJsonArray }}
+    # The control plane of a service mesh, in whichever namespace it is installed.
+    - to:
+        - namespaceSelector: {}
+          podSelector:
+            {{- toYaml .controlPlane.pods | nindent 12 }}
+      ports:
+        {{- toYaml .controlPlane.ports | nindent 8 }}
+    {{- end }}
+{{- end -}}
+
+{{/* Render the ingress rules of the service meshes. */}}
+{{- define "raftq.meshProbeRules" }}
+    {{- range include "raftq.meshes" . | fromJsonArray }}
+    {{- with .probes }}
+    # The service mesh gives the kubelet's probes these source addresses, which are not routed between nodes.
+    - from:
+        {{- range . }}
+        - ipBlock:
+            cidr: {{ . | quote }}
+        {{- end }}
+    {{- end }}
+    {{- end }}
 {{- end -}}

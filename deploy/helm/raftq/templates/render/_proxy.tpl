@@ -1,7 +1,13 @@
-{{/* The sidecar `raftq proxy`, which the pods have if proxy.ports is not empty. leaderPorts adds to that list. */}}
+{{/*
+The container `raftq proxy`. The members' pods have it if proxy.ports is not empty, and leaderPorts adds to that list.
+It is also the only container of a node proxy.
+*/}}
 
-{{/* Render the proxy's container. */}}
+{{/* Render the proxy's container. Arguments: context, and `member` or `node`. */}}
 {{- define "raftq.proxyContainer" -}}
+{{- $isMember := eq (index . 1) "member" -}}
+{{- with index . 0 -}}
+{{- $host := $isMember | ternary "127.0.0.1" (printf "%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace) -}}
 {{- $proxy := .Values.proxy -}}
 {{- $files := include "raftq.proxyFiles" . | fromYaml -}}
 {{- $drain := div (include "raftq.drainMilliseconds" .) 1000 -}}
@@ -25,13 +31,16 @@ leaderPorts has named adds that time, so that a move from proxy.ports to leaderP
     {{- end }}
     - --close-after=1
     - --follow-held-label
+    {{- if not $isMember }}
+    - --headless
+    {{- end }}
     - --metrics-listen=:{{ int $proxy.metricsPort }}
     {{- with $proxy.extraArgs }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
   env:
     - name: RAFTQ_SERVER
-      value: {{ include "raftq.scheme" . }}://127.0.0.1:7480
+      value: {{ include "raftq.scheme" . }}://{{ $host }}:7480
     {{- if .Values.tls.enabled }}
     - name: RAFTQ_HTTP_TLS_SERVER_NAME
       value: {{ include "raftq.serverName" . | quote }}
@@ -54,10 +63,12 @@ leaderPorts has named adds that time, so that a move from proxy.ports to leaderP
       port: proxy-metrics
     {{- toYaml . | nindent 4 }}
   {{- end }}
+  {{- if $isMember }}
   # A busy proxy may answer slowly. A failed probe would only move the leadership, and the load with it.
+  {{- end }}
   readinessProbe:
     httpGet:
-      path: /readyz?agent=1
+      path: /readyz?agent={{ $isMember | ternary "1" "recent" }}
       port: proxy-metrics
     periodSeconds: 2
     timeoutSeconds: 5
@@ -78,7 +89,7 @@ leaderPorts has named adds that time, so that a move from proxy.ports to leaderP
       exec:
         command: [sleep, {{ quote $drain }}]
       {{- end }}
-  {{- with $proxy.resources | default .Values.resources }}
+  {{- with $isMember | ternary ($proxy.resources | default .Values.resources) .Values.nodeProxy.resources }}
   {{- /* Helm keeps a null for which the chart has no default, and Kubernetes would read it as a limit of 0. */}}
   {{- if and .limits (kindIs "invalid" .limits.cpu) }}{{ $_ := unset .limits "cpu" }}{{ end }}
   resources:
@@ -94,6 +105,7 @@ leaderPorts has named adds that time, so that a move from proxy.ports to leaderP
       mountPath: /etc/raftq/proxy
       readOnly: true
   {{- end }}
+{{- end -}}
 {{- end -}}
 
 {{/*

@@ -103,6 +103,15 @@ the direct route by number. Arguments: context, and `leader` or `direct`.
 {{- toJson $ports -}}
 {{- end -}}
 
+{{/* Return the routes that pass the proxy, as a JSON list of the ports of NAME-leader-local. */}}
+{{- define "raftq.nodeProxyServicePorts" -}}
+{{- $ports := list -}}
+{{- range $index, $port := include "raftq.routePorts" (list . "leader") | fromJsonArray -}}
+{{- if (index $.Values.routes $index).hasProxy }}{{ $ports = append $ports (omit $port "nodePort") }}{{ end -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
 {{/*
 Return the value that exposes NAME-leader or the direct route outside the cluster, or else nothing. Arguments: context,
 component.

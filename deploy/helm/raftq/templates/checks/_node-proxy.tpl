@@ -1,0 +1,36 @@
+{{/* Reject the values with which the node proxies would serve nobody, or would bypass the user's NetworkPolicies. */}}
+{{- define "raftq.validateNodeProxy" -}}
+{{- $name := include "raftq.name" . -}}
+{{- if not (include "raftq.nodeProxyServicePorts" . | fromJsonArray) -}}
+{{- fail (print
+  "nodeProxy.enabled is true, but leaderPorts has no TCP port that passes the proxy: add your application's port to "
+  "leaderPorts, without `proxy: false`, or set `enabled: false` under `nodeProxy`"
+) -}}
+{{- end -}}
+{{- if gt (len $name) 50 -}}
+{{- fail (printf (print
+  "the name %q has %d characters, but nodeProxy.enabled allows 50, because the Service name %[1]s-leader-local would "
+  "be too long: run the proxy as a sidecar of your clients instead (docs/open-connections.md)"
+) $name (len $name)) -}}
+{{- end -}}
+{{- if not (or .Values.networkPolicy.enabled .Values.networkPolicy.isDeclined) -}}
+{{- fail (printf (print
+  "nodeProxy.enabled is true, but the chart would create no NetworkPolicy, so clients could bypass your policies for "
+  "the members through the node proxies. Under `networkPolicy`, set %s`allowExternal: true` to admit every client, or "
+  "%[1]s`allowExternal: false` to admit only those that your policies allow. To write all policies yourself, set "
+  "`enabled: false` there (docs/network-policies.md#node-proxies)"
+) (include "raftq.isEarlier" . | empty | ternary "" "`enabled: true` and ")) -}}
+{{- end -}}
+{{- $taken := keys (include "raftq.nodeProxySelector" . | fromYaml) -}}
+{{- $taken = concat $taken (list "controller-revision-hash" "pod-template-generation") -}}
+{{- range $key, $value := .Values.nodeProxy.podLabels -}}
+{{- if has $key $taken -}}
+{{- fail (printf "nodeProxy.podLabels sets %q, which the chart or Kubernetes sets: use another key" $key) -}}
+{{- end -}}
+{{- if and (eq $key $.Values.roleLabel) (has $value (list "leader" "follower")) -}}
+{{- fail (printf
+  "nodeProxy.podLabels sets %q to %q, by which Services select the agents' pods: use another key or value"
+  $key $value) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
