@@ -14,13 +14,25 @@ _TEMPORARY_TAINTS: Final = "node.kubernetes.io/"
 
 def may_run_on(pod: _Object, node: _Object) -> bool:
     """Return whether a pod's node selector, node affinity and tolerations allow a node, once that node is healthy."""
+    return selects_node(pod, node) and not untolerated_taints(pod, node)
+
+
+def selects_node(pod: _Object, node: _Object) -> bool:
+    """Return whether a pod's node selector and node affinity allow a node."""
     terms = required_terms(pod, "nodeAffinity")
+    has_affinity = not terms or any(_matches(term, node) for term in terms)
+    return has_affinity and selects({"matchLabels": pod.get("nodeSelector")}, labels_of(node))
+
+
+def untolerated_taints(pod: _Object, node: _Object) -> list[_Object]:
+    """Return the taints that keep a pod off a node, even once that node is healthy."""
     taints = (node.get("spec") or {}).get("taints") or ()
-    return (
-        selects({"matchLabels": pod.get("nodeSelector")}, labels_of(node))
-        and (not terms or any(_matches(term, node) for term in terms))
-        and all(_is_tolerated(taint, pod.get("tolerations") or ()) for taint in taints)
-    )
+    return [each for each in taints if not _is_tolerated(each, pod.get("tolerations") or ())]
+
+
+def is_node_ready(node: _Object) -> bool:
+    conditions = (node.get("status") or {}).get("conditions") or ()
+    return any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
 
 
 def required_terms(pod: _Object, kind: str) -> Sequence[dict[str, Any]]:

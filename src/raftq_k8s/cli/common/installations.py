@@ -29,6 +29,11 @@ def installation_of(metadata: ObjectMeta, selector: Mapping[str, str] | None = N
     return metadata.labels.get(SIDECAR_LABEL) or {**metadata.labels, **(selector or {})}.get(_RELEASE_LABEL, "")
 
 
+def node_proxy_labels(name: str) -> dict[str, str]:
+    """Return the labels by which the DaemonSet and the Service select the node proxies of the installation `name`."""
+    return {"app.kubernetes.io/name": "raftq-node-proxy", _RELEASE_LABEL: name}
+
+
 def agent_variable(pod: Pod, name: str, default: str = "") -> str:
     """Return the value that a pod's manifest gives to the agent's environment variable `name`, or else `default`."""
     variables = (each for container in pod.spec.containers for each in container.env)

@@ -52,6 +52,8 @@ from raftq_k8s.cli.doctor.environment import (
     check_volume,
 )
 from raftq_k8s.cli.doctor.hung_volume import does_reading_hang, does_writing_hang
+from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, check_node_proxies
+from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies_in_pod
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.backups import BACKUP, check_backups
@@ -136,8 +138,9 @@ def doctor(
     peers and RBAC permissions. With a kubeconfig, it also explains why pods do not
     start, and checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's
     CPU and connection limits, and whether a Prometheus selects the PodMonitor and
-    the PrometheusRule. The exit code is 1 if traffic reaches no Ready leader, or
-    any check reports an error.
+    the PrometheusRule. In both places, it names the nodes that lack a Ready node
+    proxy, if those are enabled. The exit code is 1 if traffic reaches no Ready
+    leader, or any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -214,6 +217,7 @@ async def _examine_once(
             checks += _cluster_checks(view, client, reader, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
+        checks.append((NODE_PROXY, _check_node_proxies(planned, reader)))
         checks.append((BACKUP, _check_backups(reader)))
         checks.append((MONITORING, _check_monitoring(reader)))
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
@@ -259,6 +263,15 @@ def _choose_pod(view: ClusterView | Finding, remote: "RemoteCluster | None") -> 
 
 def _fill_in(finding: Finding, place: KubeContext, pod: str) -> Finding:
     return replace(finding, found=place.fill_in(finding.found, pod), advice=place.fill_in(finding.advice, pod))
+
+
+async def _check_node_proxies(planned: ResolvedConfig | None, reader: "RemoteReader | None") -> list[Finding]:
+    seen = None
+    if reader is not None:
+        seen = await reader.read_node_proxies()
+    elif planned is not None and planned.kubernetes:
+        seen = await read_node_proxies_in_pod(planned.name)
+    return [] if seen is None else list(check_node_proxies(seen, time.time()))
 
 
 async def _check_backups(reader: "RemoteReader | None") -> list[Finding]:

@@ -1,9 +1,11 @@
 """Reads the Kubernetes objects that `raftq doctor` checks if a kubeconfig is in use."""
 
 from raftq_k8s.cli.common.findings import Finding, Severity
-from raftq_k8s.cli.common.installations import label_key_of, list_installed
+from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, ServiceEndpoints, read_selecting_services
+from raftq_k8s.cli.doctor.node_proxies import NodeProxies
+from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies
 from raftq_k8s.cli.doctor.release.backups import Backups
 from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis, diagnose
 from raftq_k8s.cli.doctor.release.monitoring import Monitoring
@@ -24,7 +26,7 @@ class RemoteReader:
         self._api = remote.api
         self._release = remote.release
         self._services: tuple[Service, ...] = ()
-        """The Services that `diagnose` has listed, so that `read_endpoints` need not list them again."""
+        """The Services that `diagnose` has listed, so that the later checks need not list them again."""
 
     def diagnose(self) -> Diagnosis:
         """Find out from the Kubernetes objects why the agent pods are not ready."""
@@ -58,6 +60,13 @@ class RemoteReader:
             raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
         except KubeError as error:
             raise EndpointsUnreadable(str(error)) from error
+
+    async def read_node_proxies(self) -> NodeProxies | None:
+        """Read the installation's node proxies, or return `None` if it has none or they cannot be read."""
+        if not self.remote.pods:
+            return None
+        release = installation_of(self.remote.pods[0].metadata)
+        return await self.remote.wait_for(read_node_proxies(self._api, release, self._services))
 
     async def read_usable_nodes(self) -> set[str]:
         """Return the names of the nodes to which an agent's pod could move. Raises `KubeError`."""

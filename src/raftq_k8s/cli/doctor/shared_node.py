@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Set
 from typing import Any
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.node_rules import may_run_on
+from raftq_k8s.cli.node_rules import is_node_ready, may_run_on
 from raftq_k8s.raft.quorum import majority
 from raftq_k8s.verdict.facts import ClusterView
 
@@ -56,6 +56,4 @@ def _voters_by_node(cluster: ClusterView) -> dict[str, list[str]]:
 
 
 def _accepts_pods(node: Mapping[str, Any]) -> bool:
-    conditions = (node.get("status") or {}).get("conditions") or ()
-    is_ready = any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
-    return is_ready and not (node.get("spec") or {}).get("unschedulable")
+    return is_node_ready(node) and not (node.get("spec") or {}).get("unschedulable")

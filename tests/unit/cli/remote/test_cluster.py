@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from raftq_k8s.cli.app import KUBECTL_PLUGIN, run
+from tests.support.cli import listed_node_proxies as proxies
 from tests.support.cli.cluster_views import endpoint_slice
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
 from tests.support.cli.stuck_objects import (
@@ -356,6 +357,30 @@ def test_doctor_checks_every_service_that_selects_the_leader_label(api, capsys):
     slices = [endpoint_slice("raftq-leader", "raftq-0"), endpoint_slice("shop-web"), endpoint_slice("db")]
     code, [found] = doctor_problems(api, capsys, *pods, services=services, slices=slices)
     assert (code, found["check"], "shop-web" in found["found"]) == (1, "endpoints", True)
+
+
+def test_node_proxies_change_only_the_doctors_own_check_of_them(api, capsys):
+    def outputs():
+        found = []
+        for command in ("status", "doctor"):
+            run(["-n", "shop", command, "--json"])
+            found.append(json.loads(capsys.readouterr().out))
+        return [each["name"] for each in found[0]["members"]], found[1]["findings"]
+
+    api.allowed = set()
+    api.pods = [pod_with_application(n, "follower" if n else "leader") for n in range(3)]
+    api.lists["services"] = [service("raftq-leader", role="leader")]
+    api.lists["endpointslices"] = [endpoint_slice("raftq-leader", "raftq-0")]
+    api.lists["nodes"] = [proxies.node("worker-1"), proxies.node("worker-2")]
+    members, findings = outputs()
+
+    api.pods += [proxies.proxy("worker-1"), proxies.proxy("worker-2", RUNNING)]
+    api.lists["services"].append(proxies.LOCAL_SERVICE)
+    api.lists["daemonsets"] = [proxies.daemon_set()]
+    later_members, later = outputs()
+    own = [each for each in later if each["check"] == "node proxy"]
+    assert (later_members, [each for each in later if each not in own]) == (members, findings)
+    assert [(each["state"], "worker-2" in each["found"]) for each in own] == [("error", True), ("ok", False)]
 
 
 @pytest.mark.parametrize(("unready", "code", "check"), [(0, 1, "routing"), (1, 0, "standby")])

@@ -1,0 +1,196 @@
+"""Names the nodes that lack a Ready node proxy, and the likely cause. This module does no I/O.
+
+The Service NAME-leader-local routes only to the proxy on the client's own node. A node that should have a proxy and has
+none is therefore an error. A node that the chart's values exclude is not, because it may run no clients.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence, Set
+from datetime import datetime
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
+from raftq_k8s.cli.doctor.release.containers import STARTING, check_container
+from raftq_k8s.cli.doctor.release.images import check_image
+from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, quote, with_commands
+from raftq_k8s.cli.doctor.release.placement import check_node
+from raftq_k8s.cli.node_rules import is_node_ready, required_terms, selects_node, untolerated_taints
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.objects import Pod
+
+NODE_PROXY: Final = "node proxy"
+
+_Object: TypeAlias = Mapping[str, Any]
+
+_CONTAINER: Final = "raftq-proxy"
+_START_S: Final = 60.0
+"""Seconds after its creation for which a pod that shows no error counts as starting."""
+_CONTROL_PLANE: Final = {"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"}
+_NO_ROOM: Final = re.compile(r"Insufficient [\w-]+|Too many pods")
+_DESCRIBE_POD: Final = ANY_CLUSTER.kubectl("describe pod POD")
+
+
+class NodeProxies(NamedTuple):
+    """What could be read about the node proxies of one Helm release."""
+
+    pods: Sequence[_Object]
+    member_nodes: Set[str] = frozenset()
+    nodes: Sequence[_Object] | None = None
+    """`None` if the nodes could not be listed."""
+    daemon_set: _Object | None = None
+    """`None` if the DaemonSet does not exist or could not be read."""
+
+
+class _Cause(NamedTuple):
+    """Why a node lacks a Ready proxy. Nodes with an equal cause share one finding."""
+
+    severity: Severity
+    found: str
+    advice: str
+    """`POD` stands for the name of the first affected pod."""
+
+
+_LOST_NODE: Final = _Cause(
+    Severity.WARNING,
+    "the node is not ready or cannot be reached",
+    f"check the node ({ANY_CLUSTER.kubectl('get nodes')}); the proxy recovers when the node does",
+)
+_NOT_CREATED: Final = _Cause(
+    Severity.ERROR,
+    "the DaemonSet has created no pod there",
+    with_commands(
+        "if this persists, look in its Events for a ResourceQuota, an admission policy or a missing PriorityClass:",
+        [ANY_CLUSTER.kubectl("describe daemonsets")],
+    ),
+)
+_UNEXPLAINED: Final = _Cause(
+    Severity.WARNING,
+    "it has no pod there, probably because of a taint or the node selector",
+    "if clients run there, compare the node with the Helm values nodeProxy.tolerations, nodeProxy.nodeSelector and "
+    "nodeProxy.affinity",
+)
+
+
+def check_node_proxies(seen: NodeProxies, now: float) -> Iterator[Finding]:
+    """Yield one finding for each cause, with the names of all its nodes. `now` is the Unix time."""
+    placed = [(_node_of(each), go_json.convert(each, Pod)) for each in seen.pods]
+    served = {node for node, pod in placed if pod.is_ready and pod.metadata.deletion_timestamp is None}
+    nodes = {each["metadata"]["name"]: each for each in seen.nodes or ()}
+    affected: dict[tuple[_Cause, bool], dict[str, str]] = {}
+    # Of the two pods that a node has during a rollout, the one that stays explains the node's state.
+    latest = dict(sorted(placed, key=lambda each: _precedence(each[1])))
+    for name in sorted({*latest, *(nodes or seen.member_nodes)}):
+        pod = latest.get(name)
+        if name in nodes and not is_node_ready(nodes[name]):
+            cause = None if name in served else _LOST_NODE
+        elif pod is None:
+            cause = _explain_absence(nodes.get(name), seen.daemon_set)
+        else:
+            cause = _explain_pod(pod, now)
+        if cause is not None:
+            affected.setdefault((cause, name in served), {})[name] = pod.metadata.name if pod else ""
+    if not placed:
+        yield _describe_no_pods()
+    for (cause, is_served), pods in affected.items():
+        yield _describe(cause, pods, is_served=is_served)
+    if served:
+        yield Finding.ok(NODE_PROXY, f"nodes with a Ready node proxy: {len(served)}")
+    if seen.nodes is None:
+        yield from _check_unknown_nodes(seen.daemon_set, len(latest))
+
+
+def _node_of(pod: _Object) -> str:
+    """Return a pod's node. Until the pod is scheduled, only the affinity that its DaemonSet has set names the node."""
+    fields = (each for term in required_terms(pod["spec"], "nodeAffinity") for each in term.get("matchFields") or ())
+    return str(pod["spec"].get("nodeName") or next((each["values"][0] for each in fields), ""))
+
+
+def _precedence(pod: Pod) -> tuple[bool, str]:
+    return pod.metadata.deletion_timestamp is None, pod.metadata.creation_timestamp or ""
+
+
+def _explain_absence(node: _Object | None, daemon_set: _Object | None) -> _Cause:
+    if node is None or daemon_set is None:
+        return _UNEXPLAINED
+    spec = daemon_set["spec"]["template"]["spec"]
+    if not selects_node(spec, node):
+        advice = "if clients run there, change the Helm value nodeProxy.nodeSelector or nodeProxy.affinity"
+        return _Cause(Severity.SKIPPED, "its node selector or affinity excludes the node", advice)
+    if taints := sorted({each["key"] for each in untolerated_taints(spec, node)}):
+        return _Cause(
+            Severity.SKIPPED if _CONTROL_PLANE.intersection(taints) else Severity.WARNING,
+            f"it does not tolerate the taint {' and '.join(taints)}",
+            "if clients run there, add a toleration to the Helm value nodeProxy.tolerations",
+        )
+    return _NOT_CREATED
+
+
+def _explain_pod(pod: Pod, now: float) -> _Cause | None:
+    if check_node(pod):
+        return _LOST_NODE
+    if pod.metadata.deletion_timestamp is not None:
+        return _Cause(Severity.WARNING, "its pod is terminating", WAIT_FOR_POD)
+    if pod.is_ready:
+        return None
+    scheduled = pod.condition("PodScheduled")
+    if scheduled is not None and scheduled.status == "False":
+        return _explain_pending(scheduled.message)
+    container = pod.container(_CONTAINER)
+    state = container.state
+    if state.terminated is not None or (state.waiting is not None and state.waiting.reason not in STARTING):
+        issue = check_image(container, ()) or check_container(container, (), "", now, is_new=False)
+        return _Cause(Severity.ERROR, issue.found, issue.advice)
+    created = pod.metadata.creation_timestamp
+    if created and now - datetime.fromisoformat(created).timestamp() < _START_S:
+        return _Cause(Severity.WARNING, "its pod is starting", WAIT_FOR_POD)
+    if state.running is None or container.ready:
+        return _Cause(Severity.ERROR, "its pod has not started", with_commands("read its Events:", [_DESCRIBE_POD]))
+    advice = with_commands(
+        "check that NetworkPolicies let it reach DNS and the agents, and look in its log for a rejected token or "
+        "certificate:",
+        [ANY_CLUSTER.kubectl(f"logs POD --container {_CONTAINER}")],
+    )
+    return _Cause(Severity.ERROR, "it is running, but reaches no agent", advice)
+
+
+def _explain_pending(message: str) -> _Cause:
+    if lacking := sorted(set(_NO_ROOM.findall(message))):
+        advice = (
+            "make room on the node, lower the requests in the Helm value nodeProxy.resources, or set "
+            "nodeProxy.priorityClassName so that the proxy can preempt other pods"
+        )
+        return _Cause(Severity.ERROR, f"its pod is Pending, because the node is full ({', '.join(lacking)})", advice)
+    found = f"its pod cannot be scheduled: {quote(message)}"
+    return _Cause(Severity.ERROR, found, with_commands("read its Events:", [_DESCRIBE_POD]))
+
+
+def _describe(cause: _Cause, pods: Mapping[str, str], *, is_served: bool) -> Finding:
+    """Return the finding for the nodes that share a cause. `pods` has the name of each node's pod, if it has one."""
+    nodes, advice = ", ".join(pods), cause.advice.replace("POD", next(iter(pods.values())))
+    if is_served:
+        found = f"the previous node proxy still serves on {nodes}, because the new one is not Ready: {cause.found}"
+        return Finding.warning(NODE_PROXY, found, advice)
+    found = f"clients on {nodes} cannot connect through a node proxy: {cause.found}"
+    return Finding(cause.severity, NODE_PROXY, found, advice)
+
+
+def _describe_no_pods() -> Finding:
+    advice = with_commands(
+        "read the DaemonSet's node selector and Events. If it is missing, upgrade the Helm release with a replicaCount "
+        "above 0:",
+        [ANY_CLUSTER.kubectl("describe daemonsets")],
+    )
+    return Finding.error(NODE_PROXY, "the node proxy has no pod on any node, so its Service reaches no leader", advice)
+
+
+def _check_unknown_nodes(daemon_set: _Object | None, nodes_with_pod: int) -> Iterator[Finding]:
+    wanted = ((daemon_set or {}).get("status") or {}).get("desiredNumberScheduled", 0)
+    if 0 < nodes_with_pod < wanted:
+        found = f"the DaemonSet of the node proxy has pods on only {nodes_with_pod} of its {wanted} nodes"
+        yield Finding.error(NODE_PROXY, found, _NOT_CREATED.advice)
+    yield Finding.skipped(
+        NODE_PROXY,
+        "nodes that have neither a node proxy nor a member are not checked, because the nodes could not be listed",
+        "to check them, run raftq doctor with a kubeconfig that may list nodes",
+    )
