@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from deploy.commands import Refused, succeeds
 from deploy.install.cluster import Context
-from deploy.install.helm_upgrade import NAME, Upgrade
+from deploy.install.helm_upgrade import NAME, NODE_PROXY_SUFFIX, Upgrade
 from deploy.install.options import ImageName
 from raftq_k8s.cli.common.suggestions import KubeContext
 
@@ -71,13 +71,18 @@ class HelmRelease(NamedTuple):
         """Show the progress of the rollout until all pods are ready. Raises `Refused` if they are not in time."""
         if self.spec["updateStrategy"]["type"] == "OnDelete":
             print("updateStrategy is OnDelete: delete the pods one at a time to start the new image.", flush=True)
+        else:
+            self._wait_for(f"statefulset/{self.statefulset}")
+        if (self.values.get("nodeProxy") or {}).get("enabled"):
+            daemon_set = f"daemonset/{self.statefulset}{NODE_PROXY_SUFFIX}"
+            if _output(*self._kubectl, "get", daemon_set, "--ignore-not-found", "--output", "name").strip():
+                self._wait_for(daemon_set)  # replicaCount=0 omits it
+
+    def _wait_for(self, workload: str) -> None:
+        if self._rolls_out(workload, DIAGNOSE_AFTER_S):
             return
-        if self._rolls_out(DIAGNOSE_AFTER_S):
-            return
-        print(
-            f"\nkubectl reported no finished rollout within {DIAGNOSE_AFTER_S} seconds. raftq doctor reports:",
-            flush=True,
-        )
+        unfinished = f"kubectl reported no finished rollout of {workload}"
+        print(f"\n{unfinished} within {DIAGNOSE_AFTER_S} seconds. raftq doctor reports:", flush=True)
         doctor = (
             "--context",
             self.context.name,
@@ -89,14 +94,14 @@ class HelmRelease(NamedTuple):
         )
         subprocess.run([sys.executable, "-m", "raftq_k8s.cli.main", *doctor], check=False)
         print("Still waiting. Ctrl-C stops the waiting, but not the rollout.", flush=True)
-        if not self._rolls_out(ROLLOUT_TIMEOUT_S - DIAGNOSE_AFTER_S):
+        if not self._rolls_out(workload, ROLLOUT_TIMEOUT_S - DIAGNOSE_AFTER_S):
             raise Refused(
-                f"kubectl reported no finished rollout within {ROLLOUT_TIMEOUT_S // 60} minutes: "
+                f"{unfinished} within {ROLLOUT_TIMEOUT_S // 60} minutes: "
                 f"run `.venv/bin/raftq {shlex.join(doctor)}` to find the cause"
             )
 
-    def _rolls_out(self, seconds: int) -> bool:
-        status = ("rollout", "status", f"statefulset/{self.statefulset}", f"--timeout={seconds}s")
+    def _rolls_out(self, workload: str, seconds: int) -> bool:
+        status = ("rollout", "status", workload, f"--timeout={seconds}s")
         return subprocess.run([*self._kubectl, *status], check=False).returncode == 0
 
     def pods_with_roles(self) -> str:

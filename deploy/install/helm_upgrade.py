@@ -14,7 +14,14 @@ from deploy.install.options import ImageName
 
 NAME = "raftq"
 CHART = Path(__file__).parents[1] / "helm" / "raftq"
+NODE_PROXY_SUFFIX = "-node-proxy"
 _STANDARD_INPUT = re.compile(r"(^|^-f|[=,])(-|/dev/stdin)(,|$)")
+
+
+def node_proxies(objects: Sequence[Object]) -> list[Object]:
+    """Return the DaemonSet of the node proxies, if `objects` have it. `extraObjects` can add other DaemonSets."""
+    daemon_sets = (each for each in objects if each["kind"] == "DaemonSet")
+    return [each for each in daemon_sets if each["metadata"].get("name", "").endswith(NODE_PROXY_SUFFIX)]
 
 
 class Preview(NamedTuple):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from deploy.commands import Refused, warn
 from deploy.install.cluster import Context, Object, Unanswered
 from deploy.install.egress import check_egress
-from deploy.install.helm_upgrade import Preview, Upgrade
+from deploy.install.helm_upgrade import Preview, Upgrade, node_proxies
 from deploy.install.options import ImageName, Options
 from deploy.install.permissions import Obstacle, Permission, denied, find_obstacles
 from deploy.install.storage import check_storage
@@ -30,12 +30,15 @@ _WITHOUT_POLICY_VALUE = "networkPolicy.enabled=false"
 _POLICY_IS_OFF = f"""\
 The chart's NetworkPolicy is off ({_WITHOUT_POLICY_VALUE}): it could weaken policies that you may not list.
 Ask an administrator to protect the Raft port, and to allow the connections in docs/network-policies.md."""
+_POLICY_IS_NEEDED = f"""\
+the node proxies could let clients bypass NetworkPolicies that you may not list: set networkPolicy.allowExternal or \
+{_WITHOUT_POLICY_VALUE} in ARGS (docs/network-policies.md)"""
 
 
 class Plan(NamedTuple):
     upgrade: Upgrade
     notice: str = ""
-    """Tells the user which features were turned off, and which NetworkPolicies will block the agents."""
+    """Tells the user which features were turned off, and which NetworkPolicies will block the pods."""
     chosen_values: tuple[str, ...] = ()
     """The values that the plan sets by itself, such as `directRoute.enabled=false`."""
 
@@ -82,6 +85,8 @@ def _preview(plan: Plan, image: ImageName) -> tuple[Plan, Preview]:
             if denied(upgrade.context, [listing]):
                 reduced = upgrade._replace(options=["--values", str(_WITHOUT_POLICY), *upgrade.options])
                 if (preview := reduced.preview(image)).is_first:
+                    if node_proxies(preview.objects):
+                        raise Refused(_POLICY_IS_NEEDED) from None
                     return Plan(reduced, _POLICY_IS_OFF, (_WITHOUT_POLICY_VALUE,)), preview
         raise
 

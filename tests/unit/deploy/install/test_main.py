@@ -317,6 +317,37 @@ def test_administrator_of_a_namespace_is_told_which_value_to_set(machine, can_i,
     assert ("directRoute.enabled=false" in str(refused.value)) == is_advised
 
 
+@pytest.fixture
+def node_proxies(machine, monkeypatch):
+    monkeypatch.setenv("VALUES", json.dumps(VALUES | {"nodeProxy": {"enabled": True}}))
+
+
+@pytest.mark.usefixtures("node_proxies")
+@pytest.mark.parametrize(
+    ("strategy", "has_daemon_set", "awaited"),
+    [
+        ("RollingUpdate", True, ["statefulset/raftq", "daemonset/raftq-node-proxy"]),
+        ("OnDelete", True, ["daemonset/raftq-node-proxy"]),
+        ("RollingUpdate", False, ["statefulset/raftq"]),
+    ],
+)
+def test_node_proxies_are_awaited_if_they_exist(machine, monkeypatch, strategy, has_daemon_set, awaited):
+    monkeypatch.setenv("STATEFULSET", json.dumps(STATEFULSET | {"spec": SPEC | {"updateStrategy": {"type": strategy}}}))
+    machine.install("kubectl", {"*get daemonset*": "echo found" if has_daemon_set else "true"})
+    make_deploy()
+    assert [call.split()[-2] for call in machine.calls("kubectl") if "rollout status" in call] == awaited
+
+
+@pytest.mark.usefixtures("node_proxies")
+def test_stuck_node_proxies_are_diagnosed_and_fail(machine, monkeypatch, tmp_path):
+    machine.install("kubectl", {"*get daemonset*": "echo found", "*rollout status daemonset*": "exit 1"})
+    machine.install("python", like="minikube")
+    monkeypatch.setattr(helm_release.sys, "executable", os.fspath(tmp_path / "python"))
+    with pytest.raises(Refused, match="daemonset/raftq-node-proxy"):
+        make_deploy()
+    assert [call.split()[-1] for call in machine.calls("python")] == ["doctor"]
+
+
 def test_stuck_rollout_is_diagnosed_and_fails(machine, monkeypatch, tmp_path):
     machine.install("kubectl", {"*rollout status*": "exit 1"})
     machine.install("python", like="minikube")

@@ -24,10 +24,13 @@ def item(kind, name, api="rbac.authorization.k8s.io/v1", namespace="raftq", **fi
 RULE = {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["patch"], "resourceNames": ["a"]}
 DIRECT = [item("Role", "direct", rules=[RULE]), item("RoleBinding", "b", roleRef={"kind": "Role", "name": "direct"})]
 BRIDGE = [item("Role", "bridge", rules=[RULE | {"resourceNames": ["pool"]}])]
+DNS = {"port": 53, "protocol": "UDP"}
 POD = {"metadata": {"labels": {"app": "raftq"}}, "spec": {"containers": []}}
 AGENTS = item(
     "StatefulSet", "raftq", "apps/v1", spec={"template": POD, "volumeClaimTemplates": [item("", "data", spec={})]}
 )
+PROXY_POD = POD | {"metadata": {"labels": {"app": "proxy"}}}
+PROXIES = item("DaemonSet", "raftq-node-proxy", "apps/v1", spec={"template": PROXY_POD})
 
 
 class Cluster:
@@ -63,7 +66,7 @@ class Cluster:
             reviews = [json.loads(line)["spec"]["resourceAttributes"] for line in feed.splitlines()]
             return "\n".join(json.dumps(self.allows(each)) for each in reviews)
         if "--raw" in words:
-            kinds = ("Role", "RoleBinding", "StatefulSet", "NetworkPolicy")
+            kinds = ("Role", "RoleBinding", "StatefulSet", "DaemonSet", "NetworkPolicy")
             return {"resources": [{"kind": kind, "name": f"{kind.lower()}s", "namespaced": True} for kind in kinds]}
         asked_for = [each for each in self.live if json.dumps(each["metadata"]) in feed]
         return self.namespace if "namespace" in words else {"items": asked_for}
@@ -171,6 +174,20 @@ def test_egress_value_is_named_if_policies_would_block_the_agents(plan, state, i
         is_named,
         True,
     )
+
+
+@pytest.mark.parametrize(
+    ("ports", "is_named"), [([], True), ([{"port": 7480}], True), ([DNS], True), ([DNS, {"port": 7480}], False)]
+)
+def test_egress_value_is_named_if_policies_would_block_only_the_node_proxies(plan, ports, is_named):
+    policy = egress_policy("proxies", *({"ports": [each]} for each in ports))
+    policy["spec"]["podSelector"] = {"matchLabels": {"app": "proxy"}}
+    assert ("networkPolicy.egress" in plan(policies=[policy], chart=[AGENTS, PROXIES]).notice) == is_named
+
+
+def test_policy_of_the_node_proxies_is_never_turned_off_unasked(plan):
+    with pytest.raises(Refused, match="allowExternal"):
+        plan(may_list_policies=False, chart=[AGENTS, PROXIES])
 
 
 def test_user_who_may_not_list_policies_installs_without_opening_a_port(plan):

@@ -30,10 +30,11 @@ class MissingRules(NamedTuple):
     direction: Direction
     policies: Sequence[str]
     connections: Sequence[str]
+    whose: str = "the agents'"
 
     def __str__(self) -> str:
         return (
-            f"the agents' {self.direction} is restricted (NetworkPolicy {', '.join(self.policies)}), and no rule "
+            f"{self.whose} {self.direction} is restricted (NetworkPolicy {', '.join(self.policies)}), and no rule "
             f"allows {', or '.join(self.connections)}"
         )
 
@@ -58,6 +59,19 @@ def find_missing_rules(network: Network) -> Iterator[MissingRules]:
                 connections += blocked
         if connections:
             yield MissingRules(direction, sorted(policies), list(dict.fromkeys(connections)))
+
+
+def find_missing_proxy_rules(network: Network, proxy: Mapping[str, Any]) -> MissingRules | None:
+    """Return the egress rules without which the node proxy with the manifest `proxy` cannot become Ready, if any."""
+    egress = Restriction(network.policies, _as_peer(proxy), "egress")
+    connections = list(_blocked_dns(egress))
+    for pod in network.pods:
+        _, http = _ports_of(pod)
+        ports = filter(None, (http, mesh_of(pod).tunnel))
+        if not pod["spec"].get("hostNetwork") and not any(egress.allows(_as_peer(pod), each) for each in ports):
+            connections.append(f"TCP {http.number} to the members")
+            break
+    return MissingRules("egress", egress.names, connections, "the node proxies'") if connections else None
 
 
 def find_defeated_policies(network: Network, name: str) -> list[str]:
@@ -108,9 +122,13 @@ def _blocked_probes(ingress: Restriction, pod: Mapping[str, Any]) -> Iterator[st
         yield f"the kubelet's probes, which the service mesh sends from {address}"
 
 
-def _blocked_servers(egress: Restriction, api_server: Mapping[str, Any]) -> Iterator[str]:
+def _blocked_dns(egress: Restriction) -> Iterator[str]:
     if not any(egress.allows(PodPeer(namespace), port) for namespace, port in DNS_PORTS.items()):
         yield "UDP 53 to DNS"
+
+
+def _blocked_servers(egress: Restriction, api_server: Mapping[str, Any]) -> Iterator[str]:
+    yield from _blocked_dns(egress)
     addresses = [address for each in api_server.get("endpoints") or () for address in each["addresses"]]
     if addresses and api_server.get("ports"):
         port = PolicyPort(api_server["ports"][0]["port"])
