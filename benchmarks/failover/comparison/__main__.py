@@ -22,6 +22,7 @@ from benchmarks.shared.progress import say
 from tests.support.cluster import cluster_access, cluster_faults, images
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import NAME
 
 _IDLE = "idle"
 _ALL_EVENTS = (_IDLE, *EVENTS)
@@ -69,14 +70,22 @@ def _image(given: str | None) -> Image:
 def _run(options: argparse.Namespace, report: Report) -> None:
     image, found = _image(options.image), cluster_faults.find()
     faults = found if isinstance(found, Faults) else None
+
+    def needs_node_proxies(event: str) -> bool:
+        """Return whether the event compares the node proxies. All other events measure the chart's default route."""
+        return event == "node" and faults is not None and NAME in options.contenders
+
     with cluster_access.open_access() as access:
         report.image, report.kubernetes = image.name, access.get("/version")["gitVersion"]
         pending = list(options.events or _ALL_EVENTS)
         while pending:  # a failed event can leave broken pods, so the remaining events get a new installation
-            with installation.installed(access, image, options.contenders, options.toleration_seconds) as installed:
+            has_node_proxies = needs_node_proxies(pending[0])
+            with installation.installed(
+                access, image, options.contenders, options.toleration_seconds, has_node_proxies
+            ) as installed:
                 side_by_side(Contender.wait_settled, installed)
                 is_intact = True
-                while pending and is_intact:
+                while pending and is_intact and needs_node_proxies(pending[0]) == has_node_proxies:
                     is_intact = _measure(pending.pop(0), installed, faults, options, report)
                     if options.output:
                         options.output.write_bytes(msgspec.json.encode(report))
@@ -130,8 +139,11 @@ def _configured(name: str, options: argparse.Namespace, has_faults: bool) -> tup
     if name == "busy":
         note = shared_events.describe_busy_day(options.busy_seconds, has_faults)
         return event._replace(measure=partial(shared_events.busy_day, seconds=options.busy_seconds)), note
-    if name == "node" and options.toleration_seconds is not None and ONE_REPLICA in options.contenders:
-        measure = partial(shared_events.lose_node, toleration_s=options.toleration_seconds)
+    if name == "node":
+        measure = partial(shared_events.lose_node, raftq_rounds=options.raftq_lost_nodes)
+        if options.toleration_seconds is None or ONE_REPLICA not in options.contenders:
+            return event._replace(measure=measure), None
+        measure = partial(measure, toleration_s=options.toleration_seconds)
         return event._replace(measure=measure), f"one replica had tolerationSeconds: {options.toleration_seconds}"
     return event, None
 
@@ -175,13 +187,19 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         default=3,
         metavar="N",
         help="rounds of each event; process, rollout, drain and node run half as many, and api a quarter; "
-        "busy runs once, and so does node for one replica (default: 3)",
+        "busy runs once, and node at most twice for one replica (default: 3)",
     )
     parser.add_argument(
         "--raftq-crashes",
         type=int,
         metavar="N",
         help="raftq's rounds of crash and process, which also compare its routes (default: as many as the others)",
+    )
+    parser.add_argument(
+        "--raftq-lost-nodes",
+        type=int,
+        metavar="N",
+        help="raftq's rounds of node, with and without nodeProxy (default: as many as the Leases)",
     )
     parser.add_argument(
         "--busy-seconds", type=int, default=BUSY_S, metavar="N", help=f"length of the busy day (default: {BUSY_S})"
@@ -206,6 +224,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error("--rounds must be at least 1")
     if options.raftq_crashes is not None and options.raftq_crashes < 1:
         parser.error("--raftq-crashes must be at least 1")
+    if options.raftq_lost_nodes is not None and options.raftq_lost_nodes < 1:
+        parser.error("--raftq-lost-nodes must be at least 1")
     if options.busy_seconds < 1:
         parser.error("--busy-seconds must be at least 1")
     if options.toleration_seconds is not None and options.toleration_seconds < 0:

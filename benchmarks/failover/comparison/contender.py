@@ -11,7 +11,7 @@ import msgspec
 
 from benchmarks.failover.comparison import outcomes
 from benchmarks.failover.comparison.client import BenchmarkFailed, Client
-from benchmarks.failover.comparison.outcomes import Answer, Departure
+from benchmarks.failover.comparison.outcomes import Answer, Connection, Departure
 from benchmarks.shared.progress import say
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Object
@@ -27,6 +27,9 @@ MAIN_ROUTE = "main"
 """The route on which the contenders are compared: through the proxy for raftq, and the others' only Service."""
 RAFTQ_ROUTES = {MAIN_ROUTE: "Proxy", "direct": "Direct alone", "label": "Label alone"}
 """The heading of each route to raftq's pods."""
+LOCAL_ROUTE = "local"
+"""The route through the proxy on the client's node. Only an installation with node proxies has it."""
+_NODE_PROXY = "raftq-node-proxy"
 _STEADY_S = 1.5
 """Longer than the second for which kube-proxy holds back a change."""
 _LONG_WAIT_S = 45.0
@@ -71,6 +74,7 @@ class Records(msgspec.Struct):
     answers: list[Answer]
     departures: list[Departure]
     disconnections: int
+    connections: list[Connection]
     connected_to: str | None
     """The instance that has the connection of the long-lived client."""
 
@@ -81,6 +85,7 @@ class Contender(NamedTuple):
     namespace: str
     access: Access
     client: Client
+    has_node_proxies: bool = False
 
     @property
     def has_election(self) -> bool:
@@ -96,7 +101,9 @@ class Contender(NamedTuple):
 
     @property
     def routes(self) -> list[str]:
-        return list(RAFTQ_ROUTES) if self.name == NAME else [MAIN_ROUTE]
+        if self.name != NAME:
+            return [MAIN_ROUTE]
+        return [*RAFTQ_ROUTES, LOCAL_ROUTE] if self.has_node_proxies else list(RAFTQ_ROUTES)
 
     def token(self) -> str:
         """Return the API token, which raftq's agents create after their first election. A Lease has none."""
@@ -106,8 +113,9 @@ class Contender(NamedTuple):
         return base64.b64decode(secret["data"]["token"]).decode()
 
     def pods(self) -> dict[str, PodState]:
-        label = "app.kubernetes.io/instance"
-        listed = self.access.get(f"/api/v1/namespaces/{self.namespace}/pods?labelSelector={label}={self.name}")
+        """Return the pods that run the application, by name."""
+        selector = f"app.kubernetes.io/instance={self.name},app.kubernetes.io/name!={_NODE_PROXY}"
+        listed = self.access.get(f"/api/v1/namespaces/{self.namespace}/pods?labelSelector={selector}")
         return {pod.name: pod for pod in map(PodState.of, listed["items"])}
 
     def records(self, since: float, route: str = MAIN_ROUTE) -> Records:

@@ -11,7 +11,15 @@ import yaml
 
 from benchmarks.failover.comparison import client
 from benchmarks.failover.comparison.client import PYTHON, BenchmarkFailed
-from benchmarks.failover.comparison.contender import ELECTOR, MAIN_ROUTE, ONE_REPLICA, REPLICAS, Contender, PodState
+from benchmarks.failover.comparison.contender import (
+    ELECTOR,
+    LOCAL_ROUTE,
+    MAIN_ROUTE,
+    ONE_REPLICA,
+    REPLICAS,
+    Contender,
+    PodState,
+)
 from benchmarks.failover.comparison.in_pods import supervisor
 from benchmarks.shared.progress import say
 from tests.support import timeouts
@@ -23,6 +31,7 @@ from tests.support.waiting import eventually
 LEASE_TIMINGS = {"lease": (15, 10, 2), "short-lease": (4, 3, 1)}
 """The lease duration, the renew deadline and the retry period, in seconds."""
 CONTENDERS = (NAME, ONE_REPLICA, *LEASE_TIMINGS)
+LOCAL_SERVICE = f"{NAME}-leader-local"
 IN_PODS = Path(__file__).parent / "in_pods"
 
 _ACCOUNT = "benchmark"
@@ -47,12 +56,13 @@ _RAFTQ_ROUTES = {
     MAIN_ROUTE: _Route(BY_LABEL, PORT),
     "direct": _Route(DIRECT, _PLAIN),
     "label": _Route(_LABEL_ALONE, _PLAIN),
+    LOCAL_ROUTE: _Route(LOCAL_SERVICE, PORT),
 }
 
 
 @contextmanager
 def installed(
-    access: Access, image: Image, names: Sequence[str], toleration_s: int | None = None
+    access: Access, image: Image, names: Sequence[str], toleration_s: int | None = None, has_node_proxies: bool = False
 ) -> Iterator[list[Contender]]:
     """Yield the contenders while the client pod sends requests to them. Afterwards, delete the namespace.
 
@@ -61,21 +71,22 @@ def installed(
     with namespace("failover") as space:
         try:
             say(f"installing {', '.join(names)} with the image {image.name} in the namespace {space}")
-            _create(space, image, names, toleration_s)
+            _create(space, image, names, toleration_s, has_node_proxies)
             _wait_for_client_pod(access, space)
             with client.connected(space) as recorder:
                 recorder.call("watch_deletions")
-                for name in names:
-                    routes = _RAFTQ_ROUTES if name == NAME else {MAIN_ROUTE: _Route(name, _PLAIN)}
-                    for route, (service, port) in routes.items():
+                contenders = [Contender(name, space, access, recorder, has_node_proxies) for name in names]
+                for each in contenders:
+                    for route in each.routes:
+                        service, port = _RAFTQ_ROUTES[route] if each.name == NAME else _Route(each.name, _PLAIN)
                         address = access.get(f"/api/v1/namespaces/{space}/services/{service}")["spec"]["clusterIP"]
-                        recorder.call("visit", name, route, address, port)
-                yield [Contender(name, space, access, recorder) for name in names]
+                        recorder.call("visit", each.name, route, address, port)
+                yield contenders
         finally:
             say(f"deleting the namespace {space}")
 
 
-def _create(space: str, image: Image, names: Sequence[str], toleration_s: int | None) -> None:
+def _create(space: str, image: Image, names: Sequence[str], toleration_s: int | None, has_node_proxies: bool) -> None:
     create = partial(kubectl, "--namespace", space, "create")
     create("configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
     create("configmap", "programs", f"--from-file={IN_PODS}")
@@ -93,7 +104,7 @@ def _create(space: str, image: Image, names: Sequence[str], toleration_s: int | 
             objects += _lease_objects(name, pod)
     create("--filename", "-", feed=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
     if NAME in names:
-        helm("install", *release)
+        helm("install", *release, f"--set-json=nodeProxy.enabled={json.dumps(has_node_proxies)}")
         # `service.extraPorts` would add the port to NAME-leader too, which then would not publish an unready pod.
         patch = json.dumps([{"op": "add", "path": "/spec/ports/-", "value": _PLAIN_PORT}])
         kubectl("--namespace", space, "patch", "service", DIRECT, "--type=json", "--patch", patch)

@@ -34,6 +34,13 @@ class Departure(NamedTuple):
     pod: str
 
 
+class Connection(NamedTuple):
+    """The first answer of a leader on a connection of the long-lived client."""
+
+    at: float
+    instance: str
+
+
 class Outcome(NamedTuple):
     """The figures of one round."""
 
@@ -54,6 +61,14 @@ class Crash(NamedTuple):
     """The failed requests that began after the server had exited. The server may have accepted the others."""
 
 
+class OpenWait(NamedTuple):
+    """How long the long-lived client was without a leader after a lost node."""
+
+    seconds: float
+    still_hangs: bool
+    """Whether the round ended first, so that `seconds` is only a lower bound."""
+
+
 class Round(NamedTuple):
     """What one route saw in one round."""
 
@@ -64,6 +79,8 @@ class Round(NamedTuple):
     instance_changes: int = 0
     leader_changes: Sequence[str] | None = None
     """The cause of each change of raftq's leader. Only the busy day has this figure."""
+    open_wait: OpenWait | None = None
+    """Only a lost node has this figure."""
 
 
 class Usage(NamedTuple):
@@ -118,8 +135,14 @@ def after_crash(answers: Sequence[Answer], kill: Departure, exited_at: float) ->
 
 def after_silence(answers: Sequence[Answer], former: Answer) -> Outcome:
     """Evaluate a round that starts with the former leader's last answer, because nothing announces a lost node."""
-    silent_at = max(each.opened_at for each in (former, *answers) if each.pod == former.pod)
-    return _with_failures(_moved_s(answers, former, silent_at, float("inf")), answers)
+    return _with_failures(_moved_s(answers, former, _silent_at(answers, former), float("inf")), answers)
+
+
+def open_wait(answers: Sequence[Answer], former: Answer, connections: Iterable[Connection], until: float) -> OpenWait:
+    """Return the time from the former leader's last answer until the long-lived client reached another instance."""
+    silent_at = _silent_at(answers, former)
+    served_at = min((each.at for each in connections if each.instance != former.instance), default=None)
+    return OpenWait(until - silent_at, True) if served_at is None else OpenWait(served_at - silent_at, False)
 
 
 def without_departure(answers: Sequence[Answer]) -> Outcome:
@@ -140,6 +163,10 @@ def leader_changes(history: Iterable[Failover], former: Answer) -> list[str]:
     """Return the cause of each election that raftq has held since an answer of its leader."""
     changes = (each for each in history if each.term > (former.term or 0))
     return [describe_change(each) + (" (same leader)" if each.from_ == each.to else "") for each in changes]
+
+
+def _silent_at(answers: Sequence[Answer], former: Answer) -> float:
+    return max(each.opened_at for each in (former, *answers) if each.pod == former.pod)
 
 
 def _leading(answers: Sequence[Answer], departure: Departure) -> Answer | None:

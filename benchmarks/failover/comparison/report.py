@@ -7,13 +7,15 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.failover.comparison.contender import MAIN_ROUTE, RAFTQ_ROUTES
+from benchmarks.failover.comparison.contender import LOCAL_ROUTE, MAIN_ROUTE, RAFTQ_ROUTES
+from benchmarks.failover.comparison.installation import LOCAL_SERVICE
 from benchmarks.failover.comparison.outcomes import Cost, Round
-from tests.support.cluster.raftq_release import NAME
+from tests.support.cluster.raftq_release import BY_LABEL, NAME
 
 _WIDTH = 80
 _COLUMNS = 3
 """The number of contenders that fit into one table."""
+_LEGEND = "Cells give the median and the worst round. 1x has one figure, and 2x has both."
 
 
 class Spread(msgspec.Struct):
@@ -33,6 +35,10 @@ class Summary(msgspec.Struct):
     failed_later: Spread | None = None
     disconnections: Spread | None = None
     instance_changes: Spread | None = None
+    open_wait_s: Spread | None = None
+    """The wait of the long-lived client, in those rounds of a lost node in which it reached the successor."""
+    still_hangs_after_s: list[float] = []
+    """The time for which that client was watched, in each of the other rounds."""
 
 
 class EventResult(msgspec.Struct):
@@ -58,7 +64,7 @@ class EventResult(msgspec.Struct):
         for name, found in rounds.items():
             self.contenders[name] = summary([each[MAIN_ROUTE] for each in found])
             if name == NAME:
-                self.routes = {route: summary([each[route] for each in found]) for route in RAFTQ_ROUTES}
+                self.routes = {route: summary([each[route] for each in found]) for route in found[0]}
                 causes = [each[MAIN_ROUTE].leader_changes for each in found]
                 if None not in causes:
                     self.leader_changes = dict(Counter(cause for each in causes for cause in each or ()))
@@ -81,10 +87,16 @@ class Report(msgspec.Struct):
 
 
 def summary(rounds: Sequence[Round]) -> Summary:
-    figures = [(*each.outcome, *(each.crash or ())) for each in rounds]
-    found = Summary(*map(_spread, zip(*figures, strict=True)))
+    moved_s, failing_s, failed, disrupted_s = map(_spread, zip(*(each.outcome for each in rounds), strict=True))
+    found = Summary(moved_s, failing_s, failed, disrupted_s)
+    if crashes := [each.crash for each in rounds if each.crash]:
+        found.successor_s, found.failed_later = map(_spread, zip(*crashes, strict=True))
     found.disconnections = _spread(each.disconnections for each in rounds)
     found.instance_changes = _spread(each.instance_changes for each in rounds)
+    waits = [each.open_wait for each in rounds if each.open_wait]
+    if ended := [each.seconds for each in waits if not each.still_hangs]:
+        found.open_wait_s = _spread(ended)
+    found.still_hangs_after_s = [round(each.seconds, 3) for each in waits if each.still_hangs]
     return found
 
 
@@ -94,12 +106,12 @@ def _spread(column: Iterable[float]) -> Spread:
 
 
 def table(report: Report) -> str:
-    """Return the comparison of the contenders, that of raftq's routes after a crash, and notes on the events."""
+    """Return the comparison of the contenders, those of the routes after a crash and a lost node, and notes."""
     names = list(report.contenders)
     groups = [names[first : first + _COLUMNS] for first in range(0, len(names), _COLUMNS)]
-    tables = [*(_contender_rows(report, group) for group in groups), _route_rows(report)]
+    tables = [*(_contender_rows(report, group) for group in groups), _route_rows(report), _lost_node_rows(report)]
     notes = "\n".join(textwrap.fill(each, _WIDTH, subsequent_indent="  ") for each in _notes(report))
-    return "\n\n".join(filter(None, [*map(_markdown, tables), notes]))
+    return "\n\n".join(filter(None, [_LEGEND, *map(_markdown, tables), notes]))
 
 
 def _notes(report: Report) -> list[str]:
@@ -140,7 +152,7 @@ def _event_rows(event: EventResult, names: Sequence[str]) -> list[list[str]]:
 
 
 def _contender_rows(report: Report, names: Sequence[str]) -> list[list[str]]:
-    rows, blank = [["Median, worst", *(report.contenders[name] for name in names)]], [""] * len(names)
+    rows, blank = [["Event", *(report.contenders[name] for name in names)]], [""] * len(names)
     for event in report.events.values():
         if not event.left_out:
             rows += _event_rows(event, names)
@@ -157,9 +169,9 @@ def _contender_rows(report: Report, names: Sequence[str]) -> list[list[str]]:
 
 
 def _route_rows(report: Report) -> list[list[str]]:
-    rows = [["raftq: median, worst", *RAFTQ_ROUTES.values()]]
+    rows = [["Routes of raftq", *RAFTQ_ROUTES.values()]]
     for event in report.events.values():
-        found = list(event.routes.values())
+        found = [each for route, each in event.routes.items() if route in RAFTQ_ROUTES]
         if not any(each.successor_s for each in found):
             continue
         rows += [
@@ -172,6 +184,27 @@ def _route_rows(report: Report) -> list[list[str]]:
     return rows
 
 
+def _lost_node_rows(report: Report) -> list[list[str]]:
+    event = report.events.get("node", EventResult("", ""))
+    services = {BY_LABEL: MAIN_ROUTE, LOCAL_SERVICE: LOCAL_ROUTE}
+    found = {service: event.routes[route] for service, route in services.items() if route in event.routes}
+    found |= {
+        heading: event.contenders[name]
+        for name, heading in report.contenders.items()
+        if name != NAME and name in event.contenders
+    }
+    rows = [[event.title, "New and open connections"]]
+    for heading, each in found.items():
+        rows += [[heading, f"{len(each.failed.values)}x"], ["- new ones fail or wait for", _seconds(each.disrupted_s)]]
+        if each.open_wait_s:
+            rows.append(["- an open one waits for", f"{_seconds(each.open_wait_s)} ({len(each.open_wait_s.values)}x)"])
+        if hangs := each.still_hangs_after_s:
+            bounds = " to ".join(map(str, sorted({int(min(hangs)), int(max(hangs))})))
+            rows.append(["- an open one still hangs after", f"{bounds} s ({len(hangs)}x)"])
+        rows.append(["- disconnections", _count(each.disconnections)])
+    return rows
+
+
 def _markdown(rows: Sequence[Sequence[str]]) -> str:
     """Return a table whose heading is the first row, or nothing if there is no other row."""
     heading, *body = rows
@@ -181,8 +214,15 @@ def _markdown(rows: Sequence[Sequence[str]]) -> str:
 
 
 def _seconds(spread: Spread, digits: int = 1) -> str:
-    return f"{spread.median:.{digits}f}, {spread.worst:.{digits}f} s"
+    return f"{_figures(spread, f'.{digits}f')} s"
 
 
 def _count(spread: Spread | None) -> str:
-    return f"{spread.median:g}, {spread.worst:g}" if spread else ""
+    return _figures(spread, "g") if spread else ""
+
+
+def _figures(spread: Spread, form: str) -> str:
+    """Return the median and the worst round, or each round if they are too few for a median."""
+    if len(spread.values) <= 2:
+        return "/".join(format(value, form) for value in spread.values)
+    return f"{spread.median:{form}}, {spread.worst:{form}}"

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from benchmarks.failover.comparison import outcomes
 from benchmarks.failover.comparison.client import BenchmarkFailed
-from benchmarks.failover.comparison.contender import MAIN_ROUTE, Contender, PodState
+from benchmarks.failover.comparison.contender import LOCAL_ROUTE, MAIN_ROUTE, Contender, PodState
 from benchmarks.failover.comparison.outcomes import Answer, Round
 from benchmarks.shared.progress import say
 from tests.support.cluster.cluster_access import kubectl
@@ -69,6 +69,10 @@ class Tally:
             f"{main.outcome.disrupted_s:.2f} s, and {main.outcome.failed} failed; "
             f"disconnections: {main.disconnections}, changes of instance: {main.instance_changes}"
         )
+        for route in (MAIN_ROUTE, LOCAL_ROUTE):
+            if route in found and (wait := found[route].open_wait):
+                verb = "still hangs after" if wait.still_hangs else "waited for"
+                say(f"    {name}, {route} route: the open connection {verb} {wait.seconds:.2f} s")
 
 
 def explain(error: Exception) -> str:
@@ -116,6 +120,11 @@ def replace(contender: Contender, pod: PodState) -> None:
 def evaluate_routes(contender: Contender, since: float, evaluate: Callable[[Sequence[Answer]], Round]) -> ByRoute:
     """Evaluate the records of each route from a time on, once the long-lived clients have followed the leader."""
     contender.wait_connected()
+    return evaluate_records(contender, since, evaluate)
+
+
+def evaluate_records(contender: Contender, since: float, evaluate: Callable[[Sequence[Answer]], Round]) -> ByRoute:
+    """Evaluate what each route has recorded so far, from a time on."""
     found = {}
     for route in contender.routes:
         records = contender.records(since, route)

@@ -2,6 +2,7 @@
 
 import json
 import random
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
@@ -12,7 +13,7 @@ import msgspec
 
 from benchmarks.failover.comparison import client, installation, outcomes
 from benchmarks.failover.comparison.client import BenchmarkFailed
-from benchmarks.failover.comparison.contender import MAIN_ROUTE, Contender, PodState
+from benchmarks.failover.comparison.contender import MAIN_ROUTE, ONE_REPLICA, Contender, PodState
 from benchmarks.failover.comparison.outcomes import Answer, Round
 from benchmarks.failover.comparison.placement import gather_leaders
 from benchmarks.failover.comparison.rounds import (
@@ -22,6 +23,7 @@ from benchmarks.failover.comparison.rounds import (
     Rounds,
     Tally,
     begin,
+    evaluate_records,
     evaluate_routes,
     explain,
     pause,
@@ -42,6 +44,10 @@ SLOW_API_MS = 500
 DEFAULT_TOLERATION_S = 300
 """The time for which Kubernetes leaves a pod on a node that it has marked as unreachable."""
 NEEDS_FAULTS = "needs the fault-injecting test cluster"
+_ONE_REPLICA_ROUNDS = 2
+"""One replica loses its node at most this often, because each round takes minutes."""
+_HANG_S = 10.0
+"""A node stays lost for this long after new connections reach all successors. Linux would retransmit for 15 minutes."""
 
 SharedRound = Callable[[Sequence[Contender], Tally], None]
 
@@ -207,30 +213,56 @@ def _neighbour(beside: Contender, node: str, seconds: int) -> Iterator[None]:
 
 
 def lose_node(
-    contenders: Sequence[Contender], faults: Faults | None, rounds: int, toleration_s: int = DEFAULT_TOLERATION_S
+    contenders: Sequence[Contender],
+    faults: Faults | None,
+    rounds: int,
+    toleration_s: int = DEFAULT_TOLERATION_S,
+    raftq_rounds: int | None = None,
 ) -> Rounds:
     if faults is None:
         raise LeftOut(NEEDS_FAULTS)
-    return repeat(partial(_node_round, faults, toleration_s), node_groups(contenders, rounds))
+    return repeat(partial(_node_round, faults, toleration_s), node_groups(contenders, rounds, raftq_rounds))
 
 
-def node_groups(contenders: Sequence[Contender], rounds: int) -> list[Sequence[Contender]]:
-    """Return the contenders of each round. One replica needs minutes, so it takes part only in the last round."""
-    elected = [each for each in contenders if each.has_election]
-    return [*([elected] * (rounds - 1) if elected else ()), contenders]
+def node_groups(
+    contenders: Sequence[Contender], rounds: int, raftq_rounds: int | None = None
+) -> list[Sequence[Contender]]:
+    """Return the contenders of each round. Those with fewer rounds join the last ones, which saves faults."""
+    special = {NAME: raftq_rounds or rounds, ONE_REPLICA: min(rounds, _ONE_REPLICA_ROUNDS)}
+    counts = {each.name: special.get(each.name, rounds) for each in contenders}
+    return [[each for each in contenders if counts[each.name] >= left] for left in range(max(counts.values()), 0, -1)]
 
 
 def _node_round(faults: Faults, toleration_s: int, contenders: Sequence[Contender], tally: Tally) -> None:
     node = gather_leaders(contenders)
     formers = _begin_all(contenders)
+    all_have_successors = threading.Barrier(len(contenders))
 
     def measure(contender: Contender) -> ByRoute:
         former = formers[contender.name]
-        expected_s = 0.0 if contender.has_election else toleration_s + timeouts.CONDITION_S
-        if expected_s:
-            say(f"  {contender.name}: waiting about {expected_s:g} s for Kubernetes to replace the pod")
-        contender.wait_successor(former, expected_s)
-        return evaluate_routes(contender, former.opened_at, lambda seen: Round(outcomes.after_silence(seen, former)))
+        try:
+            found = _new_connections(contender, former, toleration_s)
+        finally:  # the node stays lost for the slowest contender anyway, so the open connections get that time too
+            all_have_successors.wait()
+        pause(contender, _HANG_S)
+        return {route: _with_open_connection(figures, contender, route, former) for route, figures in found.items()}
 
     with faults.isolated_node(node):
         side_by_side(partial(tally.measure, measure, 1), contenders)
+
+
+def _new_connections(contender: Contender, former: Answer, toleration_s: int) -> ByRoute:
+    """Wait until new connections reach a successor, and evaluate them."""
+    expected_s = 0.0 if contender.has_election else toleration_s + timeouts.CONDITION_S
+    if expected_s:
+        say(f"  {contender.name}: waiting about {expected_s:g} s for Kubernetes to replace the pod")
+    contender.wait_successor(former, expected_s)
+    return evaluate_records(contender, former.opened_at, lambda seen: Round(outcomes.after_silence(seen, former)))
+
+
+def _with_open_connection(figures: Round, contender: Contender, route: str, former: Answer) -> Round:
+    """Add what the long-lived client of a route has seen until now."""
+    until = contender.client.call("now")
+    records = contender.records(former.opened_at, route)
+    wait = outcomes.open_wait(records.answers, former, records.connections, until)
+    return figures._replace(open_wait=wait, disconnections=records.disconnections)

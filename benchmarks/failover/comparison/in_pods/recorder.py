@@ -78,6 +78,7 @@ class Recorder:
             "answers": list(newest_first)[::-1],
             "departures": departures,
             "disconnections": sum(at >= since for at in long_lived.disconnections),
+            "connections": [(at, instance) for at, instance in long_lived.connections if at >= since],
             "connected_to": long_lived.server,
         }
 
@@ -152,8 +153,7 @@ async def _connect(address: str, port: int, source_port: int) -> socket.socket:
         connection.setblocking(False)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         connection.bind(("", source_port))
-        async with asyncio.timeout(_CONNECT_S):
-            await asyncio.get_running_loop().sock_connect(connection, (address, port))
+        await asyncio.get_running_loop().sock_connect(connection, (address, port))
     except BaseException:
         connection.close()
         raise
@@ -163,7 +163,9 @@ async def _connect(address: str, port: int, source_port: int) -> socket.socket:
 async def _request(address: str, port: int, source_port: int) -> Answer:
     loop, opened_at = asyncio.get_running_loop(), time.monotonic()
     try:
-        with await _connect(address, port, source_port) as connection:
+        async with asyncio.timeout(_CONNECT_S):
+            connection = await _connect(address, port, source_port)
+        with connection:
             async with asyncio.timeout(_ANSWER_S):
                 await loop.sock_sendall(connection, b"GET / HTTP/1.0\r\n\r\n")
                 response = b""

@@ -10,9 +10,19 @@ import pytest
 from benchmarks.failover.comparison import __main__ as command
 from benchmarks.failover.comparison import events, installation, outcomes
 from benchmarks.failover.comparison.client import BenchmarkFailed, Client
-from benchmarks.failover.comparison.contender import RAFTQ_ROUTES
+from benchmarks.failover.comparison.contender import LOCAL_ROUTE, MAIN_ROUTE, RAFTQ_ROUTES
 from benchmarks.failover.comparison.events import EVENTS
-from benchmarks.failover.comparison.outcomes import Answer, Cost, Crash, Departure, Outcome, Round, Usage
+from benchmarks.failover.comparison.outcomes import (
+    Answer,
+    Connection,
+    Cost,
+    Crash,
+    Departure,
+    OpenWait,
+    Outcome,
+    Round,
+    Usage,
+)
 from benchmarks.failover.comparison.report import EventResult, Report, table
 from benchmarks.failover.comparison.rounds import change_leader
 from raftq_k8s.models.node import Failover
@@ -31,6 +41,10 @@ def answers(text: str) -> list[Answer]:
         else Answer(second, word[0].lower(), int(word[1:]) if word[1:] else None, instance=word[0])
         for second, word in enumerate(text.split())
     ]
+
+
+def cells(text: str) -> list[list[str]]:
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines()]
 
 
 @pytest.mark.parametrize(
@@ -116,6 +130,21 @@ def test_lost_node_counts_from_the_last_answer_of_its_pod() -> None:
     assert outcomes.after_silence(seen, seen[0]) == Outcome(5, 3, 3, 3)
 
 
+@pytest.mark.parametrize(
+    ("connections", "expected"),
+    [
+        pytest.param([Connection(6, "b"), Connection(9, "b")], OpenWait(4, False), id="first successor"),
+        pytest.param([Connection(1, "a")], OpenWait(18, True), id="only the former leader"),
+        pytest.param([], OpenWait(18, True), id="no new connection"),
+    ],
+)
+def test_open_connection_waits_for_a_successor_or_until_the_round_ends(
+    connections: list[Connection], expected: OpenWait
+) -> None:
+    seen = answers("a1 a1 a1 - b2 b2")
+    assert outcomes.open_wait(seen, seen[0], connections, until=20) == expected
+
+
 def test_pause_of_the_api_counts_the_time_in_which_no_leader_answers() -> None:
     assert outcomes.without_departure(answers("a1 a a - a1 a1")) == Outcome(3, 1, 1, 1)
 
@@ -154,7 +183,7 @@ def test_table_with_all_events_and_large_figures_fits_80_columns() -> None:
     report.add_idle(dict.fromkeys(report.contenders, Cost(100, 60, 63)))
     lines = table(report).splitlines()
     assert max(map(len, lines)) <= 80
-    assert [cell.strip() for cell in lines[3].split("|")[2:5]] == ["20.0, 120.0 s"] * 3
+    assert [cell.strip() for cell in lines[5].split("|")[2:5]] == ["20.0, 120.0 s"] * 3
     assert sum("Lease 4/3/1" in line for line in lines) == 1
     assert sum("successor answers in" in line for line in lines) == 2
     assert lines[-1] == "Node lost: left out (no faults)"
@@ -165,11 +194,32 @@ def test_table_tells_an_impossible_event_from_a_failed_one() -> None:
     found = Round(Outcome(1, 0, 0), disconnections=2, instance_changes=1, leader_changes=["silent", "silent"])
     result.add({"raftq": [dict.fromkeys(RAFTQ_ROUTES, found)]})
     text = table(Report("", "", {name: name for name in ("raftq", "one-replica", "lease")}, {"transfer": result}))
-    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines()]
+    rows = cells(text)
     assert ["Transfer", "1x", "no such event", "not measured"] in rows
-    assert ["- disconnections", "2, 2", "", ""] in rows
-    assert ["- changes of instance", "1, 1", "", ""] in rows
+    assert ["- disconnections", "2", "", ""] in rows
+    assert ["- changes of instance", "1", "", ""] in rows
     assert text.endswith("Transfer: raftq's leader changes: 2x silent\nTransfer: incomplete (timed out)")
+
+
+@pytest.mark.parametrize(("values", "cell"), [([1], "1.0 s"), ([4, 1], "4.0/1.0 s"), ([4, 1, 2], "2.0, 4.0 s")])
+def test_table_has_a_median_only_from_three_rounds_on(values: list[float], cell: str) -> None:
+    result = EventResult("Transfer", "moved")
+    result.add({"lease": [{MAIN_ROUTE: Round(Outcome(value, 0, 0))} for value in values]})
+    assert ["- moved", cell] in cells(table(Report("", "", {"lease": "Lease"}, {"transfer": result})))
+
+
+def test_connection_that_still_hangs_is_reported_as_a_bound_and_never_as_a_wait() -> None:
+    def lost(seconds: float, still_hangs: bool) -> Round:
+        return Round(Outcome(2, 2, 50, 2), open_wait=OpenWait(seconds, still_hangs))
+
+    result = EventResult("Node lost", "moved")
+    rounds = [(lost(14.9, True), lost(3, False)), (lost(360, True), lost(360, True))]
+    result.add({"raftq": [{MAIN_ROUTE: main, LOCAL_ROUTE: local} for main, local in rounds]})
+    rows = cells(table(Report("", "", {"raftq": "raftq"}, {"node": result})))
+    assert [row[1] for row in rows[rows.index(["raftq-leader", "2x"]) :]] == [
+        *("2x", "2.0/2.0 s", "14 to 360 s (2x)", "0/0"),
+        *("2x", "2.0/2.0 s", "3.0 s (1x)", "360 s (1x)", "0/0"),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -179,6 +229,7 @@ def test_table_tells_an_impossible_event_from_a_failed_one() -> None:
         (["--contenders", ""], "unknown name: '' (choose from raftq,"),
         (["--rounds", "0"], "at least 1"),
         (["--raftq-crashes", "0"], "at least 1"),
+        (["--raftq-lost-nodes", "0"], "at least 1"),
         (["--busy-seconds", "0"], "at least 1"),
         (["--toleration-seconds", "-1"], "not be negative"),
         (["--output", "."], "--output must"),

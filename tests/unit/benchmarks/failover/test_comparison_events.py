@@ -15,13 +15,14 @@ import pytest
 from benchmarks.failover.comparison import __main__ as command
 from benchmarks.failover.comparison import events, installation, placement, shared_events
 from benchmarks.failover.comparison.client import BenchmarkFailed
-from benchmarks.failover.comparison.contender import RAFTQ_ROUTES, Contender, PodState
+from benchmarks.failover.comparison.contender import MAIN_ROUTE, RAFTQ_ROUTES, Contender, PodState, Records
 from benchmarks.failover.comparison.events import EVENTS
 from benchmarks.failover.comparison.in_pods import long_lived_client
 from benchmarks.failover.comparison.in_pods.long_lived_client import LongLivedClient
-from benchmarks.failover.comparison.outcomes import Outcome, Round
+from benchmarks.failover.comparison.outcomes import Answer, OpenWait, Outcome, Round
 from benchmarks.failover.comparison.rounds import ByRoute, Incomplete, LeftOut, Tally
 from tests.support import timeouts
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.waiting import until
 
 UNUSED: Any = None
@@ -34,9 +35,41 @@ def pods(*nodes: str) -> list[PodState]:
     return [PodState(f"pod-{at}", "", node, "", True, at == 0, 0, None, "") for at, node in enumerate(nodes)]
 
 
-def test_one_replica_loses_its_node_only_in_the_last_round() -> None:
-    assert shared_events.node_groups([RAFTQ, ONE_REPLICA], 3) == [[RAFTQ], [RAFTQ], [RAFTQ, ONE_REPLICA]]
-    assert shared_events.node_groups([ONE_REPLICA], 3) == [[ONE_REPLICA]]
+def test_one_replica_loses_its_node_only_in_the_last_two_rounds() -> None:
+    assert shared_events.node_groups([RAFTQ, ONE_REPLICA], 3) == [[RAFTQ], [RAFTQ, ONE_REPLICA], [RAFTQ, ONE_REPLICA]]
+    assert shared_events.node_groups([ONE_REPLICA], 3) == [[ONE_REPLICA]] * 2
+
+
+def test_only_raftq_loses_more_nodes_on_request_and_the_others_share_its_last_rounds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    groups: list[Sequence[Contender]] = []
+    monkeypatch.setattr(shared_events, "_node_round", lambda faults, toleration_s, group, tally: groups.append(group))
+    options = command._parse(["--rounds", "4", "--raftq-lost-nodes", "10"])
+    command._measure_event("node", [RAFTQ, ONE_REPLICA, LEASE], Faults(), options)
+    assert groups == [[RAFTQ]] * 8 + [[RAFTQ, ONE_REPLICA, LEASE]] * 2
+
+
+def test_lost_node_has_figures_although_a_connection_hangs_and_another_contender_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    former, successor = Answer(1, "a", 1, instance="a"), Answer(3, "b", 2, instance="b")
+
+    def wait_successor(contender: Contender, *_: object) -> None:
+        if contender.name == ONE_REPLICA.name:
+            raise BenchmarkFailed("timed out")
+
+    monkeypatch.setattr(shared_events, "gather_leaders", lambda _: "node")
+    monkeypatch.setattr(shared_events, "_begin_all", lambda group: {each.name: former for each in group})
+    monkeypatch.setattr(shared_events, "_HANG_S", 0)
+    monkeypatch.setattr(Contender, "wait_successor", wait_successor)
+    monkeypatch.setattr(Contender, "records", lambda *_: Records([former, successor], [], 0, [], "a"))
+    client: Any = SimpleNamespace(call=lambda method: 21)
+    faults: Any = SimpleNamespace(isolated_node=nullcontext)
+    with pytest.raises(Incomplete, match="timed out") as raised:
+        shared_events.lose_node([each._replace(client=client) for each in (ONE_REPLICA, LEASE)], faults, 1)
+    (found,) = raised.value.rounds["lease"]
+    assert found[MAIN_ROUTE].open_wait == OpenWait(20, still_hangs=True)
 
 
 def test_shared_node_has_one_pod_of_each_contender_and_preferably_their_leaders() -> None:
@@ -76,13 +109,13 @@ def test_failed_round_of_a_shared_event_keeps_the_earlier_rounds_and_ends_the_ev
 
 
 @pytest.fixture
-def installations(monkeypatch: pytest.MonkeyPatch) -> list[None]:
-    """Replace the cluster with one that has no faults. The list gets an entry for each installation."""
-    made: list[None] = []
+def installations(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Replace the cluster with one that has no faults. The list says whether each installation has node proxies."""
+    made: list[bool] = []
 
     @contextmanager
-    def installed(*_: object) -> Iterator[list[Contender]]:
-        made.append(None)
+    def installed(*arguments: Any) -> Iterator[list[Contender]]:
+        made.append(arguments[-1])
         yield [RAFTQ, ONE_REPLICA, LEASE]
 
     access = SimpleNamespace(get=lambda path: {"gitVersion": "v1"})
@@ -95,7 +128,7 @@ def installations(monkeypatch: pytest.MonkeyPatch) -> list[None]:
 
 
 def test_error_of_one_contender_loses_no_other_figures(
-    installations: list[None], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    installations: list[bool], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def fail_for_raftq(contender: Contender) -> ByRoute:
         if contender is RAFTQ:
@@ -112,6 +145,16 @@ def test_error_of_one_contender_loses_no_other_figures(
     assert transfer["error"] == "timed out"
     assert set(delete["contenders"]) == {"raftq", "one-replica", "lease"}
     assert len(installations) == 2
+
+
+@pytest.mark.parametrize(("faults", "expected"), [(Faults(), [False, True]), ("no faults", [False])])
+def test_node_proxies_are_installed_only_for_a_lost_node(
+    faults: Faults | str, expected: list[bool], installations: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(command.cluster_faults, "find", lambda: faults)
+    monkeypatch.setattr(command, "_measure", lambda *_: True)
+    assert command.main(["--image", "raftq"]) == 0
+    assert installations == expected
 
 
 @pytest.mark.parametrize("name", ["drain", "busy"])
@@ -156,11 +199,13 @@ async def test_long_lived_client_counts_only_connections_that_a_leader_had_accep
             for writer in writers:
                 writer.close()
     assert len(client.disconnections) == 1
+    assert [instance for _, instance in client.connections] == ["pod-2", "pod-3", "pod-4"]
 
 
-async def test_long_lived_client_sends_heartbeats_on_the_same_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_lived_client_sends_heartbeats_on_the_same_connection_without_a_tcp_keep_alive(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(long_lived_client, "_HEARTBEAT_S", 0.001)
-    monkeypatch.setattr(long_lived_client, "_keep_alive", lambda _: None)
     near, far = socket.socketpair()
     reader, writer = await asyncio.open_connection(sock=far)
 
@@ -172,5 +217,7 @@ async def test_long_lived_client_sends_heartbeats_on_the_same_connection(monkeyp
         for _ in range(3):
             await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), timeouts.CONDITION_S)
             writer.write(b'HTTP/1.1 200 OK\r\n\r\n{"pod": "a", "role": "leader"}')
+        assert not near.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         await client.close()
+    assert len(client.connections) == 1
     assert not client.disconnections
