@@ -90,7 +90,7 @@ class DeliveryQueue:
         """
         # `await`, `wait` and `gather` add a callback with the waiter's context. Python 3.11 has no public list of them.
         callbacks = getattr(caller, "_callbacks", None) or ()
-        deliveries = [_handled.get(), *(context.get(_handled) for _, context in callbacks)]
+        deliveries = [_handled.get(), *(context.get(_handled) for _, context in callbacks if context is not None)]
         return any(delivery is not None and delivery.queue is self for delivery in deliveries)
 
     def put(self, message: object, timeout_ms: Milliseconds | None) -> None:

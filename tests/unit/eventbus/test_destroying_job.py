@@ -94,6 +94,16 @@ async def test_slow_listener_that_started_the_job_gets_its_time_in_the_backgroun
 
 
 @in_fake_time
+async def test_destroy_works_in_a_task_whose_done_callback_has_no_context():
+    async with LibraryNetwork(on_role=lambda node, role: asyncio.sleep(0.2)) as network:
+        leader = await network.leader()
+        destroying = asyncio.create_task(leader.destroy())
+        destroying.add_done_callback(lambda _: None, context=None)
+        await asyncio.wait([destroying])
+        assert destroying.exception() is None
+
+
+@in_fake_time
 async def test_programs_own_destroy_waits_for_the_listener_in_the_background():
     assert "demoted" in await Application("listener", lambda _: asyncio.sleep(4)).run(destroys_again=True)
 
