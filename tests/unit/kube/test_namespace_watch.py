@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import threading
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
@@ -101,6 +102,18 @@ async def test_missing_right_or_outage_is_reported_once_and_ends(api, shown, cap
     assert "test" in warning
     api.refuse = lambda request: None
     await api.until(lambda: shown)
+
+
+async def test_exception_of_a_handler_is_logged_and_the_watch_goes_on(api, shown, caplog, monkeypatch):
+    error = ValueError()
+    await api.until(lambda: api.watches and shown)
+    with monkeypatch.context() as patch:
+        patch.setattr("raftq_k8s.kube.namespace_watch.go_json.convert", Mock(side_effect=error))
+        api.create("raftq-1")
+        await api.until(lambda: caplog.records)
+    api.create("raftq-2")
+    await api.until(lambda: ("raftq-2", None) in shown)
+    assert [record.exc_info[1] for record in caplog.records] == [error]
 
 
 async def test_only_pods_of_the_namespace_are_read(api, shown):
