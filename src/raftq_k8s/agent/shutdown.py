@@ -31,6 +31,7 @@ import msgspec
 from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.transfer import Application
+from raftq_k8s.handover.transfer_target import member_ordinal
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
@@ -217,7 +218,7 @@ def must_delay_exit(status: NodeStatus, terminating: Collection[MemberId]) -> bo
     Without such an order, two members that exit at the same moment would each rely on the other. The lower ordinal goes
     first, because a StatefulSet with `podManagementPolicy: OrderedReady` also recreates that pod first.
     """
-    exiting_first = {voter for voter in terminating if _ordinal(voter) < _ordinal(status.member)}
+    exiting_first = {voter for voter in terminating if member_ordinal(voter) < member_ordinal(status.member)}
     return _can_keep_quorum(status, terminating) and _are_too_few(_connected_others(status) - exiting_first, status)
 
 
@@ -232,10 +233,6 @@ def _are_too_few(others: Collection[MemberId], status: NodeStatus) -> bool:
     """Return whether these other voters do not form a quorum, and a further voter could join them."""
     voters = len(status.voters)
     return len(others) < majority(voters) and len(others) < voters - 1
-
-
-def _ordinal(member: MemberId) -> int:
-    return int(member.rpartition("-")[2])
 
 
 def _can_hand_over(status: NodeStatus) -> bool:

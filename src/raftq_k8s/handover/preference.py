@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from raftq_k8s.handover.successors import LONG_WAIT_S, Successors
 from raftq_k8s.handover.transfer import Application
-from raftq_k8s.handover.transfer_target import choose_successor
+from raftq_k8s.handover.transfer_target import choose_successor, member_ordinal
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
@@ -71,8 +71,8 @@ class Ranking:
 
     def rank(self, member: MemberId) -> tuple[int, bool]:
         """Return the member's rank as `(priority, is in the preferred zone)`. A higher rank is preferred."""
-        ordinal = int(member.rpartition("-")[2])
-        return self._priorities.get(ordinal, 0), bool(self._zone) and self._zones.get(member) == self._zone
+        priority = self._priorities.get(member_ordinal(member), 0)
+        return priority, bool(self._zone) and self._zones.get(member) == self._zone
 
     async def read_zones(self, me: MemberId, now: float) -> None:
         """Read the pods' availability zones, at most once a minute.

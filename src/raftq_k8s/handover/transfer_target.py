@@ -134,6 +134,11 @@ def choose_successor(peers: Iterable[Peer], cause: TransferCause) -> Peer | None
     return min(acceptable, key=lambda peer: _rank(peer, cause), default=None)
 
 
+def member_ordinal(member: MemberId) -> int:
+    """Return the number at the end of a member's name, such as 2 for `raftq-2`."""
+    return int(member.rpartition("-")[2])
+
+
 def _is_acceptable(peer: Peer, cause: TransferCause) -> bool:
     match cause:
         case TransferCause.SHUTDOWN | TransferCause.REQUESTED:
@@ -179,5 +184,5 @@ def _rank(peer: Peer, cause: TransferCause) -> tuple[object, ...]:
         -priority,
         not in_zone,
         -peer.pod_age_s if peer.is_starting else 0.0,
-        int(peer.name.rpartition("-")[2]),
+        member_ordinal(peer.name),
     )
