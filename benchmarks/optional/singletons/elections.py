@@ -27,7 +27,6 @@ from tests.support.cluster.raftq_release import namespace
 from tests.support.waiting import eventually
 
 CANDIDATES_PER_ELECTION = 3
-_FROZEN = "wrapper frozen"
 _HOLD_MS = {"renew": 1000.0, "join": 5000.0}
 """The `hold_ms` values that `raftq run --election` sends with its default lease of 10 s."""
 
