@@ -19,20 +19,22 @@ With `require_leader=1`, an agent that learns of no changes ends the stream, so 
 - After `MAX_STUCK_S` behind the leader without applying anything, as on a hung or full volume. The agent still resumes
   streams until its next check, because it may catch up by more than its history holds while a refused client waits.
 
-Slow clients delay neither each other nor the event loop. Events are encoded once and written to 8 clients at a time.
-After writing to all clients, the sender sleeps for as long as it worked, so it uses at most half of the event loop's
-time. A client with too much unread data is disconnected, and resumes from the last event that it received. When a Raft
-snapshot replaces the document, the changes in between are unknown. All clients are then disconnected, and get 410 if
-they resume on the same node.
+Slow clients delay neither each other nor the event loop. Events are sent in batches. Each batch of new events is
+encoded once and written to 8 clients at a time. After writing to all clients, the sender sleeps for as long as it
+worked, so it uses at most half of the event loop's time. A client that has too much unread data before a batch is
+disconnected, and resumes from the last event that it received. When a Raft snapshot replaces the document, the changes
+in between are unknown. All clients are then disconnected, and get 410 if they resume on the same node.
 """
 
 import asyncio
 import logging
+import math
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
+from operator import attrgetter
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
@@ -62,12 +64,15 @@ READ_TIMEOUT_S = 2.0
 """Seconds to wait for the leader's latest revision, if a client asks for a revision that this agent has not reached."""
 CLIENTS_PER_TURN = 8
 """Number of clients to write to before yielding to the event loop."""
+BATCH_BYTES = 256 << 10
+"""Size at which a batch of events ends. A client that resumes or uses TLS has its own copy of each batch in memory."""
 CATCH_UP_EVENTS = 64
-"""Maximum number of missed events that a reconnecting client is sent in one batch."""
-CATCH_UP_BYTES = 256 << 10
-"""Size of the values at which such a batch ends early, because each client's batch is a separate copy in memory."""
+"""Maximum number of events in a batch that is encoded for a single resuming client.
+
+Batches of new events have no such limit. Each costs a write to every client, so small ones would fall behind the log.
+"""
 MAX_HELD_BYTES = 4 << 20
-"""Size of the values that a resuming client takes from the history at a time. They stay in memory until sent."""
+"""Size of the changes that a resuming client takes from the history at a time. They stay in memory until sent."""
 MAX_UNREAD_BYTES = 32 << 20
 """Total number of bytes that one `Broadcast` may buffer for its slow clients.
 
@@ -75,6 +80,8 @@ It is divided equally among the clients, but each may buffer at least `MIN_SHARE
 """
 MIN_SHARE_BYTES = 16 << 10
 
+_FRAMING_BYTES = 80
+"""Approximate number of bytes that an event adds to the key and the value of a change."""
 _HEADERS = {
     hdrs.CONTENT_TYPE: "text/event-stream",
     hdrs.SERVER: SERVER,
@@ -92,6 +99,7 @@ _NUMBER = re.compile(r"[0-9]{1,19}")
 _NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")
 """Translation table that puts JSON on one line. This is safe, because a JSON string never contains a raw line break."""
 
+_revision_of = attrgetter("revision")
 _split_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 log = logging.getLogger(__name__)
@@ -130,8 +138,8 @@ class EventStream:
     def send(self, data: bytes, max_unread_bytes: int = MAX_UNREAD_BYTES) -> None:
         """Queue `data` for the client without waiting.
 
-        If more than `max_unread_bytes` are already queued, disconnect the client instead. `data` is not copied, so all
-        clients can share one buffer.
+        If more than `max_unread_bytes` are already queued, disconnect the client instead. Clients without TLS share
+        the buffer of `data`, but each TLS client gets an encrypted copy.
         """
         if not data:  # an empty chunk would end the response
             return
@@ -417,15 +425,10 @@ class EventApi:
         members = {"oldest": self._raftq.state.changes.oldest}
         return Problem(410, "compacted", "Change history compacted", detail, members=members)
 
-    def _revisions_after(self, position: int, prefix: str = "") -> list["Revision"]:
-        """Return the changes after revision `position` that concern keys with `prefix`, grouped by revision.
-
-        Raise `HistoryCompacted` if some of these changes are no longer stored.
-        """
-        changes = self._raftq.state.changes.since(position)
-        if prefix:
-            changes = tuple(change for change in changes if change.key is None or change.key.startswith(prefix))
-        return [Revision(index, tuple(group)) for index, group in groupby(changes, key=lambda change: change.revision)]
+    def _changes_after(self, position: int) -> "ChangeBatch":
+        """Return all changes after revision `position`. Raise `HistoryCompacted` if some are no longer stored."""
+        state = self._raftq.state
+        return ChangeBatch(state.changes.since(position), state.document.applied_index)
 
     async def _catch_up(self, stream: EventStream) -> None:
         """Send a resuming client the events that it missed, in batches.
@@ -434,21 +437,15 @@ class EventApi:
         """
         stream.send(stream.take_position())
         while stream.position < self._raftq.state.document.applied_index:
-            applied_index = self._raftq.state.document.applied_index
             try:
-                revisions = self._revisions_after(stream.position, stream.prefix)
+                held = next(self._changes_after(stream.position).for_stream(stream).split(MAX_HELD_BYTES))
             except HistoryCompacted:
                 raise ConnectionAbortedError("the client reads more slowly than the document changes") from None
-            if (count := _count_to_hold(revisions)) < len(revisions):
-                del revisions[count:]
-                applied_index = revisions[-1].revision
-            for batch in _batches(revisions):
+            for batch in held.split(BATCH_BYTES, CATCH_UP_EVENTS):
                 async with self._catching_up:
-                    events = encode_events(batch, stream.position, stream.prefix)
-                    stream.send(stream.take_events(events, batch[-1].revision))
+                    stream.send(_new_events(batch)(stream))
                     await asyncio.sleep(0)
                 await stream.drain()
-            stream.position = max(applied_index, stream.position)
 
     async def _feed_changes(self, sent_index: Index) -> None:
         # This is tracked apart from the document's applied index, because the last log entries may hold no command.
@@ -456,9 +453,9 @@ class EventApi:
         with suppress(HistoryCompacted, NotStarted):
             while True:
                 applied = await self._raftq.next_applied(applied)
-                applied_index = self._raftq.state.document.applied_index
-                await self._changes.send(_new_events(self._revisions_after(sent_index), applied_index))
-                sent_index = applied_index
+                for batch in self._changes_after(sent_index).split(BATCH_BYTES):
+                    await self._changes.send(_new_events(batch))
+                    sent_index = batch.position
 
     # --------------------------------------------------------------------------------------------------------- leaders
 
@@ -508,13 +505,36 @@ def _requested_position(request: web.BaseRequest) -> int | None:
 # ------------------------------------------------------------------------------------------------------------- encoding
 
 
-class Revision(NamedTuple):
-    revision: Index
-    changes: Sequence[KeyChange]
+class ChangeBatch(NamedTuple):
+    """The changes of consecutive revisions, in order."""
 
-    def size_bytes(self) -> int:
-        """Return the total size of the new values."""
-        return sum([len(change.value) for change in self.changes if change.value])
+    changes: Sequence[KeyChange]
+    position: Index
+    """Revision up to which `changes` is complete."""
+
+    def for_stream(self, stream: EventStream) -> "ChangeBatch":
+        """Leave out the changes that `stream` has already been sent, and those of keys without its prefix."""
+        changes = [
+            change
+            for change in self.changes
+            if change.revision > stream.position and (change.key is None or change.key.startswith(stream.prefix))
+        ]
+        return ChangeBatch(changes, self.position)
+
+    def split(self, max_bytes: int, max_events: float = math.inf) -> Iterator["ChangeBatch"]:
+        """Yield at least one batch. Each ends with the revision that reaches a limit, so no revision is divided."""
+        changes: list[KeyChange] = []
+        size_bytes = events = 0
+        for _, revision in groupby(self.changes, _revision_of):
+            if size_bytes >= max_bytes or events >= max_events:
+                yield ChangeBatch(changes, changes[-1].revision)
+                changes = []
+                size_bytes = events = 0
+            events += 1
+            for change in revision:
+                changes.append(change)
+                size_bytes += _FRAMING_BYTES + len(change.key or "") + len(change.value or b"")
+        yield ChangeBatch(changes, self.position)
 
 
 class EncodedEvents(NamedTuple):
@@ -523,70 +543,31 @@ class EncodedEvents(NamedTuple):
     """ID of the last event in `data`, or 0 if there is none."""
 
 
-def _count_to_hold(revisions: Sequence[Revision]) -> int:
-    """Return how many of the first revisions reach `MAX_HELD_BYTES`, or the number of all if they do not."""
-    size_bytes = 0
-    for count, revision in enumerate(revisions, 1):
-        size_bytes += revision.size_bytes()
-        if size_bytes >= MAX_HELD_BYTES:
-            return count
-    return len(revisions)
+def _new_events(batch: ChangeBatch) -> Callable[[EventStream], bytes]:
+    """Return a function that encodes the events of `batch` that one client's stream lacks.
 
-
-def _batches(revisions: Iterable[Revision]) -> Iterator[list[Revision]]:
-    """Split the revisions that a resuming client has missed, by `CATCH_UP_EVENTS` and `CATCH_UP_BYTES`."""
-    batch: list[Revision] = []
-    size_bytes = 0
-    for revision in revisions:
-        batch.append(revision)
-        size_bytes += revision.size_bytes()
-        if len(batch) == CATCH_UP_EVENTS or size_bytes >= CATCH_UP_BYTES:
-            yield batch
-            batch = []
-            size_bytes = 0
-    if batch:
-        yield batch
-
-
-def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable[[EventStream], bytes]:
-    """Return a function that encodes the pending events for one client's stream. The function skips any of `revisions`
-    that the client has already been sent.
-
-    The function also advances the stream's position to `applied_index`. `revisions` must hold all new changes up to
-    that index. Streams with the same position and prefix share the encoded bytes.
+    The function also advances the stream's position to that of `batch`. Streams with the same position and prefix share
+    the encoded bytes.
     """
     encoded: dict[tuple[int, str], EncodedEvents] = {}
 
     def events_for(stream: EventStream) -> bytes:
         key = stream.position, stream.prefix
         if key not in encoded:
-            encoded[key] = encode_events(revisions, *key)
-        return stream.take_events(encoded[key], applied_index)
+            encoded[key] = _encode_events(batch.for_stream(stream).changes, stream.prefix)
+        return stream.take_events(encoded[key], batch.position)
 
     return events_for
 
 
-def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> EncodedEvents:
-    """Encode each revision after `position` as a server-sent event. Leave out keys that do not start with `prefix`."""
+def _encode_events(changes: Sequence[KeyChange], prefix: str) -> EncodedEvents:
+    """Encode each revision as a server-sent event. A replaced document keeps only its keys with `prefix`."""
     events = []
-    last_id = 0
-    for revision in revisions:
-        if revision.revision > position and (event := _encode_revision(revision, prefix)):
-            events.append(event)
-            last_id = revision.revision
-    return EncodedEvents(b"".join(events), last_id)
-
-
-def _encode_revision(revision: Revision, prefix: str) -> bytes:
-    changes = [
-        _encode_change(change, prefix)
-        for change in revision.changes
-        if change.key is None or change.key.startswith(prefix)
-    ]
-    if not changes:
-        return b""
-    data = b'{"revision":%d,"changes":[%s]}' % (revision.revision, b",".join(changes))
-    return b"id: %d\nevent: change\ndata: %s\n\n" % (revision.revision, data.translate(_NEWLINES_TO_SPACES))
+    for revision, group in groupby(changes, _revision_of):
+        members = b",".join([_encode_change(change, prefix) for change in group])
+        data = b'{"revision":%d,"changes":[%s]}' % (revision, members)
+        events.append(b"id: %d\nevent: change\ndata: %s\n\n" % (revision, data.translate(_NEWLINES_TO_SPACES)))
+    return EncodedEvents(b"".join(events), changes[-1].revision if changes else 0)
 
 
 def _encode_change(change: KeyChange, prefix: str) -> bytes:

@@ -161,6 +161,32 @@ async def test_resuming_client_holds_only_a_part_of_the_history_at_a_time(
     assert drained_at == list(range(1, sent + 1))
 
 
+@pytest.mark.parametrize(("writes", "value_bytes", "batch_ends"), [(1000, 1, [1000]), (5, 100_000, [2, 4, 5])])
+async def test_new_events_are_batched_only_by_size_and_between_revisions(
+    api: HttpApi,
+    raftq: FakeRaftq,
+    monkeypatch: pytest.MonkeyPatch,
+    writes: int,
+    value_bytes: int,
+    batch_ends: list[int],
+) -> None:
+    sent_at = []
+    send = events.EventStream.send
+
+    def record(stream: events.EventStream, data: bytes, *limit: int) -> None:
+        if b"event: change" in data:
+            sent_at.append(stream.position)
+        send(stream, data, *limit)
+
+    monkeypatch.setattr(events.EventStream, "send", record)
+    async with open_stream(api, "/v1/events"):
+        await until(lambda: len(api._events) == 1)
+        for _ in range(writes):
+            raftq.apply(Transaction((), tuple(PutKey(key, b"1" * value_bytes) for key in "ab")))
+        await until(lambda: writes in sent_at)
+        assert sent_at == batch_ends
+
+
 async def test_node_behind_the_client_sends_only_newer_events(api: HttpApi, raftq: FakeRaftq) -> None:
     async with open_stream(api, "/v1/events?after=2") as client:
         assert (await client.block(), await client.block()) == ({"retry": "1000"}, {"id": "2"})

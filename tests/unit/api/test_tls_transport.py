@@ -17,7 +17,8 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import Route, Router
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
-from raftq_k8s.api.tls_transport import Handshakes
+from raftq_k8s.api.tls_transport import Handshakes, TlsTransport
+from raftq_k8s.state.commands import PutKey
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 from tests.support.api.fake_raftq import FakeRaftq
 from tests.support.waiting import until
@@ -122,6 +123,27 @@ async def test_one_port_serves_large_and_small_values_with_and_without_tls(run, 
                 async with request("GET", f"{scheme}://localhost:{api.port}/v1/data/{key}") as response:
                     assert await response.json() == value
         assert len(api.connections) == 2
+
+
+@on_both_loops
+async def test_burst_is_not_buffered_for_a_tls_watch_beyond_its_limit(run, certificate, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.api.events.MAX_UNREAD_BYTES", 1 << 20)
+    buffered = []
+    write = TlsTransport.write
+
+    def record(transport, data):
+        write(transport, data)
+        buffered.append(transport.get_write_buffer_size())
+
+    monkeypatch.setattr(TlsTransport, "write", record)
+    async with serving(certificate) as api, RawClient(certificate.client_context()).connected(api.port) as client:
+        await client.send(b"GET /v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        client.writer.transport.pause_reading()
+        await until(lambda: len(api._events) == 1)
+        for _ in range(30):
+            api._events._raftq.apply(PutKey("a", b'"%s"' % (b"x" * 500_000)))
+        await until(lambda: len(api._events) == 0 or max(buffered) > 2 << 20)
+        assert 1 << 20 < max(buffered) < 2 << 20
 
 
 @on_both_loops
