@@ -186,8 +186,14 @@ class Client(WriteMethods):
             try:
                 return await super().replace(msgspec.Raw(text), if_revision=if_revision)
             except RequestRejected as error:
-                if error.problem.status != 413 or not text.startswith(b"{"):
+                if error.problem.status != 413:
                     raise
+                if not text.startswith(b"{"):
+                    message = (
+                        f"{error}. Only a JSON object can be uploaded in pieces, so divide the data among the keys of "
+                        "an object"
+                    )
+                    raise RequestRejected(message, error.problem) from None
         async with self.session() as session:
             return await upload(session, text, if_revision)
 

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from raftq_k8s.client.errors import RequestRejected
 from raftq_k8s.client.http import UPLOAD_PATH, HttpRequest
 from raftq_k8s.client.models import decode_field
 from raftq_k8s.client.sessions import WriteSession, document_condition_headers
@@ -21,6 +22,8 @@ PIECE_KEYS = 1000
 Every member applies a piece in one step, during which it sends and answers no heartbeat.
 """
 
+_split_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
 
 async def upload(session: WriteSession, document: bytes, if_revision: int | None) -> int:
     """Replace the cluster's document with the JSON object `document`, uploaded in pieces. Return the new revision.
@@ -28,7 +31,7 @@ async def upload(session: WriteSession, document: bytes, if_revision: int | None
     Raises `ClientError` on failure. The document is then unchanged, unless the error is `RequestOutcomeUnknown` or
     `InvalidResponse`.
     """
-    members = msgspec.json.decode(document, type=dict[str, msgspec.Raw])
+    members = _split_members(document)
     return await upload_members(session, ((key, bytes(value)) for key, value in members.items()), if_revision)
 
 
@@ -36,7 +39,18 @@ async def upload_members(session: WriteSession, members: Iterable[tuple[str, byt
     """Do the same as `upload` with distinct keys and their JSON, of which only one piece is in memory at a time."""
     keys = 0
     for piece in _pieces(members):
-        await session.send(HttpRequest("POST", UPLOAD_PATH, body=b"{" + b",".join(piece) + b"}"))
+        body = b"{" + b",".join(piece) + b"}"
+        try:
+            await session.send(HttpRequest("POST", UPLOAD_PATH, body=body))
+        except RequestRejected as error:
+            if error.problem.status != 413 or len(body) <= MAX_REQUEST_BYTES:
+                raise
+            [key] = _split_members(body)  # a key of this size has a piece of its own
+            message = (
+                f"{error}. The key {key!r:.200} has {len(body)} bytes with its value. An upload cannot split a "
+                "value, so divide it among several keys"
+            )
+            raise RequestRejected(message, error.problem) from None
         keys += len(piece)
     body = msgspec.json.encode({"keys": keys})
     headers = document_condition_headers(if_revision)

@@ -91,6 +91,22 @@ async def test_document_larger_than_a_request_replaces_the_old_one(client, value
     assert error.value.problem.status == 413
 
 
+@pytest.mark.parametrize(
+    ("make_document", "cause"),
+    [
+        (lambda: ["x" * 1_400_000], "JSON object"),
+        (lambda: {"before": 1, "culprit": "x" * 2_200_000, "after": 1}, "'culprit'"),
+    ],
+    ids=["array", "key"],
+)
+async def test_error_names_the_part_of_a_document_that_cannot_be_split(client, make_document, cause):
+    await client.put("old", 1)
+    with pytest.raises(RequestRejected, match=cause) as error:
+        await client.replace(make_document())
+    assert error.value.problem.kind == "body-too-large"
+    assert (await client.document()).value == {"old": 1}
+
+
 async def test_missing_key_is_none_but_missing_path_is_an_error():
     async with (
         ScriptedServer(problem(404, "no-such-key"), problem(404, "no-such-resource")) as server,
