@@ -138,9 +138,9 @@ def doctor(
     peers and RBAC permissions. With a kubeconfig, it also explains why pods do not
     start, and checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's
     CPU and connection limits, and whether a Prometheus selects the PodMonitor and
-    the PrometheusRule. In both places, it names the nodes that lack a Ready node
-    proxy, if those are enabled. The exit code is 1 if traffic reaches no Ready
-    leader, or any check reports an error.
+    the PrometheusRule. With nodeProxy.enabled, it names the nodes that lack a Ready
+    node proxy. The exit code is 1 if traffic reaches no Ready leader, or any check
+    reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))

@@ -66,7 +66,7 @@ _NOT_CREATED: Final = _Cause(
 )
 _UNEXPLAINED: Final = _Cause(
     Severity.WARNING,
-    "it has no pod there, probably because of a taint or the node selector",
+    "the proxy has no pod there, probably because of a taint or the node selector",
     "if clients run there, compare the node with the Helm values nodeProxy.tolerations, nodeProxy.nodeSelector and "
     "nodeProxy.affinity",
 )
@@ -116,11 +116,11 @@ def _explain_absence(node: _Object | None, daemon_set: _Object | None) -> _Cause
     spec = daemon_set["spec"]["template"]["spec"]
     if not selects_node(spec, node):
         advice = "if clients run there, change the Helm value nodeProxy.nodeSelector or nodeProxy.affinity"
-        return _Cause(Severity.SKIPPED, "its node selector or affinity excludes the node", advice)
+        return _Cause(Severity.SKIPPED, "the node selector or affinity excludes the node", advice)
     if taints := sorted({each["key"] for each in untolerated_taints(spec, node)}):
         return _Cause(
             Severity.SKIPPED if _CONTROL_PLANE.intersection(taints) else Severity.WARNING,
-            f"it does not tolerate the taint {' and '.join(taints)}",
+            f"the proxy does not tolerate the taint {' and '.join(taints)}",
             "if clients run there, add a toleration to the Helm value nodeProxy.tolerations",
         )
     return _NOT_CREATED
@@ -151,7 +151,7 @@ def _explain_pod(pod: Pod, now: float) -> _Cause | None:
         "certificate:",
         [ANY_CLUSTER.kubectl(f"logs POD --container {_CONTAINER}")],
     )
-    return _Cause(Severity.ERROR, "it is running, but reaches no agent", advice)
+    return _Cause(Severity.ERROR, "the proxy is running, but reaches no agent", advice)
 
 
 def _explain_pending(message: str) -> _Cause:
