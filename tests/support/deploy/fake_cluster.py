@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 Object = dict[str, Any]
 KINDS = {
     "v1": ("Pod", "Secret", "ConfigMap", "Service", "ServiceAccount"),
-    "apps/v1": ("StatefulSet",),
+    "apps/v1": ("StatefulSet", "DaemonSet"),
     "policy/v1": ("PodDisruptionBudget",),
     "networking.k8s.io/v1": ("NetworkPolicy",),
     "rbac.authorization.k8s.io/v1": ("Role", "RoleBinding"),

@@ -60,6 +60,20 @@ def test_invalid_option_is_named(capsys, option, value):
     assert option in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--server=http://raftq-headless.raftq.svc:7480",
+        "--close-after=1 --server=http://raftq-headless:7480",
+        "--close-after=1 --server=http://127.0.0.1:7480",
+        "--close-after=1 --server=http://a.raftq.svc:7480 --server=http://b.raftq.svc:7480",
+    ],
+)
+def test_headless_needs_a_closing_delay_and_one_service_with_its_namespace(capsys, options):
+    assert run(["proxy", "--port=80", "--headless", *options.split()]) == 2
+    assert "--headless" in capsys.readouterr().err
+
+
 def test_events_are_printed_as_json_or_logged(capsys, caplog, snapshot):
     caplog.set_level("INFO")
     for event in (

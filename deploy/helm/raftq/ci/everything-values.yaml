@@ -91,6 +91,20 @@ proxy:
   resources:
     requests:
       cpu: 100m
+nodeProxy:
+  enabled: false # it needs leaderPorts
+  nodeSelector: {pool: clients}
+  affinity:
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms: [{matchExpressions: [{key: spot, operator: DoesNotExist}]}]
+  tolerations: [{key: clients, operator: Exists}]
+  priorityClassName: high
+  podLabels: {team: shop}
+  podAnnotations: {example.org/owner: shop}
+  resources:
+    requests:
+      cpu: 100m
 minReadySeconds: 10
 monitoring:
   podMonitor:
