@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import NamedTuple, NoReturn, TypeAlias
 
+from pythonjsonlogger.core import RESERVED_ATTRS
 from pythonjsonlogger.json import JsonFormatter
 
 from raftq_k8s.api.agent import OperationRefused
@@ -145,6 +146,7 @@ def _json_formatter() -> logging.Formatter:
     return JsonFormatter(
         "%(levelname)s %(name)s %(message)s",
         rename_fields={"levelname": "level", "name": "logger"},
+        reserved_attrs=[*RESERVED_ATTRS, "settings"],  # kopf attaches its settings, which cannot be serialized
         timestamp="time",
         json_ensure_ascii=False,
         json_serializer=json.dumps,

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import gc
+import json
 import threading
 from unittest.mock import Mock
 
@@ -10,6 +11,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from raftq_k8s.agent.process import _json_formatter
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
 from raftq_k8s.kube.resources import PODS
@@ -113,7 +115,9 @@ async def test_exception_of_a_handler_is_logged_and_the_watch_goes_on(api, shown
         await api.until(lambda: caplog.records)
     api.create("raftq-2")
     await api.until(lambda: ("raftq-2", None) in shown)
-    assert [record.exc_info[1] for record in caplog.records] == [error]
+    (record,) = caplog.records
+    assert record.exc_info[1] is error
+    assert "ValueError" in json.loads(_json_formatter().format(record))["exc_info"]
 
 
 async def test_only_pods_of_the_namespace_are_read(api, shown):
