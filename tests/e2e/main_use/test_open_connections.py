@@ -1,0 +1,168 @@
+"""The two proxies of docs/open-connections.md, with a client that sets no timeout."""
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.support import timeouts
+from tests.support.cluster import web_example
+from tests.support.cluster.cluster_access import Access, Image, helm
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, Release
+from tests.support.cluster.untuned_client import UntunedClient
+from tests.support.cluster.web_example import PORT, WebExample
+from tests.support.documented_commands import documented_file
+from tests.support.waiting import eventually
+
+LOCAL = f"{NAME}-leader-local"
+OPEN, NEW = f"open {LOCAL}:{PORT}", f"new {LOCAL}:{PORT}"
+OPEN_BY_LABEL, NEW_BY_LABEL = f"open {BY_LABEL}:{PORT}", f"new {BY_LABEL}:{PORT}"
+DAEMON_SET = f"daemonset/{NAME}-node-proxy"
+WAIT = ("--wait", f"--timeout={timeouts.INSTALL_S:g}s")
+SEPARATE_NODES = {
+    "requiredDuringSchedulingIgnoredDuringExecution": [
+        {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "raftq"}}}
+    ]
+}
+VALUES = ("--set=nodeProxy.enabled=true", f"--set-json=affinity.podAntiAffinity={json.dumps(SEPARATE_NODES)}")
+
+StartClient = Callable[..., UntunedClient]
+
+
+@pytest.fixture(scope="module")
+def example(access: Access, image: Image) -> Iterator[WebExample]:
+    with web_example.installed(access, image, *VALUES) as example:
+        yield example
+
+
+@pytest.fixture
+def release(example: WebExample) -> Release:
+    example.wait_routed_to_leader_only()
+    return example.release
+
+
+@pytest.fixture
+def start_client(release: Release, image: Image) -> Iterator[StartClient]:
+    """Return a function that starts a client on a follower's node, and waits until the leader answers its routes."""
+    with ExitStack() as clients:
+
+        def start(*routes: str, **spec: object) -> UntunedClient:
+            follower = MEMBERS[MEMBERS.index(release.wait_settled().name) - 1]
+            client = UntunedClient(release, image, "client", list(routes), nodeName=node_of(release, follower), **spec)
+            clients.enter_context(closing(client))
+            for route in routes:
+                client.wait_on_leader(route)
+            return client
+
+        yield start
+
+
+def node_of(release: Release, pod: str) -> str:
+    return str(release.get("pod", pod)["spec"]["nodeName"])
+
+
+def replace_node_proxies(release: Release) -> None:
+    old = release.kubectl("get", "pods", "--selector=app.kubernetes.io/name=raftq-node-proxy", "--output=name").split()
+    release.kubectl("rollout", "restart", DAEMON_SET)
+    release.kubectl("wait", *old, "--for=delete", f"--timeout={timeouts.RECOVERY_S:g}s")
+
+
+def assert_only_route_survives_lost_node(release: Release, faults: Faults, client: UntunedClient, route: str) -> None:
+    before = client.wait_on_leader(route)
+    failures = client.failures(route)
+    with faults.isolated_node(node_of(release, before.pod)):
+        after = client.wait_on_leader(route)
+        assert after.pod != before.pod
+        assert 1 <= client.failures(route) - failures <= after.term - before.term
+        eventually(lambda: release.json(release.services[BY_LABEL], "/v1/leader")["id"] == after.pod, "the Service")
+        assert client.answers(OPEN_BY_LABEL)[-1] == before, "the control must still hang"
+
+
+def test_open_connection_leaves_a_lost_node_only_through_the_node_proxy(
+    faults: Faults, release: Release, start_client: StartClient
+) -> None:
+    assert_only_route_survives_lost_node(release, faults, start_client(OPEN, OPEN_BY_LABEL), OPEN)
+
+
+@pytest.mark.long
+def test_open_connection_leaves_a_lost_node_through_the_manuals_sidecar(
+    faults: Faults, release: Release, start_client: StartClient, image: Image
+) -> None:
+    [sidecar] = documented_file("in the client's pod")["initContainers"]
+    sidecar["image"] = image.name
+    own = [
+        each.replace(".raftq.svc", f".{release.namespace}.svc").replace("1883", str(PORT)) for each in sidecar["args"]
+    ]
+    route = f"open 127.0.0.1:{PORT}"
+    client = start_client(route, OPEN_BY_LABEL, initContainers=[sidecar | {"args": own}])
+    assert client.failures(route) == 0, "the proxy must listen before the client starts"
+    assert_only_route_survives_lost_node(release, faults, client, route)
+
+
+@pytest.mark.long
+def test_rollout_of_the_node_proxies_fails_no_new_connection(release: Release, start_client: StartClient) -> None:
+    client = start_client(OPEN, NEW, NEW_BY_LABEL)
+    before = {route: client.failures(route) for route in (OPEN, NEW, NEW_BY_LABEL)}
+    replace_node_proxies(release)
+    client.wait_on_leader(OPEN)
+    assert {route: client.failures(route) - count for route, count in before.items()} == {
+        OPEN: 1,
+        NEW: 0,
+        NEW_BY_LABEL: 0,
+    }
+
+
+@pytest.mark.long
+def test_turning_the_value_off_and_on_restarts_no_member(release: Release, image: Image) -> None:
+    def revision() -> str:
+        return str(release.get("statefulset", NAME)["status"]["updateRevision"])
+
+    before = revision()
+    for is_on in (False, True):
+        release.upgrade(image, f"--set=nodeProxy.enabled={str(is_on).lower()}", *WAIT)
+        assert (LOCAL in release.services) == is_on
+        assert revision() == before
+
+
+@pytest.mark.long
+def test_node_proxy_that_starts_while_no_member_is_ready_finds_the_leader(
+    example: WebExample, release: Release, start_client: StartClient
+) -> None:
+    client = start_client(NEW)
+    try:
+        for member in MEMBERS:
+            example.set_ready(member, False)
+        eventually(lambda: not any(each.ready for each in release.pods.values()), "all members to be unready")
+        replace_node_proxies(release)
+        client.wait_on_leader(NEW)
+    finally:
+        for member in MEMBERS:
+            example.set_ready(member, True)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_clients_are_served_with_a_new_port_and_a_token_for_reads(release: Release, image: Image) -> None:
+    """The example's server has no token, so it no longer knows its term. It still names its pod."""
+    ports = [PORT, {"port": 80, "targetPort": PORT}]
+    added = f"new {LOCAL}:80"
+    with closing(UntunedClient(release, image, "reader", [OPEN, added])) as client:
+        release.upgrade(image, "--set=auth.reads=true", f"--set-json=leaderPorts={json.dumps(ports)}", *WAIT)
+        leader = release.wait_settled().name
+        for route in (OPEN, added):
+            eventually(lambda: client.answers(route)[-1].pod == leader, f"the leader to answer on {route}")  # noqa: B023
+
+
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_stop_start_and_uninstallation_finish_with_wait(release: Release, image: Image) -> None:
+    """This test must be the last one."""
+    release.upgrade(image, "--set=replicaCount=0", *WAIT)
+    assert not release.kubectl("get", "daemonsets", "--output=name")
+    release.kubectl("wait", *(f"pod/{each}" for each in MEMBERS), "--for=delete", WAIT[1])
+    release.upgrade(image, *WAIT)
+    assert release.get("daemonset", f"{NAME}-node-proxy")["status"]["numberReady"] > 0
+    helm("uninstall", NAME, "--namespace", release.namespace, *WAIT)
+    assert not release.kubectl("get", "daemonsets", "--output=name")
