@@ -12,6 +12,8 @@ from tests.support import timeouts
 from tests.support.programs.application_scene import FakeNode
 from tests.support.waiting import until
 
+FENCED = {"application_mode": "fenced", "application_start_timeout_ms": 600_000.0}
+
 
 class Member:
     """A member's application controller and the calls that its application receives."""
@@ -153,3 +155,38 @@ async def test_application_that_refuses_a_repeated_promotion_stays_the_leader():
         await member.responds("leader", 3, 409)
         await member.stays("promoted")
         assert not member.node.transfers
+
+
+async def stops_during_promotion(member):
+    """Return the function that responds to the promotion, which is still open."""
+    finish_promotion = await member.is_deposed_during_promotion()
+    await member.responds("follower", 4)
+    await member.reaches("stopped")
+    return finish_promotion
+
+
+async def test_fenced_stop_does_not_wait_for_a_promotion_and_is_repeated_after_it():
+    async with stopped_member(**FENCED) as member:
+        finish_promotion = await stops_during_promotion(member)
+        finish_promotion(204)
+        await member.responds("follower", 4)
+        await member.stays("stopped")
+
+
+async def test_failed_repeat_of_a_fenced_stop_is_logged(caplog):
+    async with stopped_member(**FENCED) as member:
+        finish_promotion = await stops_during_promotion(member)
+        finish_promotion(204)
+        await member.responds("follower", 4, 507)
+        await until(lambda: "status 507" in caplog.text, "the warning")
+
+
+async def test_fenced_promotion_is_repeated_after_that_of_an_earlier_term():
+    async with stopped_member(**FENCED) as member:
+        finish_earlier_promotion = await stops_during_promotion(member)
+        member.node.lead(5)
+        await member.responds("leader", 5)
+        await member.reaches("promoted")
+        finish_earlier_promotion(204)
+        await member.responds("leader", 5)
+        await member.stays("promoted")
