@@ -55,6 +55,16 @@ def patient_cluster(cluster):
     restart_keepers(shipped_s)
 
 
+@pytest.fixture
+def nofailover_pod(cluster):
+    *_, pod = cluster.settle()
+    pod.agent_options = ["--nofailover=on"]
+    pod.kill("agent")
+    yield pod
+    pod.agent_options = []
+    pod.kill("agent")
+
+
 @contextmanager
 def no_write_lost(cluster, *, confirms=True):
     with Writer(cluster.client(timeout_s=1), confirms=confirms) as writer:
@@ -134,6 +144,23 @@ def test_lagging_leader_fetches_confirmed_writes_from_the_other_replica(cluster)
         primary.transfer(lagging)
         writer.wait_for_writes()
     assert f"fetch {current.name}" in lagging.log()
+
+
+def test_confirmed_writes_survive_if_only_the_pod_with_nofailover_has_them(cluster, nofailover_pod):
+    primary, lagging = (pod for pod in cluster.settle() if pod is not nofailover_pod)
+    with no_write_lost(cluster) as writer:
+        cut_off(lagging)
+        writer.wait_for_writes()
+        assert writer.lost(lagging.admin())
+        behind = lagging.admin().info()["master_repl_offset"]
+        eventually(lambda: nofailover_pod.report()["server"]["offset"] > behind, "a report of the newer data")
+        with lagging.frozen("keeper"):  # its report might otherwise arrive first, and nothing would be refused
+            primary.kill("redis")
+            primary.erase("data")
+            wait_for_log(cluster, f"hands over to {nofailover_pod.name}")
+        writer.wait_for_writes()
+        assert is_open(lagging)
+    assert f"fetch {nofailover_pod.name}" in lagging.log()
 
 
 @pytest.mark.parametrize("containers", [["redis"], ["agent"], []], ids=["redis", "agent", "pod"])

@@ -40,6 +40,7 @@ class Pod:
         self.folder = folder / name
         self.redis_timeout_s = float(_KEEPER_VARIABLES["REDIS_TIMEOUT_SECONDS"])
         """The keeper reads this when it starts."""
+        self.agent_options: list[str] = []
         self._hosts = hosts
         self._token_file = folder / "token"
         self._running: dict[str, processes.Popen | ForkedProcess] = {}
@@ -140,6 +141,7 @@ class Pod:
             *(*_RAFTQ, "agent", f"--name={self.name}", f"--data={self.folder / 'raft'}", f"--peers={peers}"),
             *(f"--raft-host={self.host}", f"--http-host={self.host}", f"--token-file={self._token_file}"),
             *(f"--raft-port={_RAFT_PORT}", f"--http-port={_HTTP_PORT}", "--kubernetes=off", "--profile=steady"),
+            *self.agent_options,
         ]
 
 

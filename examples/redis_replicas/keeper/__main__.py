@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,7 +15,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.client import ClientError
+from raftq_k8s.client import ClientError, RequestRejected
 
 from .members import KEEPER_PORT, REQUEST_TIMEOUT_S, Agent, Reports
 from .redis import Redis
@@ -78,9 +78,8 @@ class Keeper:
                     await self._redis.run(command, state.term, hosts.get(source, ""))
                     self._commanded_at = time.monotonic()
                 self._remember(state)
-            case HandOver(successor):
-                log.warning("this pod cannot be the primary of term %d, and hands over to %s", cluster.term, successor)
-                await self._agent.client.transfer_leadership(successor)
+            case HandOver(successor, fallbacks):
+                await self._hand_over([successor, *fallbacks], cluster.term)
             case Wait():
                 pass
             case None:
@@ -91,6 +90,17 @@ class Keeper:
         if has_role:
             self._choice_file.unlink(missing_ok=True)
         return decision
+
+    async def _hand_over(self, successors: Sequence[str], term: int) -> None:
+        """Transfer the leadership to the first successor that the agent accepts, or raise the last refusal."""
+        for successor in successors:
+            log.warning("this pod cannot be the primary of term %d, and hands over to %s", term, successor)
+            try:
+                await self._agent.client.transfer_leadership(successor)
+                return
+            except RequestRejected:
+                if successor == successors[-1]:
+                    raise
 
     async def _observe(self) -> Report:
         try:

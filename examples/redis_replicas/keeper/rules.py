@@ -112,6 +112,7 @@ class Change:
 @dataclass(frozen=True)
 class HandOver:
     successor: str
+    fallbacks: tuple[str, ...] = ()  # to try in this order if the agent refuses, as for a member with `nofailover`
 
 
 @dataclass(frozen=True)
@@ -130,7 +131,7 @@ def decide(
     state, server = own.state, own.server
     leads = cluster.leader == own.name
     if server is None:
-        return _hand_over(others, cluster) if leads else Wait("the server in this pod")
+        return _hand_over(own, others, cluster) if leads else Wait("the server in this pod")
     if server.run != state.run:
         restarted = State(server.run, Phase.DETACHED, cluster.term, is_intact=False, promoted_in=state.promoted_in)
         return Change(restarted, Command.RESET)
@@ -147,7 +148,7 @@ def decide(
     if not leads:
         return _follow(state, server, others.get(cluster.leader, Report(cluster.leader)))
     if state.promoted_in == cluster.term and len(cluster.members) > 1:
-        return _hand_over(others, cluster)
+        return _hand_over(own, others, cluster)
     reports = {**others, own.name: own}
     is_outdated = any(each.mark_term > cluster.term for each in _detached_servers(reports, cluster).values())
     if is_outdated and not any(report.is_chosen for report in reports.values()):
@@ -224,10 +225,16 @@ def _detach(state: State, cluster: Cluster) -> Change:
     return Change(replace(state, phase=Phase.DETACHED, term=cluster.term, wanted_run=""), Command.DETACH)
 
 
-def _hand_over(others: Mapping[str, Report], cluster: Cluster) -> HandOver | Wait:
-    """Ask for a new term. Any successor is safe, but the one with the newest data has nothing to fetch."""
-    servers = _detached_servers(others, cluster)
-    return HandOver(_newest(servers)) if servers else Wait("a running server in any pod")
+def _hand_over(own: Report, others: Mapping[str, Report], cluster: Cluster) -> HandOver | Wait:
+    """Ask for a new term. Any successor is safe, but the one with the newest data has nothing to fetch.
+
+    A member without a running server is the last resort, and hands the leadership back. If this member has no server
+    either, they would pass it back and forth.
+    """
+    names = _newest_first(_detached_servers(others, cluster))
+    if names and own.server is not None:
+        names += sorted(cluster.connected - set(names))
+    return HandOver(names[0], tuple(names[1:])) if names else Wait("a running server in any pod")
 
 
 def _detached_servers(reports: Mapping[str, Report], cluster: Cluster) -> dict[str, Server]:
@@ -236,11 +243,15 @@ def _detached_servers(reports: Mapping[str, Report], cluster: Cluster) -> dict[s
 
 
 def _newest(servers: Mapping[str, Server]) -> str:
+    return _newest_first(servers)[0]
+
+
+def _newest_first(servers: Mapping[str, Server]) -> list[str]:
     def rank(name: str) -> tuple[int, bool, int]:
         server = servers[name]
         return server.mark_term, server.mark_author == name, server.offset
 
-    return max(servers, key=rank)
+    return sorted(servers, key=rank, reverse=True)
 
 
 def _describe(servers: Mapping[str, Server], intact: Mapping[str, Server]) -> str:

@@ -85,3 +85,14 @@ def test_interrupted_promotion_waits_for_another_running_server() -> None:
     own = replace(own, state=replace(promotion.unfinished(own.state), phase=Phase.DETACHED))
     assert isinstance(lead(own, Report("pod-1"), size=2), Wait)
     assert lead(own, detached("pod-1"), size=2) == HandOver("pod-1")
+
+
+def test_leader_without_a_server_offers_the_leadership_to_each_running_server_with_the_newest_first() -> None:
+    others = detached("pod-1", mark_term=2), Report("pod-2"), detached("pod-3"), detached("pod-4", mark_term=3)
+    assert lead(Report("pod-0"), *others, size=5) == HandOver("pod-3", ("pod-4", "pod-1"))
+
+
+def test_restarted_primary_offers_the_leadership_last_to_a_member_without_a_server() -> None:
+    own = detached("pod-0")
+    own = replace(own, state=replace(own.state, promoted_in=TERM))
+    assert lead(own, Report("pod-1"), detached("pod-2")) == HandOver("pod-2", ("pod-1",))
