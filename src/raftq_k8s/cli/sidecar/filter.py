@@ -68,6 +68,7 @@ def add_sidecar(manifests: Sequence[Manifest], options: SidecarOptions) -> tuple
     routing.prepare_discovery(workload)
     settings = _settings(workload, routes, options, previous)
     _check_precautions(workload, options)
+    _check_shared_claims(workload)
     claim = _choose_claim(workload, options, previous)
     common = parts.Common(options.image, users.choose(workload, options.run_as, previous), options.amounts)
     drain_s = max(1, math.ceil(int(settings.get("endpoint_settle_ms", _DRAIN_MS)) / 1000))
@@ -131,6 +132,21 @@ def _check_precautions(workload: Workload, options: SidecarOptions) -> None:
     max_voters = options.settings.get("max_voters", "")
     if problem := find_budget_problem(budgets, [workload.labels], workload.most_replicas, max_voters):
         workload.warn(f"In the input, {workload.name} {problem}. To prevent that, {BUDGET_REMEDY}.")
+
+
+def _check_shared_claims(workload: Workload) -> None:
+    """Warn of each PVC in the input that all pods mount, although only one node can."""
+    templates = [name_of(each) for each in workload.spec.get("volumeClaimTemplates") or ()]
+    for volume in workload.pod.get("volumes") or ():
+        name = (volume.get("persistentVolumeClaim") or {}).get("claimName", "")
+        claim = workload.find("PersistentVolumeClaim", name) if name else None
+        if claim is None or volume["name"] in templates:  # a template replaces the volume of the same name
+            continue
+        if not {"ReadWriteMany", "ReadOnlyMany"} & set((claim.get("spec") or {}).get("accessModes") or ()):
+            workload.warn(
+                f"All pods mount the PVC {name}, which only one node can mount. Pods on other nodes cannot start, and "
+                "pods on that node may corrupt each other's files. Replace that PVC with a volume claim template."
+            )
 
 
 def _monitoring_note(workload: Workload, labels: Mapping[str, str]) -> str:
@@ -247,7 +263,8 @@ def _choose_claim(workload: Workload, options: SidecarOptions, previous: Manifes
     if not usable:
         raise Unsuitable(
             f"the StatefulSet {workload.name} has no volume claim template with a writable file system, but each agent "
-            "must store its votes; turn on the application's persistence, or add a volume with --add-claim"
+            "must store its votes; give each pod its own volume with such a template, or use --add-claim if the "
+            "application needs no PVC or its pods can share one"
         )
     mounts = previous["volumeMounts"] if previous else ()
     earlier = [each["name"] for each in mounts if each["mountPath"] == "/data"]

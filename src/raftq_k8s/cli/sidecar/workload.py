@@ -136,7 +136,8 @@ def _choose(manifests: list[Manifest], name: str | None) -> Manifest:
     if 0 < (replicas := _replicas(statefulset, manifests)) < MIN_REPLICAS:
         raise Unsuitable(
             f"the StatefulSet {name_of(statefulset)} has replicas: {replicas}, but a failover needs at least "
-            f"{MIN_REPLICAS}; raise the number if the application allows it, or see docs/optional/choose-an-approach.md"
+            f"{MIN_REPLICAS}; raise the number if the application allows it and its pods would not share a "
+            "ReadWriteOnce PVC, or see docs/optional/choose-an-approach.md"
         )
     return statefulset
 

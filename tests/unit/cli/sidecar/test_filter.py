@@ -373,6 +373,34 @@ def test_weak_budget_is_named():
     assert "PodDisruptionBudget own" in warning
 
 
+def store_with_pvc(spec, volume="disk"):
+    volumes = [{"name": volume, "persistentVolumeClaim": {"claimName": "only-disk"}}]
+    return store(an("PersistentVolumeClaim", "only-disk", spec=spec), pod={"volumes": volumes})
+
+
+@pytest.mark.parametrize("mode", ["ReadWriteOnce", "ReadWriteOncePod"])
+def test_pvc_that_all_pods_mount_is_named_if_only_one_node_can_mount_it(mode):
+    [warning] = warnings(store_with_pvc({"accessModes": [mode]}))
+    assert "only-disk" in warning
+
+
+@pytest.mark.parametrize(
+    "objects",
+    [
+        pytest.param(store_with_pvc({"accessModes": ["ReadWriteOnce", "ReadWriteMany"]}), id="ReadWriteMany"),
+        pytest.param(store_with_pvc({"accessModes": ["ReadOnlyMany"]}), id="ReadOnlyMany"),
+        pytest.param(store_with_pvc({"accessModes": ["ReadWriteOnce"]}, "files"), id="replaced by a claim template"),
+        pytest.param(store_with_pvc({"accessModes": ["ReadWriteOnce"]})[:-1], id="not in the input"),
+    ],
+)
+def test_other_pvc_gets_no_warning(objects):
+    assert warnings(objects) == []
+
+
+def test_pvc_without_a_spec_does_not_stop_the_filter():
+    assert filtered(store_with_pvc(None)).agent()
+
+
 def test_statefulset_that_was_passed_over_is_named_unless_the_user_has_chosen():
     [warning] = warnings(store(second("cache", 1)))
     assert "cache" in warning
