@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.cluster_access import MANIFESTS, Access, Image
+from tests.support.cluster.cluster_access import MANIFESTS, Access, CommandFailed, Image, run
 from tests.support.cluster.raftq_release import BY_LABEL, Release
+from tests.support.documented_commands import blocks
+from tests.support.paths import REPOSITORY
 from tests.support.waiting import eventually
 
 
@@ -36,3 +38,20 @@ def test_plain_manifests_create_a_cluster(release: Release) -> None:
         return (word["id"], word["is_me"]) == (leader.name, True)
 
     eventually(answers, "an answer of the leader")
+
+
+def test_documented_helm_command_rejects_only_an_unsafe_change(
+    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The chart accepts both values for a new installation, and no Helm release exists."""
+    [printed] = [block.text for block in blocks() if block.matches(("docs/gitops.md", "helm template"))]
+    command = printed.replace("--namespace raftq", f"--namespace {release.namespace}")
+    (tmp_path / "deploy").symlink_to(REPOSITORY / "deploy")
+    monkeypatch.chdir(tmp_path)
+
+    Path("values.yaml").write_text("replicaCount: 5")
+    run("sh", "-c", command)
+
+    Path("values.yaml").write_text("roleLabel: another-key")
+    with pytest.raises(CommandFailed, match="another-key"):
+        run("sh", "-c", command)
