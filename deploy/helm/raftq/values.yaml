@@ -463,11 +463,11 @@ networkPolicy:
   # unless you render a chart with `leaderPorts` without access to the cluster and without `allowExternal`.
   enabled: null
   # If true, the policy admits every client on all other ports, which defeats stricter policies of your own. If false,
-  # it admits only raftq's own pods, and your own policies must admit the clients. The same goes for the node proxies.
-  # Default: false if the installation finds other NetworkPolicies in the namespace, and true otherwise. Upgrades keep
-  # that choice. Set this value yourself if you may not list NetworkPolicies, or if you render the chart without access
-  # to the cluster, as Argo CD does. With `leaderPorts`, policies in `extraObjects` count too, and each upgrade lists
-  # the policies to warn of defeated ones.
+  # it admits only raftq's own pods, and your own policies must admit the clients. The node proxies' policy follows this
+  # value too. Default: false if the installation finds other NetworkPolicies in the namespace, and true otherwise.
+  # Upgrades keep that choice. Set this value yourself if you may not list NetworkPolicies, or if you render the chart
+  # without access to the cluster, as Argo CD does. With `leaderPorts`, policies in `extraObjects` count too, and each
+  # upgrade lists the policies to warn of defeated ones.
   allowExternal: null
   # Service meshes whose tunnel, probes and control plane the policies allow: a list of `istio` and `linkerd`, or `[]`
   # for none. Default: the meshes that are installed in the cluster. Set this value yourself if you render the chart

@@ -6,6 +6,9 @@ the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
 {{/* Add the values that earlier versions lacked, and convert those whose name or default has changed. */}}
 {{- define "raftq.completeValues" -}}
 {{- include "raftq.addMissing" (list .Values (include "raftq.laterValues" . | fromYaml)) -}}
+{{- range $key, $default := include "raftq.nodeProxyMaps" . | fromYaml -}}
+{{- if kindIs "invalid" (index $.Values.nodeProxy $key) }}{{ $_ := set $.Values.nodeProxy $key $default }}{{ end -}}
+{{- end -}}
 {{- include "raftq.earlierToken" . -}}
 {{- include "raftq.earlierPeersSecret" . -}}
 {{- $policy := .Values.networkPolicy -}}
@@ -66,10 +69,7 @@ networkPolicy:
   egress: {enabled: false, apiServerPorts: [443, 6443, 8443]}
 leaderPorts: []
 proxy: {ports: [], metricsPort: 7481}
-nodeProxy:
-  enabled: false
-  nodeSelector: {kubernetes.io/os: linux}
-  resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 512Mi}}
+nodeProxy: {enabled: false}
 monitoring:
   enabled: false
   labels: {}
@@ -85,6 +85,12 @@ backup:
   resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 256Mi}}
   podLabels: {}
   podSpec: {}
+{{- end -}}
+
+{{/* Return the defaults under nodeProxy that apply only as a whole, so that the user can remove one of their keys. */}}
+{{- define "raftq.nodeProxyMaps" -}}
+nodeSelector: {kubernetes.io/os: linux}
+resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 512Mi}}
 {{- end -}}
 
 {{/*
