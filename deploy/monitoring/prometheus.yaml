@@ -16,7 +16,7 @@ scrape_configs:
     regex: Succeeded|Failed
     action: drop
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name]
-    regex: raftq
+    regex: raftq|raftq-node-proxy
     action: keep
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
     regex: raftq
@@ -46,7 +46,7 @@ scrape_configs:
     regex: Succeeded|Failed
     action: drop
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name]
-    regex: raftq
+    regex: raftq|raftq-node-proxy
     action: keep
   - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
     regex: raftq

@@ -28,8 +28,8 @@ VALUES = (
     "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,monitoring.prometheusRule.enabled=true,"
     "networkPolicy.enabled=false"  # without the cluster, the chart cannot choose a policy for the node proxies
 )
-ANY_PROXY = '--set-json=proxy.ports=[{"name": "any", "port": 8081, "targetPort": 8080}]'
-"""Adds the job for the proxies if the Helm release's values are unknown. Without proxies, that job has no targets."""
+ANY_PROXY = "--set-json=leaderPorts=[8080],nodeProxy.enabled=true"
+"""Adds a job for both kinds of proxies if the Helm release's values are unknown. Without any, it has no targets."""
 
 
 def render(release: str, namespace: str, values: Sequence[Path] = ()) -> dict[str, Any]:
@@ -93,7 +93,7 @@ def _targets(selector: Mapping[str, Any], port: str) -> Iterator[dict[str, Any]]
     meta = "__meta_kubernetes_"
     yield {"source_labels": [f"{meta}pod_phase"], "regex": "Succeeded|Failed", "action": "drop"}
     alternatives = {each["key"]: "|".join(each["values"]) for each in selector.get("matchExpressions", ())}
-    for label, value in (selector["matchLabels"] | alternatives).items():
+    for label, value in (alternatives | selector["matchLabels"]).items():
         name = re.sub(r"\W", "_", label)
         yield {"source_labels": [f"{meta}pod_label_{name}"], "regex": value, "action": "keep"}
     if port == "http":  # unlike the PodMonitor, this file stays as it is when an application takes that name

@@ -144,6 +144,13 @@ def test_reused_values_of_the_last_release_give_the_same_proxies(deployment: Dep
     assert render(deployment, chart=tmp_path / "chart").one("DaemonSet") == render(deployment).one("DaemonSet")
 
 
+def test_null_removes_a_default(deployment: Deployment) -> None:
+    values = {"enabled": True, "nodeSelector": {"kubernetes.io/os": None}, "resources": {"limits": None}}
+    pod = pod_of(render(deployment, nodeProxy=values))["spec"]
+    assert "nodeSelector" not in pod
+    assert "limits" not in pod["containers"][0]["resources"]
+
+
 def test_upgrade_replaces_all_pods_at_once_and_a_stop_omits_them(deployment: Deployment) -> None:
     strategy = render(deployment).one("DaemonSet")["spec"]["updateStrategy"]
     assert strategy["rollingUpdate"] == {"maxSurge": "100%", "maxUnavailable": 0}
@@ -210,6 +217,8 @@ def test_both_ways_of_scraping_see_the_pods_only_as_proxies(deployment: Deployme
     (tmp_path / "values.json").write_text(json.dumps(ON))
     jobs = without_operator.render("raftq", "here", [tmp_path / "values.json"])["prometheus.yaml"]["scrape_configs"]
     assert jobs == [without_operator.scrape_config(chart.one("PodMonitor"), index) for index in (0, 1)]
+    default_jobs = without_operator.render("raftq", "here")["prometheus.yaml"]["scrape_configs"]
+    assert default_jobs == jobs, "the shipped file must work without the user's values"
     agents, proxies = (scraped(job, pods, tmp_path) for job in jobs)
     assert [each["pod"] for each in agents] == ["member"]
     assert sorted((each["pod"], each["proxy_cluster"]) for each in proxies) == [("member", "raftq"), ("node", "raftq")]
