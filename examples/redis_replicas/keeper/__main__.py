@@ -98,9 +98,10 @@ class Keeper:
             try:
                 await self._agent.client.transfer_leadership(successor)
                 return
-            except RequestRejected:
+            except RequestRejected as refusal:
                 if successor == successors[-1]:
                     raise
+                log.warning("the agent has refused that transfer: %s", refusal)
 
     async def _observe(self) -> Report:
         try:
