@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 
 import pytest
+import yaml
 
 from tests.support import timeouts
 from tests.support.cluster import web_example
@@ -146,19 +147,29 @@ def test_node_proxy_that_starts_while_no_member_is_ready_finds_the_leader(
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_clients_are_served_with_a_new_port_and_a_token_for_reads(release: Release, image: Image) -> None:
     """The example's server has no token, so it no longer knows its term. It still names its pod."""
-    ports = [PORT, {"port": 80, "targetPort": PORT}]
-    added = f"new {LOCAL}:80"
-    with closing(UntunedClient(release, image, "reader", [OPEN, added])) as client:
-        release.upgrade(image, "--set=auth.reads=true", f"--set-json=leaderPorts={json.dumps(ports)}", *WAIT)
-        leader = release.wait_settled().name
-        for route in (OPEN, added):
-            eventually(lambda: client.answers(route)[-1].pod == leader, f"the leader to answer on {route}")  # noqa: B023
+    [web] = yaml.safe_load((web_example.EXAMPLE / "values.yaml").read_text())["extraContainers"]
+    second = {key: web[key] for key in ("command", "securityContext", "volumeMounts")}
+    second |= {"name": "second", "image": image.name, "args": ["--port=9090"]}
+    values = (f"--set-json=extraContainers[1]={json.dumps(second)}", f"--set-json=leaderPorts=[{PORT},9090]")
+    added = f"new {LOCAL}:9090"
+
+    def is_served_by_leader(route: str) -> bool:
+        seen = len(client.answers(route))
+        answer = eventually(lambda: client.answers(route)[seen:], f"another attempt on {route}")[-1]
+        return answer.pod is not None and release.pods[answer.pod].role == "leader"
+
+    with closing(UntunedClient(release, image, "reader", [OPEN])) as client:
+        release.upgrade(image, "--set=auth.reads=true", *values, *WAIT)
+        eventually(lambda: is_served_by_leader(OPEN), "the leader to answer the client that was connected")
+    with closing(UntunedClient(release, image, "reader", [added])) as client:
+        eventually(lambda: is_served_by_leader(added), "the leader to answer on the new port")
 
 
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
-def test_stop_start_and_uninstallation_finish_with_wait(release: Release, image: Image) -> None:
-    """This test must be the last one."""
+def test_stop_start_and_uninstallation_finish_with_wait(example: WebExample, image: Image) -> None:
+    """This test must be the last one. The agents may need a token for reads, so it does not wait until they settle."""
+    release = example.release
     release.upgrade(image, "--set=replicaCount=0", *WAIT)
     assert not release.kubectl("get", "daemonsets", "--output=name")
     release.kubectl("wait", *(f"pod/{each}" for each in MEMBERS), "--for=delete", WAIT[1])
