@@ -46,6 +46,7 @@ nav:
       - install.md
       - gitops.md
       - expose.md
+      - open-connections.md
       - own-statefulset.md
       - operations.md
       - upgrade.md

@@ -1,5 +1,5 @@
 # Helm values that run Mosquitto in every pod of the agents. Clients reach the leader's broker at raftq-leader:1883.
-# examples/README.md has all the steps.
+# examples/README.md has all the steps. Subscribers hang if the leader's node is lost: see docs/open-connections.md.
 leaderPorts: [1883]
 
 extraContainers:

@@ -1,5 +1,5 @@
 # Helm values that run Redis in every pod of the agents. Clients reach the leader's Redis at raftq-leader:6379.
-# examples/README.md has all the steps.
+# examples/README.md has all the steps. Subscribers hang if the leader's node is lost: see docs/open-connections.md.
 leaderPorts: [6379]
 
 extraContainers:

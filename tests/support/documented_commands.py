@@ -75,6 +75,7 @@ NEED_A_CLUSTER = (
     ("docs/monitoring.md", "kubectl"),
     ("docs/network-policies.md", "kubectl"),
     ("docs/optional/operate-optional.md", "kubectl"),
+    ("docs/open-connections.md", ""),
     ("docs/operations.md", ""),
     ("docs/recovery.md", "kubectl"),
     ("docs/design/releasing.md", "gh attestation"),

@@ -4,7 +4,7 @@ Each agent's event stream announces a new leader without delay. A frozen agent's
 that needs confirmations also polls `/v1/members`. The responses name the other agents to follow, and the IP addresses
 of their pods, which are correct even while a DNS cache still has the address of a replaced pod.
 
-The name of a headless Service leads to any of the agents. It is only polled, to learn the members.
+The name of a headless Service resolves to any of the agents. It is only polled, to learn the members.
 
 An agent's silence is measured in `RunningTime`, so that the proxy never takes its own delay for a lost leader.
 """
