@@ -157,10 +157,11 @@ def _explain_pod(pod: Pod, now: float) -> _Cause | None:
 def _explain_pending(message: str) -> _Cause:
     if lacking := sorted(set(_NO_ROOM.findall(message))):
         advice = (
-            "make room on the node, lower the requests in the Helm value nodeProxy.resources, or set "
-            "nodeProxy.priorityClassName so that the proxy can preempt other pods"
+            "check the requests in the Helm value nodeProxy.resources; if they are right, make room on the node, or "
+            "set nodeProxy.priorityClassName so that the proxy can preempt other pods"
         )
-        return _Cause(Severity.ERROR, f"its pod is Pending, because the node is full ({', '.join(lacking)})", advice)
+        found = f"its pod is Pending, because it does not fit on the node ({', '.join(lacking)})"
+        return _Cause(Severity.ERROR, found, advice)
     found = f"its pod cannot be scheduled: {quote(message)}"
     return _Cause(Severity.ERROR, found, with_commands("read its Events:", [_DESCRIBE_POD]))
 
