@@ -165,6 +165,7 @@ async def test_replaced_pod_is_reached_and_followed_at_its_new_address(world, so
     getattr(world, source)["b"] = NEW_B
     world.leader, world.term, world.frozen = "b", 2, {B}
     await forwards_to(world, "b", NEW_B)
+    await until(lambda: (NEW_B, "b", "/v1/leader/events") in world.requests, "a stream from the new address")
     world.leader, world.term, world.frozen = "a", 3, {A, B}
     await forwards_to(world, "a", A)
 
