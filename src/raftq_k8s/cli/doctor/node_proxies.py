@@ -193,5 +193,5 @@ def _check_unknown_nodes(daemon_set: _Object | None, nodes_with_pod: int) -> Ite
     yield Finding.skipped(
         NODE_PROXY,
         "nodes that have neither a node proxy nor a member are not checked, because the nodes could not be listed",
-        "to check them, run raftq doctor with a kubeconfig that may list nodes",
+        "to check them, repeat this command with a kubeconfig that may list nodes",
     )
