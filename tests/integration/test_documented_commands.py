@@ -40,6 +40,8 @@ def test_chart_accepts_the_values_file_after_each_step_of_the_page(page: str, tm
     for step, block in enumerate(each for each in values_blocks() if each.page == page):
         (tmp_path / f"{step}.yaml").write_text(block.text)
         command += ["--values", f"{step}.yaml"]
+        if "nodeProxy:" in block.text:  # the reader's Helm has the cluster, from which the chart chooses this value
+            command.append("--set=networkPolicy.allowExternal=true")
         rendered = processes.run(command, cwd=tmp_path, env=os.environ | FAST_HELM, capture_output=True, text=True)
         assert rendered.returncode == 0, f"{block.text}\n{rendered.stderr}"
 
