@@ -30,8 +30,8 @@ def untolerated_taints(pod: _Object, node: _Object) -> list[_Object]:
     return [each for each in taints if not _is_tolerated(each, pod.get("tolerations") or ())]
 
 
-def is_node_ready(node: _Object) -> bool:
-    conditions = (node.get("status") or {}).get("conditions") or ()
+def has_ready_condition(node_or_pod: _Object) -> bool:
+    conditions = (node_or_pod.get("status") or {}).get("conditions") or ()
     return any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
 
 

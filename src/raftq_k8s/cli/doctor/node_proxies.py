@@ -15,7 +15,7 @@ from raftq_k8s.cli.doctor.release.containers import STARTING, check_container
 from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, quote, with_commands
 from raftq_k8s.cli.doctor.release.placement import check_node
-from raftq_k8s.cli.node_rules import is_node_ready, required_terms, selects_node, untolerated_taints
+from raftq_k8s.cli.node_rules import has_ready_condition, required_terms, selects_node, untolerated_taints
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 
@@ -82,7 +82,7 @@ def check_node_proxies(seen: NodeProxies, now: float) -> Iterator[Finding]:
     latest = dict(sorted(placed, key=lambda each: _precedence(each[1])))
     for name in sorted({*latest, *(nodes or seen.member_nodes)}):
         pod = latest.get(name)
-        if name in nodes and not is_node_ready(nodes[name]):
+        if name in nodes and not has_ready_condition(nodes[name]):
             cause = None if name in served else _LOST_NODE
         elif pod is None:
             cause = _explain_absence(nodes.get(name), seen.daemon_set)

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Set
 from typing import Any
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.node_rules import is_node_ready, may_run_on
+from raftq_k8s.cli.node_rules import has_ready_condition, may_run_on
 from raftq_k8s.raft.quorum import majority
 from raftq_k8s.verdict.facts import ClusterView
 
@@ -56,4 +56,4 @@ def _voters_by_node(cluster: ClusterView) -> dict[str, list[str]]:
 
 
 def _accepts_pods(node: Mapping[str, Any]) -> bool:
-    return is_node_ready(node) and not (node.get("spec") or {}).get("unschedulable")
+    return has_ready_condition(node) and not (node.get("spec") or {}).get("unschedulable")

@@ -15,6 +15,7 @@ from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.adopt.probes import PROBES
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.label_selectors import selects
+from raftq_k8s.cli.node_rules import has_ready_condition
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, INGRESSES
 
@@ -201,9 +202,7 @@ def _port_of(action: Manifest, container: Manifest) -> int | None:
 
 
 def _is_ready(pod: Manifest) -> bool:
-    conditions = (pod.get("status") or {}).get("conditions") or ()
-    is_ready = any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
-    return is_ready and not pod["metadata"].get("deletionTimestamp")
+    return has_ready_condition(pod) and not pod["metadata"].get("deletionTimestamp")
 
 
 def _describe_ingresses(service: str, proposal: ProposedAdoption) -> str:

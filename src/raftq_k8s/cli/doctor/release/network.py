@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from raftq_k8s.cli.doctor.release.mesh import mesh_of
 from raftq_k8s.cli.network_policies import DNS_PORTS, Direction, HostPeer, PodPeer, Policy, PolicyPort, Restriction
+from raftq_k8s.cli.node_rules import has_ready_condition
 
 GUIDE = "docs/network-policies.md"
 EGRESS_VALUE = "networkPolicy.egress.enabled=true"
@@ -115,8 +116,7 @@ def _blocked_control_plane(egress: Restriction, pod: Mapping[str, Any]) -> Itera
 
 def _blocked_probes(ingress: Restriction, pod: Mapping[str, Any]) -> Iterator[str]:
     """Yield the rule that the probes of an unready pod lack. Some network plugins admit probes without a rule."""
-    conditions = pod.get("status", {}).get("conditions") or ()
-    is_ready = any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
+    is_ready = has_ready_condition(pod)
     _, http = _ports_of(pod)
     if (address := mesh_of(pod).probe_address) and not is_ready and not ingress.allows(HostPeer(address), http):
         yield f"the kubelet's probes, which the service mesh sends from {address}"
