@@ -23,14 +23,5 @@
 {{- end -}}
 {{- $taken := keys (include "raftq.nodeProxySelector" . | fromYaml) -}}
 {{- $taken = concat $taken (list "controller-revision-hash" "pod-template-generation") -}}
-{{- range $key, $value := .Values.nodeProxy.podLabels -}}
-{{- if has $key $taken -}}
-{{- fail (printf "nodeProxy.podLabels sets %q, which the chart or Kubernetes sets: use another key" $key) -}}
-{{- end -}}
-{{- if and (eq $key $.Values.roleLabel) (has $value (list "leader" "follower")) -}}
-{{- fail (printf
-  "nodeProxy.podLabels sets %q to %q, by which Services select the agents' pods: use another key or value"
-  $key $value) -}}
-{{- end -}}
-{{- end -}}
+{{- include "raftq.validateOtherPodLabels" (list . "nodeProxy" $taken) -}}
 {{- end -}}
