@@ -121,8 +121,8 @@ class BootstrapController:
         """Create the controller of the bootstrap record for `node`.
 
         `join` is called when this node should switch to a recovered cluster, with that cluster's ID. That happens once
-        the ConfigMap shows the recovery and the node has had no leader for `leaderless_ms`. `recovered` is the last
-        recovery recorded on this node's volume.
+        the ConfigMap shows the recovery, the node has met a member of that cluster, and it has had no leader for
+        `leaderless_ms`. `recovered` is the last recovery recorded on this node's volume.
         """
         self._client = client
         self._node = node
@@ -195,8 +195,9 @@ class BootstrapController:
                 highest_term, holders = await self._survey(found)
             # Use the node's current proposal. During the requests above, a member may have left, or may have returned
             # with the volume of an existing cluster.
-            empty = EmptyVolumes(self._node.blank_nodes, holders) if self._new_cluster_if_empty else None
-            match decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term, empty)):
+            empty = EmptyVolumes(self._node.blank_nodes, holders)
+            node = BlankNode(self._node.bootstrap_proposal, highest_term, empty, self._new_cluster_if_empty)
+            match decide_bootstrap(found, node):
                 case InformNode(lookup):
                     return lookup
                 case RecordWrite() as write:
@@ -332,6 +333,7 @@ class BootstrapController:
             recovered_from=recovered.recovered_from if recovered and recovered.cluster == record.cluster else None,
             leaderless=status.leader is None and status.leaderless_ms >= self._leaderless_ms,
             members=frozenset(each.name for each in self._node.members.statuses()) if records_members else None,
+            met=frozenset(status.other_clusters.values()),
         )
 
     async def _update(self, node: ClusterNode) -> None:

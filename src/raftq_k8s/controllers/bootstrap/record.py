@@ -18,7 +18,8 @@ Rules:
  4. *Invalid data does not count as an empty ConfigMap.* Nothing is bootstrapped or overwritten until an administrator
     has removed the invalid data.
  5. *A recovered cluster replaces the old one.* A member of the old cluster joins the recovered cluster only while the
-    old one has no leader. A leader implies a quorum, and the recovery assumed that the quorum was lost.
+    old one has no leader. A leader implies a quorum, and the recovery assumed that the quorum was lost. The member must
+    also have met the recovered cluster, because the record outlasts a recovery that was abandoned.
  6. *Only proof replaces a lost cluster.* With the setting `new_cluster_if_empty`, the proposer replaces the record if
     every pod that may hold state (`possible_holders`) is connected to it and has an empty volume. A silent pod proves
     nothing. None of these volumes may be listed in the record, because its node could still adopt that record.
@@ -81,7 +82,7 @@ class BootstrapConfigMap(msgspec.Struct, frozen=True):
 
 
 class EmptyVolumes(msgspec.Struct, frozen=True):
-    """What a node with the setting `new_cluster_if_empty` knows about the loss of the recorded cluster."""
+    """What a node without a cluster knows about the loss of the recorded cluster."""
 
     blank: frozenset[Member] = frozenset()
     """This node and the connected peers whose volumes are empty."""
@@ -96,8 +97,8 @@ class BlankNode(msgspec.Struct, frozen=True):
     """The new cluster that this node proposes to create, or `None` if it cannot create one now."""
     highest_term: Term = NO_TERM
     """The highest term in the annotations of the agents' pods."""
-    empty: EmptyVolumes | None = None
-    """`None` unless the setting `new_cluster_if_empty` is on."""
+    empty: EmptyVolumes = EmptyVolumes()
+    new_cluster_if_empty: bool = False
 
 
 class ClusterNode(msgspec.Struct, frozen=True):
@@ -112,6 +113,8 @@ class ClusterNode(msgspec.Struct, frozen=True):
     """Whether the node has been without a leader for a long time, which suggests that the quorum is lost."""
     members: frozenset[MemberId] | None = None
     """The names of the cluster's members, or `None` if this node does not record them."""
+    met: frozenset[ClusterId] = frozenset()
+    """The other clusters of which this node has met a member in the last 60 seconds."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
@@ -166,8 +169,8 @@ def _decide_replacement(
 ) -> InformNode | RecordWrite:
     """Apply rule 6. The margin covers terms that the lost cluster reached while it could not write the ConfigMap."""
     empty = node.empty
-    if empty is None or highest + TERM_MARGIN >= MAX_TERM_JUMP:
-        return InformNode(RecordFound(recorded, _lost_volumes(found, recorded)))
+    if not node.new_cluster_if_empty or highest + TERM_MARGIN >= MAX_TERM_JUMP:
+        return InformNode(RecordFound(recorded, _empty_volumes(found, recorded, empty.blank)))
     if node.proposal is None:
         waiting_for = "the first pod to confirm that all volumes are empty"
     elif not empty.blank.isdisjoint(recorded.members):
@@ -215,7 +218,7 @@ def decide_upkeep(
         may_write = node.leading_term is not None or node.recovered_from is not None
     elif recorded == node.recovered_from:
         may_write = True
-    elif node.leaderless and mine in found.recovered_from:
+    elif node.leaderless and mine in found.recovered_from and recorded in node.met:
         return JoinRecovered(recorded)
     elif node.leading_term is not None:
         return ReportProblem(_another_cluster(found, recorded, mine))
@@ -323,10 +326,12 @@ def _parse_term(data: Mapping[str, str]) -> Term:
     return Term(int(text))
 
 
-def _lost_volumes(found: BootstrapConfigMap, record: BootstrapRecord) -> str:
+def _empty_volumes(found: BootstrapConfigMap, record: BootstrapRecord, blank: Iterable[Member]) -> str:
+    pods = ", ".join(sorted(member.name for member in blank))
     return (
-        f"ConfigMap {found.name} records the existing cluster {record.cluster}, but all volumes are empty, so the "
-        "agents refuse to create a new cluster. Restore the volumes or a backup (see "
+        f"ConfigMap {found.name} records the existing cluster {record.cluster}, so the agents refuse to create a new "
+        f"cluster. These pods have empty volumes: {pods}. If there are other volumes, first start the pod of each one, "
+        "because they may hold the data. If no volume has the data, restore the volumes or a backup (see "
         "docs/recovery.md#all-volumes-are-lost). The setting new_cluster_if_empty lets the agents start an empty "
         f"cluster whenever this happens. To start an empty cluster only this time, run: {_remove_cluster(found)}"
     )

@@ -50,6 +50,7 @@ class FakeNode:
         self.leading_term: Term | None = None
         self.leaderless = False
         self.waiting_for: str | None = None
+        self.other_clusters: dict[MemberId, ClusterId] = {}
         self.lookups: list[RecordLookup] = []
         self.polls = 0
         """How often the controller has asked for the proposal."""
@@ -70,6 +71,10 @@ class FakeNode:
         self.polls += 1
         return self.bootstrap.proposal
 
+    @property
+    def blank_nodes(self) -> frozenset[Member]:
+        return self.bootstrap.blank_nodes
+
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
         self.lookups.append(lookup)
         self.bootstrap.record_looked_up(lookup)
@@ -84,6 +89,7 @@ class FakeNode:
             quorum_left_ms=100.0 if leads else 0.0,
             leader=None if self.leaderless else MemberId("raftq-1"),
             leaderless_ms=LEADERLESS_MS if self.leaderless else 0.0,
+            other_clusters=dict(self.other_clusters),
         )
 
 
@@ -441,6 +447,14 @@ async def test_after_the_loss_of_all_volumes_a_person_decides(api: FakeKubeApi, 
         assert member.node.bootstrap_record is None, "only the lowest name proposes a cluster"
 
 
+async def test_empty_member_names_the_pods_that_it_has_seen_empty(api: FakeKubeApi, create: Create) -> None:
+    api.create_config_map(CONFIG_MAP, cluster="lost", record='{"members":{"raftq-0":"old"},"firstTerm":1}')
+    member = create("raftq-0", meets=(*OTHERS, "raftq-4"))
+    member.start()
+    await api.until(lambda: member.node.lookups)
+    assert "raftq-0, raftq-1, raftq-2, raftq-4" in member.node.bootstrap.waiting_for
+
+
 async def test_invalid_data_in_the_config_map_blocks_the_bootstrap(api: FakeKubeApi, create: Create) -> None:
     api.create_config_map(CONFIG_MAP, cluster="mine", record="garbage")
     lowest = create("raftq-0", meets=OTHERS)
@@ -611,5 +625,24 @@ async def test_recovered_cluster_is_recorded_and_leaderless_members_of_the_old_o
     assert (data(api)["recovered-from"], data(api)["term"]) == ("old", "1003")
     assert old.joined == [], "its own cluster may still have a leader"
     old.node.leaderless = True
+    old.node.other_clusters = {NAMES[0]: ClusterId("new")}
     await api.until(lambda: old.joined)
     assert set(old.joined) == {"new"}
+
+
+def record_recovery(api: FakeKubeApi) -> None:
+    recovered = '{"members":{"raftq-0":"volume"},"firstTerm":1003}'
+    api.create_config_map(CONFIG_MAP, cluster="new", record=recovered, **{"recovered-from": "mine"})
+
+
+async def test_member_joins_a_recovered_cluster_as_soon_as_it_meets_it(api: FakeKubeApi, create: Create) -> None:
+    """The next regular read is never due, so only the meeting can cause one."""
+    record_recovery(api)
+    old = create("raftq-1", timings=BootstrapTimings(upkeep=0.002, leaderless_check=math.inf))
+    old.node.belong_to(record())
+    old.node.leaderless = True
+    old.start()
+    await api.until(lambda: old.metrics.count)
+    assert old.joined == [], "the recovery may have been abandoned"
+    old.node.other_clusters = {NAMES[0]: ClusterId("new")}
+    await api.until(lambda: old.joined == ["new"])

@@ -1,4 +1,5 @@
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -153,11 +154,11 @@ def test_first_term_is_above_terms_that_only_the_proposer_has_seen() -> None:
 
 def test_blank_node_is_told_about_the_recorded_cluster(snapshot: Callable[..., None]) -> None:
     for proposal in (None, record(NEW)):
-        step = decide_bootstrap(recorded(MINE), BlankNode(proposal))
+        step = decide_bootstrap(recorded(MINE), BlankNode(proposal, empty=EmptyVolumes(new_volumes(0, 1))))
         assert isinstance(step, InformNode)
         assert isinstance(step.lookup, RecordFound)
         assert step.lookup.record == record()
-        for word in ("raftq-bootstrap", "mine", """--patch '{"data":{"cluster":null}}'"""):
+        for word in ("raftq-bootstrap", "mine", "raftq-0, raftq-1", """--patch '{"data":{"cluster":null}}'"""):
             assert word in step.lookup.advice
     snapshot(step.lookup.advice)
 
@@ -230,13 +231,19 @@ def test_oldest_previous_clusters_are_dropped() -> None:
 
 def test_leaderless_member_joins_the_cluster_recovered_from_its_own() -> None:
     found = recorded(NEW, 1001, (MINE,))
-    assert decide_upkeep(found, ClusterNode(record(), leaderless=True)) == JoinRecovered(NEW)
-    assert decide_upkeep(found, FOLLOWER) == UpToDate()
+    assert decide_upkeep(found, ClusterNode(record(), leaderless=True, met=frozenset({NEW}))) == JoinRecovered(NEW)
+    assert decide_upkeep(found, ClusterNode(record(), met=frozenset({NEW}))) == UpToDate()
     assert isinstance(decide_upkeep(found, LEADER), ReportProblem)
 
 
+@pytest.mark.parametrize("met", [(), (OLD,)], ids=["nobody", "a third cluster"])
+def test_member_does_not_join_a_recovered_cluster_that_it_has_not_met(met: tuple[ClusterId, ...]) -> None:
+    silent = ClusterNode(record(), leaderless=True, met=frozenset(met))
+    assert decide_upkeep(recorded(NEW, 1001, (MINE,)), silent) == UpToDate()
+
+
 def test_leaderless_member_does_not_join_an_unrelated_cluster() -> None:
-    silent = ClusterNode(record(), leaderless=True)
+    silent = ClusterNode(record(), leaderless=True, met=frozenset({NEW}))
     assert decide_upkeep(recorded(NEW), silent) == UpToDate()
     assert decide_upkeep(recorded(NEW, 1, (OLD,)), silent) == UpToDate()
     assert decide_upkeep(recorded(MINE), silent) == UpToDate()
@@ -260,12 +267,13 @@ def new_volumes(*ordinals: int) -> frozenset[Member]:
 
 PROPOSAL = BootstrapRecord(NEW, tuple(sorted(new_volumes(0, 1), key=lambda member: member.name)), Term(1))
 ALL_EMPTY = EmptyVolumes(new_volumes(0, 1, 2), names(0, 1, 2))
+MayReplace = partial(BlankNode, new_cluster_if_empty=True)
 
 
 @pytest.mark.parametrize(("in_record", "on_pods"), [(40, 7), (7, 40)])
 def test_empty_volumes_replace_the_cluster_with_a_margin_above_its_term(in_record: int, on_pods: int) -> None:
     found = recorded(OLD, term=in_record)
-    write = decide_bootstrap(found, BlankNode(PROPOSAL, Term(on_pods), ALL_EMPTY))
+    write = decide_bootstrap(found, MayReplace(PROPOSAL, Term(on_pods), ALL_EMPTY))
     term = Term(40 + TERM_MARGIN)
     assert write == RecordWrite(found, msgspec.structs.replace(PROPOSAL, first_term=term), term, ())
 
@@ -273,12 +281,12 @@ def test_empty_volumes_replace_the_cluster_with_a_margin_above_its_term(in_recor
 @pytest.mark.parametrize(
     ("node", "named"),
     [
-        (BlankNode(PROPOSAL), "new_cluster_if_empty"),
-        (BlankNode(None, empty=ALL_EMPTY), "the first pod"),
-        (BlankNode(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, names(0, 1, 2, 3, 4))), "raftq-3, raftq-4"),
-        (BlankNode(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, None)), "Kubernetes API"),
-        (BlankNode(PROPOSAL, empty=EmptyVolumes(new_volumes(0) | {record().members[1]}, names(0, 1))), "initial"),
-        (BlankNode(PROPOSAL, Term(MAX_TERM_JUMP - 1), ALL_EMPTY), "refuse"),
+        (BlankNode(PROPOSAL, empty=ALL_EMPTY), "new_cluster_if_empty"),
+        (MayReplace(None, empty=ALL_EMPTY), "the first pod"),
+        (MayReplace(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, names(0, 1, 2, 3, 4))), "raftq-3, raftq-4"),
+        (MayReplace(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, None)), "Kubernetes API"),
+        (MayReplace(PROPOSAL, empty=EmptyVolumes(new_volumes(0) | {record().members[1]}, names(0, 1))), "initial"),
+        (MayReplace(PROPOSAL, Term(MAX_TERM_JUMP - 1), ALL_EMPTY), "refuse"),
     ],
     ids=["off", "no proposal", "silent pods", "unknown pods", "a volume may still adopt the record", "no term left"],
 )
@@ -290,7 +298,7 @@ def test_cluster_is_not_replaced_without_proof_of_its_loss(node: BlankNode, name
 
 
 def test_invalid_record_is_not_replaced_even_if_all_volumes_are_empty() -> None:
-    step = decide_bootstrap(parse_config_map(config_map({"cluster": "old"})), BlankNode(PROPOSAL, empty=ALL_EMPTY))
+    step = decide_bootstrap(parse_config_map(config_map({"cluster": "old"})), MayReplace(PROPOSAL, empty=ALL_EMPTY))
     assert isinstance(step, InformNode)
     assert isinstance(step.lookup, RecordUnavailable)
 
