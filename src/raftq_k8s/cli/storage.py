@@ -4,6 +4,7 @@ import errno
 import json as json_module
 import os
 import secrets
+import shlex
 import sys
 from contextlib import closing
 from datetime import UTC, datetime
@@ -30,7 +31,8 @@ from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.raft.bootstrap import VolumeNotRecoverable
 from raftq_k8s.raft.types import ClusterId, Index, MemberId
 from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
-from raftq_k8s.storage.offline import VolumeReport, copied_volume, inspect_volume
+from raftq_k8s.storage.integrity import create_watermark
+from raftq_k8s.storage.offline import ARCHIVE_FOLDER, VolumeReport, copied_volume, inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
@@ -230,7 +232,8 @@ def _describe_other_clusters(folder: BackupFolder) -> str:
 class _Contents(NamedTuple):
     heading: BackupHeader
     state: StateMachine
-    is_volume: bool = False
+    volume: VolumeReport | None = None
+    """The inspection of the volume, or `None` for a snapshot file."""
 
 
 @snapshot.command(
@@ -252,6 +255,10 @@ def show(
 
     Nothing is changed. The exit code is 1 if the snapshot or volume is damaged,
     or if the volume is empty or in use by an agent.
+
+    A copy of a running agent's files usually lacks the last writes, and no agent
+    starts on it. If it has no other damage, the command still prints the summary
+    or the document, with a warning and the exit code 1.
     """
     try:
         contents = _read_volume(path) if path.is_dir() else _Contents(*backups.read_input(path))
@@ -269,25 +276,43 @@ def show(
         print(json_module.dumps(_summarize(contents)))
     else:
         _print_contents(path, contents)
+    if contents.volume is not None and contents.volume.lacks_last_writes:
+        warn(
+            f"the last writes are missing from this document, and no agent can start on {path}, because "
+            f"{contents.volume.problems[0]}"
+        )
+        raise typer.Exit(Exit.FAILURE)
 
 
 def _read_volume(directory: Path) -> _Contents:
     report = inspect_volume(directory)
-    if not report.sound:
+    if not report.sound and not _has_older_document(report):
         raise VolumeUnusable(
             f"the volume is damaged: {report.problems[0]}; for details, run raftq storage check {directory}"
         )
     if report.member is None or report.cluster is None or report.term is None:
-        raise VolumeUnusable("no data to show: the directory is not the volume of a member that has joined a cluster")
-    with copied_volume(directory) as copy, closing(SqliteVolume(copy, report.member, reserve_bytes=0)) as volume:
-        state = offline_recovery.read_state(volume, volume.open())
-    return _Contents(BackupHeader(report.cluster, Index(report.last_index), report.term), state, is_volume=True)
+        archives = ", ".join(map(str, sorted(directory.glob(f"{ARCHIVE_FOLDER}/*"))))
+        raise VolumeUnusable(
+            "no data to show: the directory is not the volume of a member that has joined a cluster"
+            + (f"; its archives may hold earlier data, so run this command on {archives}" if archives else "")
+        )
+    with copied_volume(directory) as copy:
+        if report.lacks_last_writes:
+            create_watermark(copy)  # a new watermark lets the temporary copy open
+        with closing(SqliteVolume(copy, report.member, reserve_bytes=0)) as volume:
+            state = offline_recovery.read_state(volume, volume.open())
+    return _Contents(BackupHeader(report.cluster, Index(report.last_index), report.term), state, report)
+
+
+def _has_older_document(report: VolumeReport) -> bool:
+    """Return whether a damaged volume still holds the document as it was before the last writes."""
+    return report.lacks_last_writes and report.cluster is not None
 
 
 def _summarize(contents: _Contents) -> dict[str, object]:
     heading = contents.heading
     document = contents.state.document
-    return {
+    summary: dict[str, object] = {
         "cluster": heading.cluster,
         "index": heading.index,
         "term": heading.term,
@@ -297,6 +322,9 @@ def _summarize(contents: _Contents) -> dict[str, object]:
         "sessions": len(contents.state.sessions),
         "paused": contents.state.paused,
     }
+    if (volume := contents.volume) is not None:
+        summary |= {"last_term": volume.last_term, "last_index": volume.last_index, "sound": volume.sound}
+    return summary
 
 
 def _print_contents(path: Path, contents: _Contents) -> None:
@@ -312,13 +340,26 @@ def _print_contents(path: Path, contents: _Contents) -> None:
     }
     if summary["paused"] is not None:
         facts["paused"] = summary["paused"]
-    kind = "volume" if contents.is_volume else "snapshot"
-    _print_facts(f"{escape(backups.input_name(path))} is a [green]valid[/] {kind}", facts)
-    if contents.is_volume:
-        print(
-            "\n This summary may include uncommitted writes, because a volume does not show which writes were "
-            "committed."
-        )
+    name = escape(backups.input_name(path))
+    volume = contents.volume
+    if volume is None:
+        _print_facts(f"{name} is a [green]valid[/] snapshot", facts)
+        return
+    facts["log"] = f"last term {volume.last_term}, last index {volume.last_index}"
+    verdict = "a [green]valid[/] volume" if volume.sound else "a volume that [red]lacks its last writes[/]"
+    _print_facts(f"{name} is {verdict}", facts)
+    print("\n This summary may include uncommitted writes, because a volume does not show which writes were committed.")
+    if not volume.sound:
+        print(_advise_export(path))
+
+
+def _advise_export(directory: Path) -> str:
+    return (
+        "\n If no member has a valid volume, choose the volume with the highest last term, and among equals the\n"
+        " highest last index. Export its document, and load that into a new cluster:\n\n"
+        f"   raftq snapshot show {shlex.quote(str(directory))} --document > document.json\n\n"
+        " See docs/backup.md#export-the-document-without-a-quorum."
+    )
 
 
 def _print_facts(title: str, facts: dict[str, object]) -> None:
@@ -426,6 +467,8 @@ def _print_report(directory: Path, report: VolumeReport) -> None:
             "\n Check the disk. If the other members have a quorum, start this member with an empty volume.\n"
             " See docs/recovery.md#one-volume-is-lost."
         )
+    if _has_older_document(report):
+        print(_advise_export(directory))
 
 
 def _volume_facts(report: VolumeReport) -> dict[str, object]:

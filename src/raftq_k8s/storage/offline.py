@@ -55,6 +55,11 @@ class VolumeReport(msgspec.Struct, kw_only=True):
 
     problems: list[str] = msgspec.field(default_factory=list)
     """A short description of each problem that was found. Most problems keep a member from starting."""
+    lacks_last_writes: bool = False
+    """Whether the only problem is that the database ends before its watermark. The earlier writes are intact.
+
+    Copying the files of a running member one after another has this effect.
+    """
     blank: bool = False
     """Whether the volume has no data: its database is missing or has no tables, and no loss was detected."""
     format: int | None = None
@@ -201,6 +206,7 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
     batches: list[BatchNumber] = []
     owner: VolumeOwner | None = None
     hard_state = HardState()
+    ends_early = False
     with _collecting_problems(report):
         take_steps(connection)
     if schema.read_format(connection) != schema.FORMAT_VERSION:
@@ -231,6 +237,7 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
             report.membership = restored_configurations(owner.bootstrap_record, restored).latest.membership
         if log is not None and watermark is not None and len(batches) == 4:
             end = DurablePosition(max(log.batch, *batches), log_table.last_index, log_table.checksum)
+            ends_early = end.batch < watermark.batch
             if (loss := integrity.describe_loss(end, watermark)) is not None:
                 report.problems.append(
                     f"the volume has lost data: raftq had saved {watermark.batch} database transactions (up to Raft "
@@ -240,6 +247,7 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
         for (complaint,) in connection.execute("PRAGMA quick_check(3)"):
             if complaint != "ok":
                 report.problems.append(f"{DATABASE_FILE} is damaged: {complaint}")
+    report.lacks_last_writes = ends_early and len(report.problems) == 1
 
 
 def _inspect_log(

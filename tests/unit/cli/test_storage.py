@@ -23,11 +23,15 @@ from raftq_k8s.cli.app import run
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.raft.bootstrap import INDEX_MARGIN, TERM_MARGIN, TERM_SPREAD
+from raftq_k8s.raft.messages import Entry, EntryKind
+from raftq_k8s.raft.persistence import Write
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
 from raftq_k8s.state.commands import ReplaceDocument, encode
 from raftq_k8s.state.machine import StateMachine
-from raftq_k8s.storage import integrity
+from raftq_k8s.storage import integrity, schema
+from raftq_k8s.storage.offline import archive_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
+from raftq_k8s.storage.volume import VolumeUnusable
 from tests.support import processes
 
 HEADING = BackupHeader(ClusterId("old"), Index(70), Term(5))
@@ -112,6 +116,69 @@ def test_restored_volume_can_be_shown(saved: Path, tmp_path: Path, capsys: pytes
     assert run(["snapshot", "show", str(data), "--json"]) == 0
     summary = json.loads(capsys.readouterr().out)
     assert (summary["cluster"], summary["keys"], summary["revision"]) == (result["cluster"], 2, 70 + INDEX_MARGIN)
+
+
+@pytest.fixture
+def live_copy(tmp_path: Path) -> Path:
+    """A copy of a running member's files, in which the watermark is one write newer than the database."""
+    original, copy = tmp_path / "original", tmp_path / "copy"
+    original.mkdir()
+    member = MemberId("raftq-0")
+    begun = offline_recovery.start_from_backup(SqliteVolume(original, member), HEADING, state(), ClusterId("here"))
+    with closing(SqliteVolume(original, member, reserve_bytes=0)) as volume:
+        volume.open()
+        for step, document in enumerate((b'{"copied":1}', b'{"missed":2}'), start=1):
+            shutil.copytree(original, copy, dirs_exist_ok=True)
+            entry = Entry(Index(begun.index + step), begun.term, EntryKind.COMMAND, encode(ReplaceDocument(document)))
+            volume.write(Write(entries=(entry,))).result()
+    shutil.copy(original / integrity.WATERMARK_FILE, copy)
+    return copy
+
+
+def test_copy_of_a_running_member_gives_its_document_but_stays_unusable(
+    live_copy: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["snapshot", "show", str(live_copy), "--document"]) == 1
+    output = capfd.readouterr()
+    assert json.loads(output.out) == {"copied": 1}
+    assert "warning" in output.err
+    with pytest.raises(VolumeUnusable):
+        SqliteVolume(live_copy, MemberId("raftq-0")).open()
+
+
+@pytest.mark.parametrize("command", ["snapshot show", "storage check"])
+def test_copies_of_running_members_can_be_compared(
+    live_copy: Path, capsys: pytest.CaptureFixture[str], command: str
+) -> None:
+    assert run([*command.split(), str(live_copy), "--json"]) == 1
+    summary = json.loads(capsys.readouterr().out)
+    assert (summary["sound"], summary["last_index"]) == (False, HEADING.index + INDEX_MARGIN + 1)
+    assert run([*command.split(), str(live_copy)]) == 1
+    output = capsys.readouterr().out
+    assert f"last term {summary['last_term']}" in output
+    assert f"{live_copy} --document" in output
+
+
+@pytest.mark.parametrize("damage", ["UPDATE snapshot_chunks SET data = x'00'", "UPDATE entries SET batch = batch + 1"])
+def test_copy_with_further_damage_gives_no_document(
+    live_copy: Path, capfd: pytest.CaptureFixture[str], damage: str
+) -> None:
+    with closing(schema.connect(live_copy / schema.DATABASE_FILE)) as connection:
+        connection.execute(damage)
+    assert run(["snapshot", "show", str(live_copy), "--document"]) == 1
+    assert capfd.readouterr().out == ""
+
+
+def test_emptied_volume_names_the_archive_that_has_its_document(
+    saved: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    data = tmp_path / "data"
+    assert run(["snapshot", "restore", str(saved), "--data", str(data), "--name", "raftq-0"]) == 0
+    archive = archive_volume(data, "replaced")
+    assert run(["snapshot", "show", str(data)]) == 1
+    assert str(archive) in capfd.readouterr().err
+    assert run(["snapshot", "show", str(archive), "--document"]) == 0
+    assert json.loads(capfd.readouterr().out) == {"colour": "blue", "size": 3}
 
 
 def test_full_temporary_directory_is_not_blamed_on_the_volume(
