@@ -338,8 +338,10 @@ def test_a_digest_pins_the_image(deployment: Deployment) -> None:
 @pytest.mark.parametrize("page", ["docs/install.md", "examples/redis_replicas/README.md"])
 def test_documented_rule_for_separate_nodes_fits_any_release_name(deployment: Deployment, page: str) -> None:
     [block] = [each for each in values_blocks() if each.page == page and REQUIRED in each.text]
-    pod = deployment.template(release="shop", **yaml.safe_load(block.text)).pod()
+    values = yaml.safe_load(block.text.replace("raftq # the name of your Helm release", "shop"))
+    pod = deployment.template(release="shop", **values).pod()
     labels = pod["metadata"]["labels"]
     [rule] = pod["spec"]["affinity"]["podAntiAffinity"][REQUIRED]
     assert selected(rule["labelSelector"]["matchLabels"], labels)
-    assert [labels[key] for key in rule["matchLabelKeys"]] == ["shop"]
+    assert not selected(rule["labelSelector"]["matchLabels"], labels | {"app.kubernetes.io/instance": "other"})
+    assert "matchLabelKeys" not in rule  # the API server refuses to create such a pod again from a backup
