@@ -52,6 +52,7 @@ nav:
       - upgrade.md
       - troubleshooting.md
       - recovery.md
+      - restore-volumes.md
       - security.md
       - tls.md
       - network-policies.md

@@ -37,8 +37,17 @@ class Block(NamedTuple):
 
 def blocks() -> Iterator[Block]:
     for page in sorted({page for pattern in _PAGES for page in REPOSITORY.glob(pattern)}):
-        for fence in _FENCE.finditer(page.read_text()):
-            yield Block(str(page.relative_to(REPOSITORY)), fence["language"], dedent(fence["text"]))
+        yield from _blocks_in(str(page.relative_to(REPOSITORY)), page.read_text())
+
+
+def _blocks_in(page: str, text: str) -> list[Block]:
+    return [Block(page, fence["language"], dedent(fence["text"])) for fence in _FENCE.finditer(text)]
+
+
+def commands_under(page: str, heading: str) -> list[str]:
+    """Return the `sh` blocks of the page's section with this second-level heading, in their order."""
+    _, rest = (REPOSITORY / page).read_text().split(f"\n## {heading}\n")
+    return [block.commands for block in _blocks_in(page, rest.partition("\n## ")[0]) if block.language == "sh"]
 
 
 def command_blocks() -> list[Block]:
@@ -108,6 +117,7 @@ TESTED_ELSEWHERE = {
     ("docs/backup.md", "raftq --namespace raftq snapshot"): "e2e/main_use/test_restore.py",
     ("docs/backup.md", "raftq --namespace raftq data"): "e2e/main_use/test_full_document.py",
     ("docs/backup.md", "helm"): "e2e/main_use/test_lost_namespace.py",
+    ("docs/restore-volumes.md", ""): "e2e/main_use/test_restored_volumes.py",
     ("docs/expose.md", ""): "e2e/main_use/test_first_steps.py",
     ("docs/troubleshooting.md", "kubectl --namespace raftq delete pod"): "e2e/main_use/test_corrected_mistakes.py",
     ("docs/own-statefulset.md", ""): "e2e/main_use/test_own_statefulset.py",
