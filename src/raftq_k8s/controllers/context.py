@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.discovery.poller import DiscoveryPoller
@@ -67,6 +68,7 @@ class Context:
     """The client for the agents' own namespace. `in_namespace` returns a client for another one."""
     manager: Manager
     node: Raftq
+    replacement: ReplacementWatch
     transfers: Transfers
     ask_peer: AskPeer
     """Queries the health of another agent."""
@@ -81,7 +83,11 @@ class Context:
     """Makes this member join the given recovered cluster."""
 
     def on_role_change(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when the controllers start, and whenever the Raft leader or this member's role changes."""
+        """Call `callback` when the controllers start, and whenever the Raft leader or this member's role changes.
+
+        The role also changes when this member begins or ceases to leave the traffic to a recovered cluster.
+        """
+        self.replacement.subscribe(callback)
         self.manager.add("role-watch", RoleWatch(self.node, callback))
 
 

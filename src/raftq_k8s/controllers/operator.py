@@ -117,6 +117,7 @@ class Operator:
         self._pod_set = settings.pods
         self.context = context
         self.client = context.client
+        self.replacement = context.replacement
         self.manager = manager = context.manager
         self.routes = LeaderRoutes(context.client, settings.pods.statefulset)
         self.label = manager.get(LabelController)

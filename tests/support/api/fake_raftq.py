@@ -436,6 +436,7 @@ def fake_operator(leader_services: FakeLeaderServices | None = None) -> SimpleNa
         label=FakeLabelController(),
         readiness=FakePodReadiness(),
         hold=FakeHold(),
+        replacement=SimpleNamespace(replaced=None),
         bridge=None,
         direct_route=FakeDirectRoute(),
         leader_services=leader_services,

@@ -5,9 +5,11 @@ from types import SimpleNamespace
 
 import msgspec
 
+from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap
 from raftq_k8s.node.errors import NoLeader, NotStarted
 from raftq_k8s.node.serving_role import serving_role
 from raftq_k8s.node.status import UNSTARTED, Failover
+from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.output import LeadershipState
 
 VOTERS = ("raftq-0", "raftq-1", "raftq-2")
@@ -24,6 +26,8 @@ class FakeNode:
         self.leaderless_ms = 0.0
         self.observed = []
         self.connected = ()
+        self.cluster = "c"
+        self.other_clusters = {}
         self.members = SimpleNamespace(statuses=tuple)
         self.history = (Failover(0.0, "raftq-1", "raftq-0", 5, "connection-lost", 290.0),)
 
@@ -53,10 +57,15 @@ class FakeNode:
         await self.follow(self._leadership.term)
 
     def status(self):
-        quorum_left_ms = 100.0 if self.quorum else 0.0
-        status = msgspec.structs.replace(UNSTARTED, cluster="c", voters=VOTERS, quorum_left_ms=quorum_left_ms)
         return msgspec.structs.replace(
-            status, leaderless_ms=self.leaderless_ms, established=self._leadership.established, connected=self.connected
+            UNSTARTED,
+            cluster=self.cluster,
+            voters=VOTERS,
+            quorum_left_ms=100.0 if self.quorum else 0.0,
+            leaderless_ms=self.leaderless_ms,
+            established=self._leadership.established,
+            connected=self.connected,
+            other_clusters=self.other_clusters,
         )
 
     async def read(self, timeout_s):
@@ -70,10 +79,18 @@ class FakeNode:
         self.observed.append(term)
 
 
+def replace_cluster(node, watch):
+    """Show `watch` a ConfigMap in which the cluster `new` replaces the node's, and let the node meet raftq-0 in it."""
+    node.other_clusters = {"raftq-0": "new"}
+    record = BootstrapRecord("new", (Member("raftq-0", "volume"),), 1)
+    watch.observe(BootstrapConfigMap("raftq-bootstrap", "uid", "1", record, recovered_from=(node.cluster,)))
+
+
 class NoHold:
     """A `LabelHold` that never holds or defers."""
 
     is_holding = False
+    is_replaced = False
 
     def __init__(self, node):
         self._node = node

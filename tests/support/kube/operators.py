@@ -7,6 +7,7 @@ from raftq_k8s.agent.operator_setup import operator_settings
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.features.context import FeatureContext
@@ -34,6 +35,7 @@ async def context_for(api, data, *, application=None, **settings):
             client=client,
             manager=Manager(),
             node=(node := FakeNode()),
+            replacement=ReplacementWatch(node),
             transfers=Transfers(node),
             ask_peer=AsyncMock(return_value=None),
             discovery=create_autospec(DiscoveryPoller, instance=True),

@@ -10,6 +10,7 @@ from raftq_k8s.api import cluster
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.controllers.bootstrap.record import Replaced
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.successors import Successors
 from raftq_k8s.handover.transfer import Transfers
@@ -84,6 +85,21 @@ async def test_label_holder_is_named_only_with_a_confirmation_and_without_a_lead
     finally:
         await api.close()
     assert holder == ({"name": "raftq-0", "term": 6} if is_named else None)
+
+
+async def test_replaced_leader_names_the_pods_to_stop_and_stays_ready(raftq: FakeRaftq) -> None:
+    operator = fake_operator()
+    operator.replacement.replaced = Replaced(ClusterId("old"), ClusterId("new"), (MemberId("raftq-7"),))
+    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(operator=operator))
+    await api.start()
+    try:
+        async with ClientSession(f"http://127.0.0.1:{api.port}") as http:
+            async with http.get("/v1/status") as response:
+                assert "raftq-7" in (await response.json())["waiting_for"]
+            async with http.get("/readyz") as response:
+                assert response.status == 200
+    finally:
+        await api.close()
 
 
 @pytest.mark.parametrize("path", ["/v1/members/raftq-2", "/v1/members/raftq%2d2?incarnation=of-raftq-2"])

@@ -8,6 +8,9 @@ ConfigMap can be read and written. Once the cluster exists, the leader updates t
 it every 15 seconds, because `helm upgrade --force-replace` empties the ConfigMap, and an empty record would not prevent
 a second cluster. The leader polls, because the agents' Role allows no watch. Raft never waits for these updates.
 
+A member that meets another cluster reads the ConfigMap too, whatever its role. If a recovery has replaced its cluster,
+it then knows that before it is elected (see `replacement.py`).
+
 This controller is not a `Reconciler`. It must keep polling the local node while its requests back off or obey
 `Retry-After`, and its warning about a record of another cluster must outlast the successful request that found it. In
 the metrics, each lookup and each update counts as one reconciliation.
@@ -39,6 +42,7 @@ from raftq_k8s.controllers.bootstrap.record import (
     possible_holders,
     record_patch,
 )
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient
@@ -74,7 +78,7 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     changed.
 
     The checks start once the node belongs to a cluster. A change is written only after two consecutive checks have
-    shown it. This delay lets a new leader update the routing first.
+    shown it. This delay lets a new leader update the routing first. It does not apply beside another cluster.
     """
     lookup: float = 2.0
     """Interval between reads of the ConfigMap while the node belongs to no cluster."""
@@ -96,6 +100,7 @@ def setup(context: Context) -> None:
         context.node,
         settings.pods,
         context.join_recovered,
+        context.replacement,
         leaderless_ms=settings.leaderless_ms,
         metrics=context.manager.metrics["bootstrap"],
         recovered=settings.recovered,
@@ -111,6 +116,7 @@ class BootstrapController:
         node: Raftq,
         pods: PodSet,
         join: Callable[[ClusterId], None],
+        replacement_watch: ReplacementWatch,
         *,
         leaderless_ms: Milliseconds,
         metrics: ReconcileMetrics,
@@ -130,6 +136,7 @@ class BootstrapController:
         self._name = object_names.bootstrap_record(pods.statefulset)
         self._legacy_name = f"{pods.statefulset}-birth"
         self._join = join
+        self._replacement_watch = replacement_watch
         self._leaderless_ms = leaderless_ms
         self._metrics = metrics
         self._recovered = recovered
@@ -300,11 +307,12 @@ class BootstrapController:
         last: ClusterNode | None = None
         next_check = loop_time()
         while True:
+            self._replacement_watch.look_for_changes()
             node = self._cluster_node()
-            seen_before = seen
+            is_steady = node == seen or bool(node.met)  # leaders that outbid each other never keep their terms
             seen = node
-            concerned = node.leading_term is not None or node.recovered_from is not None or node.leaderless
-            is_due = node == seen_before and (node != last or loop_time() >= next_check)
+            concerned = node.leading_term is not None or node.recovered_from is not None or node.leaderless or node.met
+            is_due = is_steady and (node != last or loop_time() >= next_check)
             if concerned and is_due and loop_time() >= self._next_request_at:
                 last = node
                 delay_s = self._timings.leaderless_check if node.leaderless else self._timings.check
@@ -339,6 +347,7 @@ class BootstrapController:
     async def _update(self, node: ClusterNode) -> None:
         for _ in range(_MAX_ATTEMPTS):
             found = await self._read()
+            self._replacement_watch.observe(found)
             if found.record is None:
                 for listener in self._listeners:
                     listener()

@@ -23,6 +23,9 @@ Rules:
  6. *Only proof replaces a lost cluster.* With the setting `new_cluster_if_empty`, the proposer replaces the record if
     every pod that may hold state (`possible_holders`) is connected to it and has an empty volume. A silent pod proves
     nothing. None of these volumes may be listed in the record, because its node could still adopt that record.
+ 7. *A replaced cluster leaves the traffic to its replacement.* If the old cluster has a leader after all, the two
+    leaders would outbid each other's terms and take turns with the label. So the old leader routes nothing, and adopts
+    no term from a route, for as long as it keeps meeting the recorded cluster (`decide_replaced`).
 
 The ConfigMap counts as empty if it has no `cluster` key. To start an empty cluster after all volumes are lost, an
 administrator removes that key. The `term` key remains, and the new cluster starts with a higher term.
@@ -153,6 +156,23 @@ class UpToDate(msgspec.Struct, frozen=True):
     """The decision that this node does not need to update the bootstrap ConfigMap."""
 
 
+class Replaced(msgspec.Struct, frozen=True):
+    """The decision that the cluster `old` leaves the traffic to the cluster `new`, which runs in `pods`."""
+
+    old: ClusterId
+    new: ClusterId
+    pods: tuple[MemberId, ...]
+
+    @property
+    def sentence(self) -> str:
+        return (
+            f"a recovery has replaced this cluster ({self.old}) with cluster {self.new}, so this cluster leaves the "
+            "leader label and the routes to the new one. Both can accept writes, so stop the clients and choose the "
+            f"cluster to keep (see docs/recovery.md#two-clusters-exist). If cluster {self.old} should serve instead, "
+            f"stop these pods: {', '.join(self.pods)}"
+        )
+
+
 def decide_bootstrap(found: BootstrapConfigMap, node: BlankNode) -> InformNode | RecordWrite:
     if found.invalid is not None:
         return InformNode(RecordUnavailable(_invalid_data(found)))
@@ -234,6 +254,17 @@ def decide_upkeep(
     is_current = (recorded, found.term, found.recovered_from) == (mine, wanted.term, wanted.recovered_from)
     has_members = node.members in (None, found.members)
     return wanted if may_write and not (is_current and has_members) else UpToDate()
+
+
+def decide_replaced(
+    found: BootstrapConfigMap, mine: ClusterId | None, met: Mapping[MemberId, ClusterId]
+) -> Replaced | None:
+    """Apply rule 7. `met` has the peers of other clusters that this node has met in the last 60 seconds."""
+    if mine is None or found.record is None or mine not in found.recovered_from:
+        return None
+    recorded = found.record.cluster
+    pods = tuple(sorted(name for name, cluster in met.items() if cluster == recorded))
+    return Replaced(mine, recorded, pods) if pods else None
 
 
 def _appended(clusters: tuple[ClusterId, ...], cluster: ClusterId | None) -> tuple[ClusterId, ...]:

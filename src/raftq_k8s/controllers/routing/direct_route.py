@@ -15,8 +15,8 @@ every slice. `NAME-leader` is assumed to have the same families. In any further 
 *Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
 meantime, and an empty slice would delay the switch by another second. It removes the address if no leader has been
 known for 5 seconds and it no longer holds the label (see `hold.py`), if it shuts down without a successor, or if its
-pod has an application that must no longer receive traffic. Without a leader, members also remove the address of a pod
-that no longer exists.
+pod has an application that must no longer receive traffic. A member of a cluster that a recovery has replaced removes
+its address too. Without a leader, members also remove the address of a pod that no longer exists.
 
 *Bridged ports.* The leader publishes its proxy's ports in `NAME-leader` too, by the same rules (`bridged_ports.py`).
 That slice is written after the direct route's, because kube-proxy applies only the first of two changes at once.
@@ -220,7 +220,7 @@ class DirectRouteController(Reconciler):
             promoted = self._application is None or self._application.promoted_in() == leading.term
             annotations = LeaderAnnotations.by(leading)
             return Serving(annotations) if promoted else Withholding(annotations)
-        if self._application is not None or self._lacks_successor():
+        if self._application is not None or self._hold.is_replaced or self._lacks_successor():
             return Following(frozenset({self._own.pod.uid, *absent}))
         return Following()
 

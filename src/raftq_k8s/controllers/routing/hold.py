@@ -28,6 +28,7 @@ import math
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.controllers.pods.readiness import PodReadiness
@@ -83,6 +84,12 @@ class _State(NamedTuple):
     holder: MemberId | None = None
     """The holder to which this member defers."""
     is_holding: bool = False
+    is_replaced: bool = False
+
+    @property
+    def announced(self) -> tuple[Term, MemberId | None, bool, bool]:
+        """The fields whose changes concern the listeners."""
+        return self.term, self.holder, self.is_holding, self.is_replaced
 
 
 def setup(context: Context) -> None:
@@ -92,6 +99,7 @@ def setup(context: Context) -> None:
         settings.member,
         manager.get(PodController),
         manager.get(PodReadiness),
+        context.replacement,
         settings.label_hold_s,
         may_defer=settings.follows_readiness,
     )
@@ -107,6 +115,7 @@ class LabelHold(Reconciler):
         member: MemberId,
         pod_controller: PodController,
         readiness: PodReadiness,
+        replacement: ReplacementWatch,
         limit_s: float,
         *,
         may_defer: bool = True,
@@ -116,6 +125,7 @@ class LabelHold(Reconciler):
         self._member = member
         self._pod_controller = pod_controller
         self._readiness = readiness
+        self._replacement = replacement
         self._recorded = _State(Hold(limit_s))
         """The state that the listeners were last told about."""
         self._may_defer = may_defer and limit_s > 0
@@ -127,12 +137,20 @@ class LabelHold(Reconciler):
         readiness.subscribe(self.look_for_changes)
 
     def subscribe(self, listener: Callable[[], object]) -> None:
-        """Call `listener` when this member is elected, and whenever `is_holding` or `is_deferring` has changed."""
+        """Call `listener` when this member is elected, or `is_holding`, `is_deferring` or `is_replaced` changes."""
         self._listeners.append(listener)
 
     def routing_role(self, application: PromotedApplication | None = None) -> Leading | NotLeading:
-        """Return the role in which this member may write the label and the routes: `serving_role`, unless it defers."""
-        return NotLeading() if self.is_deferring else serving_role(self._node, application)
+        """Return the role in which this member may write the label and the routes.
+
+        That is `serving_role`, unless this member defers or its cluster was replaced.
+        """
+        return NotLeading() if self.is_deferring or self.is_replaced else serving_role(self._node, application)
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether this member leaves the traffic to the cluster that has replaced its own."""
+        return self._replacement.replaced is not None
 
     @property
     def is_holding(self) -> bool:
@@ -156,7 +174,7 @@ class LabelHold(Reconciler):
     def _record(self) -> _State:
         before = self._recorded
         state = self._recorded = self._current()
-        if (state.term, state.holder, state.is_holding) != (before.term, before.holder, before.is_holding):
+        if state.announced != before.announced:
             for listener in self._listeners:
                 listener()
         return state
@@ -216,7 +234,7 @@ class LabelHold(Reconciler):
             others = (name for name in self._node.status().connected if name != self._member and self._may_defer)
             state = _State(hold, role.term, now, next(filter(self._is_serving, others), None))
         holder = state.holder if isinstance(role, Leading) and self._defers(state, now) else None
-        return state._replace(hold=hold, holder=holder, is_holding=now < hold.until)
+        return state._replace(hold=hold, holder=holder, is_holding=now < hold.until, is_replaced=self.is_replaced)
 
     def _defers(self, state: _State, now: float) -> bool:
         return state.holder is not None and defers(

@@ -48,7 +48,7 @@ proof requires that one leader's pod existed when the other leader listed the po
 follow from the terms. Therefore, a leader whose own pod shows another cluster first writes its own cluster ID on that
 pod, and then lists the pods again, before it does anything else. Of two such leaders, the one that listed last has
 either fenced the other or found a higher term. A leader that was fenced must list again, because its own pod has
-changed.
+changed. Two such leaders would take turns, so a replaced cluster does not compete (rule 7 in `bootstrap/record.py`).
 
 Rule 1 also matters for a leader's own pod. A fence by a newer leader changes that pod's resourceVersion, so a label
 write that was decided earlier is rejected (409). The controller then lists the pods again, finds the higher term, and

@@ -9,6 +9,7 @@ import logging
 import math
 from typing import Final
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.features.leader_services.decision import PATIENCE_S
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
@@ -44,11 +45,14 @@ class OrphanedSliceCollector(Reconciler):
     because a Service may have changed while there was no Raft leader.
     """
 
-    def __init__(self, client: KubeClient, node: Raftq, release: str, limiter: RateLimiter) -> None:
+    def __init__(
+        self, client: KubeClient, node: Raftq, replacement: ReplacementWatch, release: str, limiter: RateLimiter
+    ) -> None:
         """Create the collector for the namespace of `client`. `release` is `NAMESPACE/NAME` of the StatefulSet."""
         super().__init__(log, RetryDelays.between(0.1, 30.0))
         self._client = client
         self._node = node
+        self._replacement = replacement
         self._release = release
         self._limiter = limiter
         self._unlabelled: dict[str, float] = {}
@@ -63,6 +67,8 @@ class OrphanedSliceCollector(Reconciler):
 
     async def reconcile(self) -> Result:
         """Empty the orphaned EndpointSlices, if this agent is the Raft leader or there has been none for 5 seconds."""
+        if self._replacement.replaced is not None:
+            return Result()
         is_leaderless = self._node.leadership().leader is None
         delay_s = SETTLE_S if is_leaderless else CHECK_S
         if isinstance(serving_role(self._node, None), Leading) or (

@@ -84,15 +84,15 @@ class _NamespaceControllers:
         self._manager = manager = context.manager
         self._client = client = context.client.in_namespace(namespace)
         self._node = context.node
+        self._replacement = context.replacement
         self._release = f"{context.client.namespace}/{context.settings.pods.statefulset}"
         self._limiter = limiter
         self._watches_leases = False
         self._is_closed = False
         self.controllers: dict[str, ServiceController] = {}
         self.cache = manager.add("service-cache", NamespaceCache(client, self._service_changed), instance=namespace)
-        self.orphaned_slices = manager.add(
-            "orphaned-slices", OrphanedSliceCollector(client, self._node, self._release, limiter), instance=namespace
-        )
+        collector = OrphanedSliceCollector(client, self._node, self._replacement, self._release, limiter)
+        self.orphaned_slices = manager.add("orphaned-slices", collector, instance=namespace)
         self._events = manager.add("service-events", EventRecorder("a leader Service"))
         self._watch(SERVICES, ENDPOINT_SLICES)
 
@@ -124,7 +124,14 @@ class _NamespaceControllers:
             self._watch(LEASES)
         if name not in self.controllers:
             controller = ServiceController(
-                name, self.cache, self._client, self._events, self._node, self._release, self._limiter
+                name,
+                self.cache,
+                self._client,
+                self._events,
+                self._node,
+                self._replacement,
+                self._release,
+                self._limiter,
             )
             self.controllers[name] = self._manager.add(
                 "leader-service", controller, instance=f"{self._client.namespace}/{name}"

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.features.leader_services.candidates import SLICE_CONTROLLER, candidates
 from raftq_k8s.features.leader_services.decision import (
@@ -118,6 +119,7 @@ class ServiceController(Reconciler):
         client: KubeClient,
         events: EventRecorder,
         node: Raftq,
+        replacement: ReplacementWatch,
         release: str,
         limiter: RateLimiter,
     ) -> None:
@@ -134,6 +136,7 @@ class ServiceController(Reconciler):
         self._client = client
         self._reporter = ServiceReporter(name, cache, client, events, node)
         self._node = node
+        self._replacement = replacement
         self._release = release
         self._limiter = limiter
         self._definition: LeaderService | None = None
@@ -195,8 +198,8 @@ class ServiceController(Reconciler):
                     self._advise(definition)
                 self._definition = definition
             if self._definition is not None:
-                if (leadership := self._node.leadership()).established:
-                    self._decider.lead_in(leadership.term)
+                if self._leads():
+                    self._decider.lead_in(self._node.leadership().term)
                     return await self._lead(self._definition, is_changed=is_changed)
                 self._reporter.resolve()
                 await self._probe(self._decider.warm_up_targets(loop_time()))
@@ -204,6 +207,10 @@ class ServiceController(Reconciler):
             self._definition = None
             self._reporter.report(str(error))
         return await self._remove_outlived()
+
+    def _leads(self) -> bool:
+        """Return whether this agent is the Raft leader of a cluster that no recovery has replaced."""
+        return self._node.leadership().established and self._replacement.replaced is None
 
     async def _lead(self, definition: LeaderService, *, is_changed: bool) -> float | None:
         """Probe the pods, choose the active pod and update the EndpointSlices. Only the Raft leader calls this.
@@ -416,7 +423,7 @@ class ServiceController(Reconciler):
         self, definition: LeaderService, pod: Uid | None, change: RouteChange | None = None
     ) -> list[SliceWrite]:
         role = serving_role(self._node, None)
-        if not isinstance(role, Leading):
+        if not isinstance(role, Leading) or not self._leads():
             return []
         candidate = self._decider.seen.listed.get(pod or "")
         ports = route_ports(definition, candidate) if candidate is not None else ()
@@ -449,7 +456,7 @@ class ServiceController(Reconciler):
         if left_s is None or pod is None:
             return 1.0 if is_doubtful else None
         is_leaderless = self._node.status().leaderless_ms >= PATIENCE_S * 1000
-        if left_s > 0.0 or not (self._node.leadership().established or is_leaderless):
+        if left_s > 0.0 or not (self._leads() or is_leaderless):
             return max(left_s, 1.0)
         if pod in present(
             candidates(await self._client.list(ENDPOINT_SLICES, labels=managed_by(SLICE_CONTROLLER))), probes

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import json
 import math
 from collections.abc import AsyncIterator, Callable
@@ -13,7 +14,8 @@ import pytest
 
 from raftq_k8s.controllers import auth_secret
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
-from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
+from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord, Replaced
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.resources import CONFIG_MAPS
@@ -83,6 +85,7 @@ class FakeNode:
         leads = self.leading_term is not None
         return msgspec.structs.replace(
             UNSTARTED,
+            cluster=self.bootstrap.record.cluster if self.bootstrap.record else None,
             waiting_for=self.waiting_for,
             term=self.leading_term or Term(1),
             established=leads,
@@ -103,11 +106,13 @@ class Controlled:
         self.joined: list[ClusterId] = []
         self.client = KubeClient(KubeClientConfig(url, "test"), first_limit_s=1)
         self.metrics = ReconcileMetrics()
+        self.watch = ReplacementWatch(cast(Raftq, self.node))
         self.controller = BootstrapController(
             self.client,
             cast(Raftq, self.node),
             PodSet("raftq", "app=raftq"),
             self.joined.append,
+            self.watch,
             leaderless_ms=LEADERLESS_MS,
             metrics=self.metrics,
             recovered=recovered,
@@ -646,3 +651,32 @@ async def test_member_joins_a_recovered_cluster_as_soon_as_it_meets_it(api: Fake
     assert old.joined == [], "the recovery may have been abandoned"
     old.node.other_clusters = {NAMES[0]: ClusterId("new")}
     await api.until(lambda: old.joined == ["new"])
+
+
+async def test_follower_learns_of_its_replacement_and_tells_the_routes_until_it_is_gone(
+    api: FakeKubeApi, create: Create
+) -> None:
+    record_recovery(api)
+    follower = create("raftq-1")
+    follower.node.belong_to(record())
+    told = []
+    follower.watch.subscribe(lambda: told.append(follower.watch.replaced))
+    follower.start()
+    follower.node.other_clusters = {NAMES[0]: ClusterId("new")}
+    await api.until(lambda: told)
+    follower.node.other_clusters = {}
+    await api.until(lambda: len(told) == 2)
+    assert told == [Replaced(ClusterId("mine"), ClusterId("new"), (NAMES[0],)), None]
+    assert (api.statuses("GET"), follower.joined) == ([200], [])
+
+
+async def test_leader_that_is_outbid_at_every_check_learns_of_its_replacement(
+    api: FakeKubeApi, create: Create, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record_recovery(api)
+    member = leader(create)
+    member.node.other_clusters = {NAMES[0]: ClusterId("new")}
+    status, terms = member.node.status(), itertools.count(3)
+    monkeypatch.setattr(member.node, "status", lambda: msgspec.structs.replace(status, term=next(terms)))
+    member.start()
+    await api.until(lambda: member.watch.replaced)

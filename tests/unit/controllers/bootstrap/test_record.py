@@ -14,9 +14,11 @@ from raftq_k8s.controllers.bootstrap.record import (
     InformNode,
     JoinRecovered,
     RecordWrite,
+    Replaced,
     ReportProblem,
     UpToDate,
     decide_bootstrap,
+    decide_replaced,
     decide_upkeep,
     earlier_record_patch,
     parse_config_map,
@@ -248,6 +250,29 @@ def test_leaderless_member_does_not_join_an_unrelated_cluster() -> None:
     assert decide_upkeep(recorded(NEW, 1, (OLD,)), silent) == UpToDate()
     assert decide_upkeep(recorded(MINE), silent) == UpToDate()
     assert decide_upkeep(EMPTY, silent) == UpToDate()
+
+
+def test_replaced_cluster_names_the_pods_of_its_replacement(snapshot: Callable[..., None]) -> None:
+    met = {MemberId("raftq-4"): NEW, MemberId("raftq-3"): OLD, MemberId("raftq-0"): NEW}
+    replaced = decide_replaced(recorded(NEW, 1001, (MINE, OLD)), MINE, met)
+    assert replaced == Replaced(MINE, NEW, (MemberId("raftq-0"), MemberId("raftq-4")))
+    snapshot(replaced.sentence)
+
+
+@pytest.mark.parametrize(
+    ("found", "met"),
+    [
+        (recorded(NEW, 1001, (MINE,)), ()),
+        (recorded(NEW, 1001, (MINE,)), (OLD,)),
+        (recorded(NEW, 1001, (OLD,)), (NEW,)),
+        (recorded(MINE, 1001, (OLD,)), (OLD,)),
+        (recorded(MINE, 1001, (MINE,)), (NEW,)),
+        (parse_config_map(config_map({"recovered-from": MINE})), (NEW,)),
+    ],
+    ids=["not met", "met a third", "unrelated", "the replacement itself", "recorded again", "record removed"],
+)
+def test_other_clusters_keep_their_traffic(found: BootstrapConfigMap, met: tuple[ClusterId, ...]) -> None:
+    assert decide_replaced(found, MINE, {MemberId("raftq-0"): each for each in met}) is None
 
 
 def test_upkeep_write_is_conditional() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import ReconcileMetrics
@@ -52,6 +53,7 @@ class Nodes:
                 node,
                 PodSet("raftq", "app=raftq"),
                 lambda cluster: None,
+                ReplacementWatch(node),
                 leaderless_ms=4000.0,
                 metrics=ReconcileMetrics(),
                 new_cluster_if_empty=self.new_cluster_if_empty,

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leader_services import feature, orphaned_slices, port_probe
 from raftq_k8s.features.leader_services import registry as controller
@@ -16,7 +17,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
 from raftq_k8s.util.control_loop import ControlLoop
 from tests.support.kube.fake_kube_api import FakeKubeApi
-from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.fake_leadership import FakeNode, replace_cluster
 from tests.support.kube.operators import feature_context
 from tests.support.kube.workload import pod, service, slice_of
 
@@ -47,6 +48,7 @@ def set_up(client, namespaces):
     """Call `setup` with the parts of a context that leader Services use, and return the manager."""
     settings = SimpleNamespace(pods=SimpleNamespace(statefulset="raftq"))
     parts = {"settings": settings, "client": client, "manager": Manager(), "node": FakeNode()}
+    parts["replacement"] = ReplacementWatch(parts["node"])
     context = Context(**dict.fromkeys(each.name for each in dataclasses.fields(Context)) | parts)
     feature.setup(feature_context(context, SimpleNamespace(leader_services=namespaces)))
     return context.manager
@@ -86,6 +88,24 @@ async def test_route_names_the_statefulset_in_the_namespace_of_the_agents(api, s
     await services._node.lead(5)
     await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
     assert api.slices["orders-leader-raftq-ipv4"]["metadata"]["annotations"]["raftq.io/release"] == "infra/raftq"
+
+
+async def test_replaced_leader_writes_no_slice_until_its_replacement_is_gone(api, running, services):
+    watch = services._namespaces["test"]._replacement
+    orphan = slice_of("gone", pod("a"), name="gone-raftq-ipv4")
+    api.slices["gone-raftq-ipv4"] = orphaned = msgspec.to_builtins(orphan)
+    orphaned["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] = "raftq"
+    orphaned["metadata"]["annotations"] = {"raftq.io/release": "infra/raftq"}
+    replace_cluster(services._node, watch)
+    await services._node.lead(5)
+    metrics = running.manager.metrics
+    await api.until(lambda: metrics["leader-service"].count and metrics["service-cache"].count > 10)
+    assert api.statuses("POST") + api.statuses("PATCH") == []
+
+    services._node.other_clusters = {}
+    watch.look_for_changes()
+    await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
+    await api.until(lambda: not api.slices["gone-raftq-ipv4"]["endpoints"])
 
 
 async def test_reconciliations_are_counted_by_controller(api, running):

@@ -6,6 +6,7 @@ import contextlib
 import msgspec
 import pytest
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.features.leader_services import decision, port_probe, probe_state, reason, service_controller
 from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache
@@ -31,10 +32,11 @@ class Shop:
     def __init__(self, api, client):
         self.api = api
         self.node = FakeNode()
+        self.replacement = ReplacementWatch(self.node)
         self.cache = NamespaceCache(client, lambda name: self.controller.enqueue())
         self.events = EventRecorder("a change of a leader Service")
         self.controller = ServiceController(
-            "orders-leader", self.cache, client, self.events, self.node, "infra/raftq", LIMITER
+            "orders-leader", self.cache, client, self.events, self.node, self.replacement, "infra/raftq", LIMITER
         )
         self.pods = {}
         self._programs = {}
@@ -287,7 +289,14 @@ async def test_second_leader_service_of_a_workload_joins_the_first(shop):
     first = shop.controller
     await first.move("b")
     second = ServiceController(
-        "orders-public-leader", shop.cache, first._client, shop.events, shop.node, "infra/raftq", LIMITER
+        "orders-public-leader",
+        shop.cache,
+        first._client,
+        shop.events,
+        shop.node,
+        shop.replacement,
+        "infra/raftq",
+        LIMITER,
     )
     shop.create(service("orders-public-leader", leader_of="orders"))
     running = asyncio.create_task(second.run())

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftq_k8s.config.released_leases import ReleasedLease
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leases import feature, lease_controller, proof
 from raftq_k8s.features.leases.registry import ReleasedLeases
@@ -74,6 +75,7 @@ async def releasing(api, *names):
     settings = SimpleNamespace(released_leases=[ReleasedLease("test", name, "test") for name in names])
     unused = dict.fromkeys(each.name for each in dataclasses.fields(Context))
     used = {"client": client, "manager": manager, "node": FakeNode()}
+    used["replacement"] = ReplacementWatch(used["node"])
     feature.setup(feature_context(Context(**unused | used), settings))
     task = asyncio.create_task(manager.run())
     try:

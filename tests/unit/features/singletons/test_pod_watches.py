@@ -10,6 +10,7 @@ from hashlib import sha256
 
 import pytest
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.singletons import crashes, pod_watches
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, SingletonCandidate
@@ -107,7 +108,8 @@ async def running_controllers(api, node, elections):
     """Run the controllers for singletons as an agent does, and yield their manager."""
     client, manager = KubeClient(KubeClientConfig(api.url, "agents")), Manager()
     unused = dict.fromkeys(field.name for field in fields(Context))
-    context = Context(**unused | {"client": client, "manager": manager, "node": node})
+    used = {"client": client, "manager": manager, "node": node, "replacement": ReplacementWatch(node)}
+    context = Context(**unused | used)
     crashes.setup(context, elections)
     pod_watches.setup(context, elections, FAST)
     task = asyncio.create_task(manager.run())
