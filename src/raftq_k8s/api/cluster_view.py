@@ -22,7 +22,7 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
-from raftq_k8s.verdict.problems import find_routing_problems
+from raftq_k8s.verdict.problems import find_cluster_conflict, find_routing_problems
 
 # --------------------------------------------------------------------------------------------------- what members tell
 
@@ -133,7 +133,7 @@ def summarize(
         leader_health = replace(leader_health, direct_route=None)
     views = (answer.status.health.leader_endpoints for answer in (best, *current.values()))
     endpoints = next((view for view in views if view is not None), None)  # the leader may have lost the Kubernetes API
-    return ClusterView(
+    view = ClusterView(
         at=now_s,
         asked=asked,
         version=own.status.version,
@@ -164,6 +164,8 @@ def summarize(
         ports=leader_health.ports,
         document=_latest_document_size(current.values()),
     )
+    conflict = find_cluster_conflict(view)
+    return view if conflict is None else replace(view, routing_problems=(conflict, *view.routing_problems))
 
 
 def _rank_by_term(status: StatusReport) -> tuple[bool, int, str]:

@@ -124,8 +124,9 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "separate clusters exist, and their data may differ: choose the cluster to keep. Restart the members of every "
-    "other cluster with empty volumes, which discards their data (see docs/recovery.md)"
+    "separate clusters exist, and their data may differ: stop your clients, and choose the cluster to keep. Restart "
+    "the members of every other cluster with empty volumes, which discards their data (see "
+    "docs/recovery.md#two-clusters-exist)"
 )
 
 

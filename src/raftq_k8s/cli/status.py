@@ -31,6 +31,7 @@ from raftq_k8s.cli.history import format_duration
 from raftq_k8s.client import Client
 from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.models.document_size import DocumentSize
+from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 from raftq_k8s.verdict.facts import ClusterView, MemberView
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
@@ -64,8 +65,9 @@ async def status(
     fewer columns. If the agent that responds is cut off from the others, the
     output shows only that agent's view.
 
-    The exit code is 1 if the output shows no leader or no quorum. Routing problems,
-    such as a leader whose pod is not ready, do not affect the exit code.
+    The exit code is 1 if the output shows no leader, no quorum, or separate
+    clusters. Other routing problems, such as a leader whose pod is not ready, do
+    not affect the exit code.
 
     When the output is piped, --watch prints the status again after important
     changes, such as a new leader or an unreachable member. With --json, it prints
@@ -76,7 +78,7 @@ async def status(
         return 0
     seen = await fetch_cluster(client)
     print_result(as_json, _json_fields(seen), draw(seen))
-    return 0 if seen.leader is not None and seen.tolerates >= 0 else Exit.FAILURE
+    return 0 if seen.leader is not None and seen.tolerates >= 0 and not seen.other_clusters else Exit.FAILURE
 
 
 def _json_fields(view: ClusterView) -> dict[str, object]:
@@ -125,9 +127,8 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
         yield Text(f"paused{reason} (to end the pause, run {selected().raftq('resume')})", style="yellow")
-    for name, waiting_for in {view.asked: view.waiting_for, **view.absence_reasons}.items():
-        if waiting_for is not None:
-            yield Text(f"{name}: {selected().fill_in(waiting_for)}", style="yellow")
+    for reason, names in group_waiting_members(view).items():
+        yield Text(f"{', '.join(names)}: {selected().fill_in(reason)}", style="yellow")
     if stalled := describe_stalled_disks(view):
         yield Text(f"stalled disks: {stalled}", style="red")
     if slow := describe_slow_disks(view):
@@ -152,6 +153,16 @@ def _routing_problems(view: ClusterView) -> RenderableType:
         grid.add_row("✗", Text(problem.message), style="red")
     grid.add_row("→", Text(f"For advice, run: {selected().raftq('doctor')}"))
     return grid
+
+
+def group_waiting_members(view: ClusterView) -> dict[str, list[MemberId]]:
+    """Return each `waiting_for` that responding members report, with the names of those members."""
+    reasons = {each.name: each.waiting_for for each in view.members if each.problem is None}
+    groups: dict[str, list[MemberId]] = {}
+    for name, reason in {**reasons, view.asked: view.waiting_for}.items():
+        if reason is not None:
+            groups.setdefault(reason, []).append(name)
+    return groups
 
 
 def describe_stalled_disks(view: ClusterView) -> str:

@@ -12,6 +12,7 @@ import { Workloads } from "./workloads.js";
 const TONES = { ok: "good", unlabelled: "good", impaired: "warn", unknown: "warn", down: "bad" };
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {
+  "several-clusters": "but another cluster exists",
   "leader-pod-not-ready": "but the pod is not ready",
   "leader-application-unhealthy": "but its application is unhealthy",
   "no-leader-endpoint": "but no ready pod has it",

@@ -79,8 +79,8 @@ class RoutingProblem(msgspec.Struct, frozen=True):
     """A reason why traffic does not reach a healthy application on the leader."""
 
     code: str
-    """Kind of problem: `leader-pod-not-ready`, `leader-application-unhealthy`, `no-leader-endpoint` or
-    `direct-route-broken`.
+    """Kind of problem: `several-clusters`, `leader-pod-not-ready`, `leader-application-unhealthy`,
+    `no-leader-endpoint` or `direct-route-broken`.
     """
     message: str
     """Human-readable description of the problem."""
@@ -248,6 +248,13 @@ class ClusterView(msgspec.Struct, frozen=True):
         """The members that are `away` although their agents respond, each with the reason that its agent gives."""
         responding = (each for each in self.members if each.role == "away" and each.problem is None)
         return {each.name: each.waiting_for for each in responding if each.waiting_for is not None}
+
+    @property
+    def other_clusters(self) -> dict[MemberId, ClusterId]:
+        """The peers of other clusters that the responding members have met, except those that have joined since."""
+        joined = {each.name for each in self.members if each.role != "away"}
+        met = (peer for each in self.members if each.problem is None for peer in each.other_clusters.items())
+        return {name: cluster for name, cluster in sorted(met) if name not in joined}
 
     def has_problem(self, code: str) -> bool:
         """Return whether `routing_problems` has a problem of this kind."""

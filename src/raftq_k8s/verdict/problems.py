@@ -7,8 +7,9 @@ from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.verdict.facts import HealthReport, Route, RoutingProblem
+from raftq_k8s.verdict.facts import ClusterView, HealthReport, Route, RoutingProblem
 
+SEVERAL_CLUSTERS: Final = "several-clusters"
 POD_NOT_READY: Final = "leader-pod-not-ready"
 APPLICATION_UNHEALTHY: Final = "leader-application-unhealthy"
 NO_ENDPOINT: Final = "no-leader-endpoint"
@@ -67,6 +68,28 @@ def describe_silent_ports(ports: PortReport | None) -> str | None:
 
 def _either(ports: Sequence[int | str]) -> str:
     return " or ".join(map(str, ports))
+
+
+def describe_clusters(view: ClusterView) -> str | None:
+    """Return a text such as `7f3c (web-1, web-2) and 91ab (web-0)`, or `None` if no other cluster has been met."""
+    if not view.other_clusters:
+        return None
+    clusters = {view.cluster: [each.name for each in view.members if each.role != "away"] or [view.asked]}
+    for name, cluster in view.other_clusters.items():
+        clusters.setdefault(cluster, []).append(name)
+    return " and ".join(f"{cluster} ({', '.join(names)})" for cluster, names in clusters.items())
+
+
+def find_cluster_conflict(view: ClusterView) -> RoutingProblem | None:
+    """Return the problem that the peers form several clusters, or `None` if no other cluster has been met."""
+    if not view.other_clusters:
+        return None
+    others = " and ".join(sorted(set(view.other_clusters.values())))
+    return RoutingProblem(
+        SEVERAL_CLUSTERS,
+        f"Clients can reach the clusters {view.cluster} and {others}, whose data may differ. "
+        "A stopped cluster is reported for another 60 seconds.",
+    )
 
 
 def find_routing_problems(

@@ -5,6 +5,8 @@
 2. *A Service reaches no leader.* The agents know this only of the direct route. `raftq doctor` reads all Services.
 3. *Traffic reaches another pod, or an unhealthy application,* or the agents cannot tell where it goes.
 4. *A routed port has no listener.* The port may be optional, so this leaves the traffic unknown.
+
+If the peers form several clusters, the verdict names them instead of any other cause, and is at best `IMPAIRED`.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,6 +19,7 @@ from raftq_k8s.verdict.facts import ClusterView, Installation, Route
 from raftq_k8s.verdict.problems import (
     APPLICATION_UNHEALTHY,
     NO_ENDPOINT,
+    describe_clusters,
     describe_silent_ports,
     find_direct_route_fault,
     find_route_fault,
@@ -27,7 +30,7 @@ class TrafficState(StrEnum):
     OK = "ok"
     """Traffic reaches the leader, and only the leader."""
     IMPAIRED = "impaired"
-    """Traffic reaches a pod that is not the leader, or a leader whose application fails its health check."""
+    """Traffic reaches a pod that is not the leader, an unhealthy application, or possibly another cluster."""
     DOWN = "down"
     """No Ready pod has the leader label, or traffic reaches no leader on at least one route."""
     UNKNOWN = "unknown"
@@ -68,6 +71,17 @@ _UNREAD = Installation()
 
 def judge_traffic(view: ClusterView | None, installation: Installation = _UNREAD) -> TrafficVerdict:
     """Return whether traffic reaches a working leader, and if not, why. `view` is `None` if no agent has responded."""
+    verdict = _judge_one_cluster(view, installation)
+    if view is None or (clusters := describe_clusters(view)) is None:
+        return verdict
+    # Without labels, or with a label on any Ready pod, the traffic may well reach the other cluster's leader.
+    if verdict.state is TrafficState.DOWN and view.leader_endpoints == ():
+        return msgspec.structs.replace(verdict, cause=f"separate clusters exist, {clusters}")
+    state = TrafficState.DOWN if verdict.state is TrafficState.DOWN else TrafficState.IMPAIRED
+    return TrafficVerdict(state, "Separate clusters exist", clusters)
+
+
+def _judge_one_cluster(view: ClusterView | None, installation: Installation) -> TrafficVerdict:
     routes = installation.routes or ()
     if installation.has_lost_agent and installation.routes is not None and not routes:
         return TrafficVerdict(TrafficState.DOWN, REACHES_NO_LEADER, "an update has removed the leader Services")

@@ -2,6 +2,7 @@
 
 import io
 import re
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
+from raftq_k8s.cli.app import run
 from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.status import _essentials, _json_fields, draw
 from raftq_k8s.client import AgentStatus, Failover
@@ -265,6 +267,49 @@ def test_holder_of_the_label_is_named(snapshot):
     text = as_text(draw(held)).splitlines()[1]
     assert "raftq-2" in text
     snapshot(text)
+
+
+MET = {"raftq-2": "raftq-91ab"}
+
+
+def view_from(asked, members, problems=None, **statuses):
+    """Return what `asked` reports. `statuses` has further fields for raftq-0 (`follower`) and raftq-1 (`leader`)."""
+    told = status("raftq-0", **statuses.get("follower", {})), status("raftq-1", **statuses.get("leader", {}))
+    answers = {each.member: Answer(0.0, each, members, ()) for each in told}
+    return summarize(asked, answers, problems or {}, 0.0, NOW_S)
+
+
+def run_status(monkeypatch, capsys, view, *options):
+    monkeypatch.setattr("raftq_k8s.cli.status.fetch_cluster", AsyncMock(return_value=view))
+    monkeypatch.setenv("COLUMNS", "200")
+    return run(["status", *options]), capsys.readouterr().out
+
+
+@pytest.mark.parametrize("asked", ["raftq-0", "raftq-1"])
+@pytest.mark.parametrize("witness", ["leader", "follower"])
+def test_two_clusters_are_named_whichever_member_is_asked(monkeypatch, capsys, asked, witness):
+    view = view_from(asked, away("raftq-2"), **{witness: {"other_clusters": MET}})
+    code, text = run_status(monkeypatch, capsys, view)
+    assert code == 1
+    assert re.search("raftq-7f3c.*raftq-0, raftq-1.*raftq-91ab.*raftq-2", text.strip().splitlines()[0])
+    code, text = run_status(monkeypatch, capsys, view, "--json")
+    (problem,) = msgspec.json.decode(text)["routing_problems"]
+    assert (code, problem["code"]) == (1, "several-clusters")
+    assert re.search("raftq-7f3c.*raftq-91ab", problem["message"])
+
+
+@pytest.mark.parametrize(
+    ("members", "problems"), [(MEMBERS, {}), (away("raftq-2"), {"raftq-0": "no response"})], ids=["joined", "outdated"]
+)
+def test_past_meeting_with_another_cluster_is_no_fault(monkeypatch, capsys, members, problems):
+    view = view_from("raftq-1", members, problems, follower={"other_clusters": MET})
+    code, text = run_status(monkeypatch, capsys, view)
+    assert (code, "raftq-91ab" in text, view.routing_problems) == (0, False, ())
+
+
+@pytest.mark.parametrize(("asked", "waiting"), [("raftq-0", "leader"), ("raftq-1", "follower")])
+def test_reason_of_a_connected_member_is_shown(asked, waiting):
+    assert "REASON" in as_text(draw(view_from(asked, MEMBERS, **{waiting: {"waiting_for": "REASON"}})))
 
 
 def test_json_keeps_its_fields(snapshot):

@@ -9,7 +9,7 @@ from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftq_k8s.api.cluster_view import StatusReport
-from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
+from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE
 from raftq_k8s.cli.common.client_options import error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
@@ -25,10 +25,10 @@ from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.handover.peer_health import ELIGIBLE_HEADER
 from raftq_k8s.models.change_reasons import CHANGE_REASONS, describe_change
 from raftq_k8s.models.document_size import DocumentSize
-from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release, version_order
 from raftq_k8s.verdict.facts import ClusterView, LabelReport, MemberView
+from raftq_k8s.verdict.problems import describe_clusters
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.remote.cluster import RemoteCluster
@@ -210,12 +210,10 @@ def check_members(
     yield _check_voters(cluster, place)
     if cluster.waiting_for is not None and all(member.name != cluster.asked for member in members):
         yield Finding.error("cluster", f"{cluster.asked} is not a member of the cluster", cluster.waiting_for)
-    for member in members:
-        if member.other_clusters:
-            status = NodeStatus(member.name, cluster.cluster, other_clusters=member.other_clusters)
-            yield Finding.error(
-                "clusters", describe_other_clusters(status), member.waiting_for or OTHER_CLUSTERS_ADVICE
-            )
+    if (clusters := describe_clusters(cluster)) is not None:
+        reasons = (each.waiting_for for each in members if each.other_clusters and each.waiting_for)
+        found = f"members of these clusters have met in the last 60 s: {clusters}"
+        yield Finding.error("clusters", found, next(reasons, OTHER_CLUSTERS_ADVICE))
     present = [member for member in members if member.role != "away"]
     if slow := [
         f"{member.name} by {member.lag:,} log entries" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES
@@ -400,13 +398,16 @@ def _advise_on_absence(away: list[MemberId], cluster: ClusterView, place: KubeCo
     """Return the remedy for unavailable voters. A voter that responds knows the cause best."""
     reasons = cluster.absence_reasons
     advice = [f"{name} reports: {place.fill_in(reasons[name])}" for name in away if name in reasons]
+    foreign = [name for name in away if name in cluster.other_clusters]
+    if foreign:
+        advice.append(f"another cluster has {', '.join(foreign)}, so see the check clusters")
     # A leader's hung disk counts only as slow for its first 10 seconds, and in agents before 0.11.0.
     has_hung_disk = bool(cluster.stalled_disks) or any(
         each.role == "leader" and each.slow_sync_ms for each in cluster.members
     )
     if has_hung_disk:
         advice.append("a member that waits for its disk cannot accept a restarted voter, so see the check disks first")
-    if silent := [name for name in away if name not in reasons]:
+    if silent := [name for name in away if name not in (*reasons, *foreign)]:
         which = "these" if silent == away else "the remaining"
         check = f"check that {which} voters are running, have free disk space, and are reachable by the other members"
         advice.append(f"then {check}" if has_hung_disk else check)

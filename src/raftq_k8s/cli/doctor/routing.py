@@ -42,9 +42,11 @@ def check_routing(
     `services` is `None` if the EndpointSlices were not read. `known` contains earlier findings about pods that are not
     ready. The caller prints those findings itself, unless `is_superseded` is true for them.
     """
+    elsewhere = {problems.SEVERAL_CLUSTERS}  # the check `clusters` reports this
     if any(each.is_direct for each in services or ()):  # `check_endpoints` reports the direct route in more detail
-        others = (each for each in cluster.routing_problems if each.code != problems.DIRECT_ROUTE)
-        cluster = replace(cluster, routing_problems=tuple(others))
+        elsewhere.add(problems.DIRECT_ROUTE)
+    others = (each for each in cluster.routing_problems if each.code not in elsewhere)
+    cluster = replace(cluster, routing_problems=tuple(others))
     diagnosed = {pod for each in known if not is_superseded(each, cluster) for pod in each.pods}
     serving = cluster.leader or cluster.label_holder
     # The checks `leader` and `label` report these causes, which include an application that is still starting.

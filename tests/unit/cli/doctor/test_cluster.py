@@ -98,7 +98,12 @@ def test_healthy_cluster_needs_nothing():
         (cluster(), reports(0), "http", Severity.SKIPPED),
         (cluster(), reports(clock_ahead_s=-7.0), "clocks", Severity.WARNING),
         (cluster(by_member={0: {"volume_full": True}}), reports(), "volumes", Severity.ERROR),
-        (cluster(by_member={0: {"other_clusters": {"raftq-1": "other"}}}), reports(), "clusters", Severity.ERROR),
+        (
+            cluster(by_member={0: {"other_clusters": {"raftq-1": "other"}}, 1: AWAY}),
+            reports(),
+            "clusters",
+            Severity.ERROR,
+        ),
         (cluster(by_member={0: {"slow_sync_ms": 300.0}}), reports(), "disks", Severity.WARNING),
         (cluster(document=DocumentSize(800, 1000, 5)), reports(), "document", Severity.WARNING),
         (cluster(), reports(stalled_s_ago=3.0), "stalls", Severity.WARNING),
@@ -114,6 +119,13 @@ def test_problem_is_found_with_advice(seen, members_say, check, state):
     findings = list(check_members(seen, members_say))
     assert states(findings)[check] is state
     assert all(finding.advice for finding in findings if finding.state in (Severity.ERROR, Severity.WARNING))
+
+
+def test_voter_of_another_cluster_is_not_treated_as_lost():
+    seen = cluster(by_member={0: {"other_clusters": {"raftq-1": "91ab"}}, 1: AWAY}, tolerates=0)
+    findings = {each.check: each for each in check_members(seen, reports())}
+    assert "91ab (raftq-1)" in findings["clusters"].found
+    assert "members remove" not in findings["voters"].advice
 
 
 def test_versions_are_listed_oldest_first():
