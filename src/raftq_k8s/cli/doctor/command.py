@@ -30,7 +30,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity, draw
 from raftq_k8s.cli.common.member_resolver import fetch_pod_ips
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
-from raftq_k8s.cli.doctor import endpoints
+from raftq_k8s.cli.doctor import endpoints, recorded_cluster
 from raftq_k8s.cli.doctor.certificates import check_loaded_certificates
 from raftq_k8s.cli.doctor.cluster import (
     FIX_TLS,
@@ -71,7 +71,7 @@ from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.kube.client import KubeClientConfig, NotInCluster
-from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.verdict.facts import ClusterView, Installation
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 
@@ -134,13 +134,15 @@ def doctor(
     over nodes, replication, slow and stalled disks, clocks, the leader label, event
     loop stalls, the document's size, writes that were refused for their token,
     routing to the leader, certificates, singletons, leader Services and Kubernetes
-    Leases. In an agent's pod, it also checks the agent's settings, volume, DNS,
-    peers and RBAC permissions. With a kubeconfig, it also explains why pods do not
-    start, and checks the backup jobs, your Ingresses and HTTPRoutes, the proxy's
-    CPU and connection limits, and whether a Prometheus selects the PodMonitor and
-    the PrometheusRule. With nodeProxy.enabled, it names the nodes that lack a Ready
-    node proxy. The exit code is 1 if traffic reaches no Ready leader, or any check
-    reports an error.
+    Leases. On Kubernetes, it checks that the bootstrap ConfigMap records the
+    leader's cluster. In an agent's pod, it also checks the agent's settings,
+    volume, DNS, peers and RBAC permissions.
+
+    With a kubeconfig, it also explains why pods do not start, and checks the backup
+    jobs, your Ingresses and HTTPRoutes, the proxy's CPU and connection limits, and
+    whether a Prometheus selects the PodMonitor and the PrometheusRule. With
+    nodeProxy.enabled, it names the nodes that lack a Ready node proxy. The exit
+    code is 1 if traffic reaches no Ready leader, or any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -299,8 +301,7 @@ def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, cl
     yield "DNS", with_pod_ips(check_dns)
     yield "peers", with_pod_ips(check_peers)
     yield "certificates", check_certificates(planned)
-    has_bridge = isinstance(view, ClusterView) and view.label is not None and view.label.bridge
-    yield "kubernetes", check_kubernetes(planned, members, has_bridge=has_bridge)
+    yield "kubernetes", check_kubernetes(planned, view if isinstance(view, ClusterView) else None)
 
 
 async def _check_volume(planned: ResolvedConfig, *, is_hung: bool) -> list[Finding]:
@@ -331,11 +332,24 @@ def _cluster_checks(
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         read_pod = None if client.remote is None else client.remote.read_pod
         yield "certificates", check_loaded_certificates(view, client)
+        if reader is not None and view.leader is not None:
+            yield recorded_cluster.CHECK, _check_recorded_cluster(view, reader)
         if client.remote is not None:
             yield PROXY, check_proxies(client.remote)
         yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)
+
+
+async def _check_recorded_cluster(view: ClusterView, reader: "RemoteReader") -> list[Finding]:
+    try:
+        found = await reader.read_bootstrap_record(view.asked)
+    except (KubeNotFound, KubeForbidden):  # the check in an agent's pod covers these cases
+        return []
+    except KubeError as error:
+        return [Finding.skipped(recorded_cluster.CHECK, f"not checked: {error}")]
+    conflict = recorded_cluster.check_recorded_cluster(found, view)
+    return [] if conflict is None else [conflict]
 
 
 async def _check_spread(view: ClusterView, reader: "RemoteReader | None") -> list[Finding]:

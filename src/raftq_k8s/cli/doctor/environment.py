@@ -20,6 +20,7 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_milliseconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, selected
 from raftq_k8s.cli.doctor.discovery import check_discovery
+from raftq_k8s.cli.doctor.recorded_cluster import check_recorded_cluster
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import ResolvedConfig, resolve
 from raftq_k8s.config.settings import ConfigError
@@ -36,6 +37,7 @@ from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.volume import VolumeUnusable
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 from raftq_k8s.util.reloading_file import UnusableFile
+from raftq_k8s.verdict.facts import ClusterView
 
 _CONNECT_TIMEOUT_S = 1.5
 _TEST_WRITES = 5
@@ -269,8 +271,8 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     return []
 
 
-async def check_kubernetes(planned: ResolvedConfig, current: Sequence[MemberId], *, has_bridge: bool) -> list[Finding]:
-    """Check the agent's permissions, bootstrap record and Service. `has_bridge` says whether it reports a bridge."""
+async def check_kubernetes(planned: ResolvedConfig, view: ClusterView | None) -> list[Finding]:
+    """Check the agent's permissions, bootstrap record and Service. `view` is `None` if it has reported no cluster."""
     if not planned.kubernetes:
         return [
             Finding.skipped(
@@ -288,8 +290,10 @@ async def check_kubernetes(planned: ResolvedConfig, current: Sequence[MemberId],
                 "mount a service account token in the pod, or change the kubernetes setting to off",
             )
         ]
+    current = [] if view is None else [each.name for each in view.members]
+    has_bridge = view is not None and view.label is not None and view.label.bridge
     try:
-        found = [await check_rights(api, planned, current), await check_bootstrap_record(api, planned)]
+        found = [await check_rights(api, planned, current), await check_bootstrap_record(api, planned, view)]
         with suppress(KubeError):  # the check `endpoints` reports that the Services cannot be listed
             found += check_discovery(await api.list(SERVICES), planned.config.service, planned.config.label_key)
         if planned.direct_route is not None:
@@ -378,8 +382,8 @@ async def _check_optional_rights(api: KubeClient, check: str, needed: Sequence[_
     return None
 
 
-async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Finding:
-    """Check that the bootstrap ConfigMap exists and is valid. This ConfigMap records the ID of the cluster."""
+async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig, view: ClusterView | None = None) -> Finding:
+    """Check that the bootstrap ConfigMap exists, is valid, and records the cluster of the leader in `view`."""
     name = object_names.bootstrap_record(planned.name_prefix)
     try:
         found = parse_config_map(await api.get(CONFIG_MAPS, name))
@@ -398,5 +402,7 @@ async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Fi
             "remove all data from the ConfigMap, but keep the ConfigMap itself. If you do that while all volumes are "
             "empty, the agents create a new, empty cluster",
         )
+    if view is not None and (conflict := check_recorded_cluster(found, view)) is not None:
+        return conflict
     cluster = "no cluster yet" if found.record is None else f"cluster {found.record.cluster}"
     return Finding.ok("bootstrap", f"ConfigMap {name} records {cluster}")

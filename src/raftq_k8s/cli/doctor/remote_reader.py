@@ -13,9 +13,11 @@ from raftq_k8s.cli.doctor.release.monitoring_reading import read_monitoring
 from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 from raftq_k8s.cli.doctor.shared_node import find_usable_nodes
 from raftq_k8s.cli.remote.cluster import RemoteCluster
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, parse_config_map
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import Service
-from raftq_k8s.kube.resources import NODES, PODS
+from raftq_k8s.kube.resources import CONFIG_MAPS, NODES, PODS
 
 
 class RemoteReader:
@@ -44,6 +46,11 @@ class RemoteReader:
     async def read_backups(self) -> Backups:
         """Read the CronJobs that back up the installation, and their jobs. Raises `KubeError`."""
         return await self.remote.wait_for(ReleaseReader(self._api, self._release).read_backups(self.remote.pods))
+
+    async def read_bootstrap_record(self, pod: str) -> BootstrapConfigMap:
+        """Read the bootstrap ConfigMap of the StatefulSet to which `pod` belongs. Raises `KubeError`."""
+        name = object_names.bootstrap_record(pod.rpartition("-")[0])
+        return parse_config_map(await self.remote.wait_for(self._api.get(CONFIG_MAPS, name)))
 
     async def read_endpoints(self) -> list[ServiceEndpoints] | None:
         """Read the Services that select the leader label, or return `None` if there are no pods.

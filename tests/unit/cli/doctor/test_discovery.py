@@ -48,7 +48,7 @@ async def test_agents_pod_reports_the_selector_too(monkeypatch, planned):
     monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: None)
     monkeypatch.setattr(environment, "KubeClient", lambda config: ListedRoutes(services=[service("store")]))
     planned = planned._replace(kubernetes=True, config=replace(planned.config, service="store"))
-    found = await environment.check_kubernetes(planned, (), has_bridge=False)
+    found = await environment.check_kubernetes(planned, None)
     assert [each.state for each in found if each.check == "discovery"] == [Severity.ERROR]
 
 

@@ -1,0 +1,47 @@
+"""Checks that the bootstrap ConfigMap records the leader's cluster.
+
+A cluster keeps serving if the ConfigMap records another one, as after an abandoned recovery. But its term is no longer
+recorded, and if a recovery has replaced it, its members can archive their volumes when they meet the replacement.
+"""
+
+import json
+
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
+from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, with_commands
+from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap
+from raftq_k8s.verdict.facts import ClusterView
+
+CHECK = "bootstrap"
+_RECORDED_WITHIN_S = 30.0
+"""Seconds that a new leader may take to record its cluster."""
+
+
+def check_recorded_cluster(found: BootstrapConfigMap, view: ClusterView) -> Finding | None:
+    """Return a finding if the ConfigMap records another cluster than the leader's. Otherwise return `None`."""
+    if view.leader is None or found.record is None or found.record.cluster == view.cluster:
+        return None
+    recorded = found.record.cluster
+    conflict = f"ConfigMap {found.name} records cluster {recorded}, but {view.leader} leads cluster {view.cluster}"
+    if view.leader_for_s is not None and view.leader_for_s < _RECORDED_WITHIN_S:
+        return Finding.warning(CHECK, conflict, f"a new leader may have yet to record its cluster, so {WAIT_FOR_POD}")
+    if running := [name for name, cluster in view.other_clusters.items() if cluster == recorded]:
+        advice = (
+            f"do not change the ConfigMap while cluster {recorded} runs in {', '.join(running)}. First choose the "
+            "cluster to keep (see docs/recovery.md#two-clusters-exist)"
+        )
+        return Finding.error(CHECK, conflict, advice)
+    changes: dict[str, str | None] = {"cluster": None}
+    guide = "docs/recovery.md#two-clusters-exist"
+    if view.cluster in found.recovered_from:  # a cluster that stays in this list still counts as replaced
+        conflict += ", which a recovery has replaced"
+        changes["recovered-from"] = ",".join(each for each in found.recovered_from if each != view.cluster) or None
+        guide = "docs/recovery.md#abandon-a-recovery"
+    advice = (
+        f"cluster {recorded} may only be stopped, and may have newer data (see {guide}). To keep cluster "
+        f"{view.cluster}, first make sure that no member of cluster {recorded} can return with its volume. Then let "
+        "the leader record its cluster:"
+    )
+    patch = json.dumps({"data": changes}, separators=(",", ":"))
+    command = ANY_CLUSTER.kubectl(f"patch configmap {found.name} --type merge --patch '{patch}'")
+    return Finding.error(CHECK, conflict, with_commands(advice, [command]))
