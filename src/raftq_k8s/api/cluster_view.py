@@ -115,7 +115,7 @@ def summarize(
     """
     own = answers[asked]
     current = {name: answer for name, answer in answers.items() if name not in problems}
-    stalled = {name for name, answer in current.items() if answer.status.is_disk_stalled}
+    unable = {name for name, answer in current.items() if answer.status.is_disk_stalled or answer.status.fenced}
     newest = max((answer.status for answer in current.values()), key=_rank_by_term)
     leader = _confirmed_leader(newest, current)
     # Prefer the leader's report, because the leader has the most accurate information about the other members.
@@ -126,7 +126,7 @@ def summarize(
     failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
     leader_for_s = None if led_since is None else max(0.0, now_s - led_since)
-    voters = [member.connected and member.name not in stalled for member in best.members if member.kind == "voter"]
+    voters = [member.connected and member.name not in unable for member in best.members if member.kind == "voter"]
     holders = (name for name, answer in current.items() if answer.status.label and answer.status.label.held)
     leader_health = best.status.health if best.status.member == leader else HealthReport()
     if _is_replacing_predecessor(leader_health.direct_route, leader_for_s):
@@ -217,9 +217,10 @@ def _summarize_member(
     now: float,
 ) -> MemberView:
     status = answer.status if answer else StatusReport(member.name)
+    fenced = status.fenced if problem is None else None
     if member.name == leader:
         role = "leader"
-    elif not member.connected:
+    elif not member.connected or fenced:
         role = "away"
     elif status.role is RaftRole.CANDIDATE:
         role = "candidate"
@@ -256,6 +257,8 @@ def _summarize_member(
         application_healthy=health.application_healthy,
         disk_stalled_s=round(status.disk_wait_ms / 1000, 1) if status.is_disk_stalled and problem is None else None,
         certificates=status.certificates,
+        fenced=fenced,
+        has_rejected_stale_process="hello-stale-process" in status.ignored_messages if answer else None,
     )
 
 

@@ -33,6 +33,7 @@ from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
+from raftq_k8s.verdict.exclusions import suspect_exclusion
 from raftq_k8s.verdict.facts import ClusterView, MemberView
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 
@@ -129,6 +130,8 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
         yield Text(f"paused{reason} (to end the pause, run {selected().raftq('resume')})", style="yellow")
     for reason, names in group_waiting_members(view).items():
         yield Text(f"{', '.join(names)}: {selected().fill_in(reason)}", style="yellow")
+    if (suspected := suspect_exclusion(view)) is not None:
+        yield Text(suspected.advice, style="yellow")
     if stalled := describe_stalled_disks(view):
         yield Text(f"stalled disks: {stalled}", style="red")
     if slow := describe_slow_disks(view):

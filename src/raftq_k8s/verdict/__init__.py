@@ -6,5 +6,6 @@ The HTTP API, the metrics and the command line gather the facts, and show the re
 - `traffic.py`: the verdict and its cause, which are the first line of `raftq status`, `raftq doctor`, the web UI and
   the Overview dashboard. Start here.
 - `problems.py`: the faults of the leader and of single Services, which `GET /v1/cluster` lists.
+- `exclusions.py`: the members that are excluded because their volumes are old copies.
 - `condition.py`: the verdict as the numbers of two metrics.
 """

@@ -101,7 +101,8 @@ class MemberView(msgspec.Struct, frozen=True):
     role: str
     """Role of the member: `leader`, `follower`, `learner`, `candidate` or `away`. `away` means that the leader has no
     connection to the member. If the leader is unavailable, the connections of the responding agent are used instead.
-    A member is also `away` if its volume was emptied, or if it has stopped on a full volume. `waiting_for` says so.
+    A member is also `away` if its volume was emptied, if it is excluded, or if it has stopped on a full volume.
+    `waiting_for` says so.
     """
     kind: str
     """Kind of membership: `voter` or `learner`."""
@@ -168,6 +169,10 @@ class MemberView(msgspec.Struct, frozen=True):
     """Seconds for which the member has been waiting for its disk. `None` below 10 seconds, or if it is unknown."""
     certificates: dict[str, CertificateExpiry] = msgspec.field(default_factory=dict)
     """Expiry of the TLS certificates that the member has loaded: `http` for its API, `members` for its Raft port."""
+    fenced: str | None = None
+    """Why the member's process is excluded from the cluster, as in `/v1/status`. `None` if it is not, or is silent."""
+    has_rejected_stale_process: bool | None = None
+    """Whether the member has rejected a peer for its volume's start counter since it started. `None` if unknown."""
 
     @property
     def is_unhealthy(self) -> bool:

@@ -27,6 +27,7 @@ from raftq_k8s.models.change_reasons import CHANGE_REASONS, describe_change
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release, version_order
+from raftq_k8s.verdict.exclusions import find_exclusions
 from raftq_k8s.verdict.facts import ClusterView, LabelReport, MemberView
 from raftq_k8s.verdict.problems import describe_clusters
 
@@ -214,6 +215,7 @@ def check_members(
         reasons = (each.waiting_for for each in members if each.other_clusters and each.waiting_for)
         found = f"members of these clusters have met in the last 60 s: {clusters}"
         yield Finding.error("clusters", found, next(reasons, OTHER_CLUSTERS_ADVICE))
+    yield from _check_waiting_members(cluster)
     present = [member for member in members if member.role != "away"]
     if slow := [
         f"{member.name} by {member.lag:,} log entries" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES
@@ -265,6 +267,14 @@ def check_members(
         )
 
 
+def _check_waiting_members(cluster: ClusterView) -> Iterator[Finding]:
+    """Report the connected members that say why they do not take part, unless another check gives their reason."""
+    for each in cluster.members:
+        is_reported = each.role == "away" or each.other_clusters or each.volume_full
+        if each.waiting_for and each.term and each.problem is None and not is_reported:
+            yield Finding.error("members", f"{each.name} runs, but does not take part in the cluster", each.waiting_for)
+
+
 def _describe_leader(cluster: ClusterView) -> str:
     facts = [f"{cluster.leader}, term {cluster.term}"]
     if any(each.name == cluster.leader and each.pod_ready for each in cluster.members):
@@ -280,7 +290,7 @@ def _check_leader(
     """Check that the cluster has a leader.
 
     Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable
-    or have no data.
+    or have no data. It is not suggested if the quorum lacks members that are excluded for an old copy of a volume.
     """
     if cluster.leader is not None:
         return Finding.ok("leader", _describe_leader(cluster))
@@ -298,9 +308,13 @@ def _check_leader(
     blank = [each.name for each in cluster.members if each.kind == "voter" and each.waiting_for and not each.term]
     if blank:
         found += f"; {', '.join(blank)} cannot vote, because the volume is empty or not open yet"
-    if 2 * len({*missing, *blank}) < cluster.voters:
-        running = [each for each in cluster.members if each.kind == "voter" and each.name not in (*missing, *blank)]
+    exclusions = find_exclusions(cluster)
+    absent = {*missing, *blank, *(name for each in exclusions for name in each.members)}
+    running = [each for each in cluster.members if each.kind == "voter" and each.name not in absent]
+    if 2 * len(running) > cluster.voters:
         return Finding.error("leader", found, _advise_running_majority(cluster, running, ineligible))
+    if exclusions:
+        return Finding.error("leader", found, "; ".join(each.advice for each in exclusions))
     advice = f"start {', '.join(missing)}, or repair the network between the members"
     if not missing:
         advice = "read their logs, and check that they have their original volumes"
@@ -349,9 +363,9 @@ def _check_elections(cluster: ClusterView, reports: Mapping[MemberId, MemberTimi
 
 
 def _find_lagging(cluster: ClusterView) -> list[MemberView]:
-    """Return the connected members that lack log entries although their disks work."""
+    """Return the connected members that lack log entries although their disks work, and that give no reason."""
     behind = (each for each in cluster.members if each.role != "away" and each.lag)
-    return [each for each in behind if not (each.slow_sync_ms or each.volume_full)]
+    return [each for each in behind if not (each.slow_sync_ms or each.volume_full or each.waiting_for)]
 
 
 def _check_replication(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
@@ -396,8 +410,13 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
 
 def _advise_on_absence(away: list[MemberId], cluster: ClusterView, place: KubeContext) -> str:
     """Return the remedy for unavailable voters. A voter that responds knows the cause best."""
-    reasons = cluster.absence_reasons
-    advice = [f"{name} reports: {place.fill_in(reasons[name])}" for name in away if name in reasons]
+    exclusions = find_exclusions(cluster)
+    excluded = [name for each in exclusions for name in each.members]
+    reasons = {name: reason for name, reason in cluster.absence_reasons.items() if name not in excluded}
+    advice = [each.advice for each in exclusions]
+    advice += (f"{name} reports: {place.fill_in(reasons[name])}" for name in away if name in reasons)
+    if cluster.asked in excluded:
+        return "; ".join([*advice, f"{cluster.asked} is connected to no other member, so check those separately"])
     foreign = [name for name in away if name in cluster.other_clusters]
     if foreign:
         advice.append(f"another cluster has {', '.join(foreign)}, so see the check clusters")
@@ -407,7 +426,7 @@ def _advise_on_absence(away: list[MemberId], cluster: ClusterView, place: KubeCo
     )
     if has_hung_disk:
         advice.append("a member that waits for its disk cannot accept a restarted voter, so see the check disks first")
-    if silent := [name for name in away if name not in (*reasons, *foreign)]:
+    if silent := [name for name in away if name not in (*reasons, *foreign, *excluded)]:
         which = "these" if silent == away else "the remaining"
         check = f"check that {which} voters are running, have free disk space, and are reachable by the other members"
         advice.append(f"then {check}" if has_hung_disk else check)
