@@ -9,19 +9,29 @@ from http import HTTPStatus
 import msgspec
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
+from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client import AgentStatus, Client, ClientError, Failover, MemberInfo, RequestRejected
-from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import ClusterView
 
 _MEMBER_TIMEOUT_S = 1.0
+_STATUS = HttpRequest("GET", "/v1/status")
+_EMPTY, _EXCLUDED, _WORKING = range(3)
+
+
+class _Membership(msgspec.Struct, frozen=True):
+    """The fields of `/v1/status` that show whether an agent takes part in a cluster."""
+
+    cluster: str | None = None
+    fenced: str | None = None
 
 
 async def fetch_cluster(client: Client) -> ClusterView:
-    """Fetch the view of the whole cluster from the first agent that responds. Raises `ClientError`."""
-    server = (await client.send(HttpRequest("GET", "/v1/status"))).server
+    """Fetch the view of the whole cluster from one agent, preferably a working member. Raises `ClientError`."""
+    server = await _choose_server(client)
     # Give this one agent the whole timeout, because it may have to wait for another member.
     try:
         return decode((await client.send(HttpRequest("GET", "/v1/cluster"), server)).body, ClusterView)
@@ -29,6 +39,38 @@ async def fetch_cluster(client: Client) -> ClusterView:
         if error.problem.status != HTTPStatus.NOT_FOUND:
             raise
     return await _ask_members(client)
+
+
+async def _choose_server(client: Client) -> str:
+    """Return the first agent that responds, unless it has no cluster or is excluded, and another server knows more.
+
+    An empty member knows no other members, so its view would hide a lost quorum.
+    """
+    best = await client.send(_STATUS)
+    others = [each for each in client.servers if each != best.server] if isinstance(client, CommandClient) else []
+    if not others or _rank(best) == _WORKING:
+        return best.server
+    requests = [asyncio.create_task(client.send_once(_STATUS, each)) for each in others]
+    try:
+        for request in asyncio.as_completed(requests):
+            with contextlib.suppress(ClientError):
+                best = max(best, await request, key=_rank)
+            if _rank(best) == _WORKING:
+                break
+    finally:
+        for task in requests:
+            task.cancel()
+        await asyncio.gather(*requests, return_exceptions=True)
+    return best.server
+
+
+def _rank(response: HttpResponse) -> int:
+    """Return how much an agent knows about the cluster, judging by its response to `/v1/status`."""
+    try:
+        status = msgspec.json.decode(response.body, type=_Membership)
+    except msgspec.MsgspecError:
+        return _EMPTY
+    return _EMPTY if status.cluster is None else _EXCLUDED if status.fenced else _WORKING
 
 
 async def _ask_members(client: Client) -> ClusterView:

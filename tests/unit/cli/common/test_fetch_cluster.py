@@ -1,12 +1,19 @@
 """One member reports the whole cluster. Version 0.1.0 lacks that route, so each of its members is queried."""
 
+import asyncio
+import json
+from unittest.mock import AsyncMock
+
+import msgspec
 import pytest
 
+from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.client import AgentStatus, Client, Failover, MemberInfo, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.errors import ProblemDetails
 from raftq_k8s.client.http import HttpResponse
 from raftq_k8s.node.status import RaftRole
+from tests.support.cli.cluster_views import cluster
 
 MOVED = Failover(200.0, "raftq-0", "raftq-1", 2, "transfer", 4.0)
 
@@ -17,6 +24,37 @@ async def test_server_shows_the_cluster(node):
         view = await fetch_cluster(client)
     assert (view.asked, view.leader, view.voters, view.tolerates) == ("a-0", "a-0", 1, 0)
     assert [(member.name, member.role, member.version) for member in view.members] == [("a-0", "leader", "9.9.9")]
+
+
+EMPTY, MEMBER, EXCLUDED = {"cluster": None}, {"cluster": "c"}, {"cluster": "c", "fenced": "rolled-back"}
+
+
+@pytest.mark.parametrize(
+    ("statuses", "asked"),
+    [
+        ([EMPTY, EMPTY, MEMBER], 2),
+        ([EMPTY, "down", MEMBER], 2),
+        ([EMPTY, "hung", MEMBER], 2),
+        ([EXCLUDED, EMPTY, MEMBER], 2),
+        ([EMPTY, EXCLUDED, EMPTY], 1),
+        ([EMPTY, "down", EMPTY], 0),
+        ([MEMBER, "hung", MEMBER], 0),
+    ],
+)
+async def test_member_that_knows_the_cluster_is_asked(statuses, asked):
+    servers = {f"raftq-{number}": status for number, status in enumerate(statuses)}
+
+    async def send(request, server="raftq-0"):
+        if servers[server] == "hung":
+            await asyncio.Event().wait()
+        if servers[server] == "down":
+            raise Unreachable("no response")
+        if request.path == "/v1/status":
+            return HttpResponse(server, 200, {}, json.dumps(servers[server]).encode())
+        return HttpResponse(server, 200, {}, msgspec.json.encode(cluster(asked=server)))
+
+    client = AsyncMock(CommandClient, servers=tuple(servers), send=send, send_once=send)
+    assert (await fetch_cluster(client)).asked == f"raftq-{asked}"
 
 
 class EarlierServer:
