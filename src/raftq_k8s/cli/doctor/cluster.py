@@ -50,6 +50,10 @@ _MANY_ELECTIONS = 4
 _STARTUP_S = 60.0
 """Seconds after an agent's start in which stalls are not reported, because the pod's other containers start too."""
 _READ_LOGS = "read the agents' logs"
+_LOOK_FOR_ARCHIVE = (
+    "an agent may have moved its data to an archive on its volume, so look for one before you delete a PVC or a volume "
+    "(see docs/recovery.md#get-data-back-from-an-archive)"
+)
 FIX_TLS = "fix the TLS problem that is described above; an invalid certificate also stops traffic through the proxy"
 REPAIR_VOLUME = (
     "repair the volume before you restart or upgrade a healthy pod (see docs/runbooks/RaftqSlowDisk.md); if only one "
@@ -101,8 +105,8 @@ def require_cluster(cluster: ClusterView | Finding) -> ClusterView | Finding:
     found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
     advice = (
         "a new cluster needs all of its members to run and to reach each other, which a firewall or a NetworkPolicy "
-        "can prevent; see docs/troubleshooting.md#no-leader-appears; if a cluster existed before, this member has "
-        "lost its volume, so see docs/recovery.md"
+        "can prevent; see docs/troubleshooting.md#no-leader-appears; if a cluster existed before, other volumes "
+        f"may still have its data, so start and check their pods, and see docs/recovery.md; {_LOOK_FOR_ARCHIVE}"
     )
     return Finding.error("cluster", found, advice)
 
@@ -322,6 +326,8 @@ def _check_leader(
         advice += "; electing a leader requires a majority of the voters"
     else:
         advice += "; if the quorum is permanently lost, see docs/recovery.md and raftq recover --help"
+    if blank:
+        advice += f"; {_LOOK_FOR_ARCHIVE}"
     return Finding.error("leader", found, advice)
 
 
