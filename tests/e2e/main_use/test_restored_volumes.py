@@ -114,7 +114,7 @@ def recover(manual: Manual, member: str, cluster: str) -> None:
 
 
 def continue_from(release: Release, manual: Manual, chosen: Candidate) -> None:
-    """Follow the manual from the choice of a volume or archive until the new cluster has three voters."""
+    """Follow the manual from the choice of a volume or archive to the end."""
     if chosen.folder != "/data":
         manual.run(MOVE_BACK.replace("ARCHIVE", Path(chosen.folder).name), f"data-{chosen.member}")
     for member in MEMBERS:
@@ -123,6 +123,7 @@ def continue_from(release: Release, manual: Manual, chosen: Candidate) -> None:
     manual.run(START)
     recover(manual, chosen.member, chosen.cluster)
     release.wait_settled()
+    manual.run(CLEAR_RECORD)
 
 
 def recover_first_alone(release: Release, manual: Manual) -> str:
@@ -146,7 +147,7 @@ def test_newest_of_the_copies_is_kept_although_the_pods_have_started(release: Re
     release.kubectl("scale", "statefulset", NAME, "--replicas=2")
     eventually(release.leading, "a leader among the older copies", timeouts.RECOVERY_S)
     manual.run(START)
-    release.status(THIRD)
+    eventually(lambda: THIRD in release.pods and release.status(THIRD), "the agent on the newest copy")
 
     manual.run(STOP)
     chosen = max(each for each in candidates(manual, *MEMBERS) if each.is_valid)
@@ -168,7 +169,7 @@ def test_document_is_exported_if_no_copy_is_valid(release: Release, manual: Manu
         copy_files(manual, member, WATERMARK)
     restore_copies(release, manual)
     manual.run(START)
-    eventually(lambda: all(release.pods[name].restarts for name in MEMBERS), "each agent to refuse its volume")
+    eventually(lambda: sum(pod.restarts > 0 for pod in release.pods.values()) == len(MEMBERS), "all agents to exit")
 
     manual.run(STOP)
     found = candidates(manual, *MEMBERS)
@@ -199,11 +200,11 @@ def test_abandoned_recovery_returns_to_the_old_cluster(release: Release, manual:
 def test_archive_replaces_the_data_of_a_recovered_cluster(release: Release, manual: Manual) -> None:
     old = recover_first_alone(release, manual)
     release.kubectl("scale", "statefulset", NAME, "--replicas=2")
+    eventually(lambda: SECOND in release.pods, "the second pod")
     eventually(lambda: release.status(SECOND)["cluster"] not in (old, None), "an archived volume", timeouts.RECOVERY_S)
 
     manual.run(STOP)
     [archive] = [each for each in candidates(manual, SECOND) if each.cluster == old]
     continue_from(release, manual, archive)
-    manual.run(CLEAR_RECORD)
 
     assert final_document(release) == {"before": 1, "after": 1}
