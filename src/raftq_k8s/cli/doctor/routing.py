@@ -60,7 +60,10 @@ def check_routing(
         yield Finding.error("routing", found, _advise(cluster, known, place, is_diagnosed=cluster.leader in diagnosed))
     if services is not None:
         is_explained = has_no_label or cluster.has_problem(problems.NO_ENDPOINT) or cluster.leader in diagnosed
-        yield from check_endpoints(services, serving, place, is_outage_explained=is_explained)
+        # The check `clusters` explains a route to another cluster, which neither a selector nor a permission causes.
+        own = [each for each in services if cluster.other_clusters.keys().isdisjoint(each.targets)]
+        if own or not services:
+            yield from check_endpoints(own, serving, place, is_outage_explained=is_explained)
         yield from _check_gaps(cluster, services)
     yield from _check_ports(cluster)
     yield from _check_bridge_rejection(cluster, place)

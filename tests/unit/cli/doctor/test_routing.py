@@ -210,3 +210,9 @@ async def test_leaders_own_endpoint_does_not_hide_that_kubernetes_has_published_
     assert [each.state for each in findings] == states
     assert all("selector" in each.advice for each in findings)
     assert not found.unresolved_ports
+
+
+def test_route_to_another_cluster_is_not_blamed_on_the_selector():
+    seen = cluster(by_member={0: {"other_clusters": {"raftq-2": "91ab"}}, 2: {"role": "away"}})
+    assert not list(check_routing(seen, [routed("raftq-leader", "raftq-2")]))
+    assert list(check_routing(seen, [routed("raftq-leader", "raftq-1")]))
