@@ -16,7 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from raftq_k8s.agent.process import RecentLog, RestartWork
-from raftq_k8s.agent.startup_tasks import allow_any_join, restrict_join, write_recovery_record
+from raftq_k8s.agent.startup_tasks import (
+    allow_any_join,
+    delete_fenced_volume_record,
+    restrict_join,
+    write_recovery_record,
+)
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
@@ -109,6 +114,7 @@ class LocalAgentOperations:
             write_recovery_record(self._data, RecoveryRecord(new, recovered_from=old))  # ignored if the rest fails
             created = offline_recovery.recover(SqliteVolume(self._data, self._member), old, new)
             allow_any_join(self._data)
+            delete_fenced_volume_record(self._data)
             log.warning(
                 "recovery complete: this agent is the only member of the new cluster %s, in Raft term %d; a copy of "
                 "the old volume is in %s",
@@ -175,6 +181,11 @@ class LocalAgentOperations:
             )
 
     def _check_leaderless(self, status: NodeStatus) -> None:
+        if status.passes_on_log:
+            raise OperationRefused(
+                "cannot recover, because this member has a quorum, and is copying its log to the next leader; nothing "
+                "was changed"
+            )
         leaderless_ms = 0.0 if status.leader is not None else status.leaderless_ms
         if status.cluster is not None and leaderless_ms < self._leaderless_ms:
             found = (

@@ -42,7 +42,7 @@ from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.types import ClusterId, Incarnation, Milliseconds
 from raftq_k8s.storage.offline import archive_volume, finish_archiving, owner_of_volume
 from raftq_k8s.storage.permissions import check_access
-from raftq_k8s.storage.schema import replace_file
+from raftq_k8s.storage.schema import VolumeOwner, replace_file
 from raftq_k8s.util.text_input import split_lines
 
 _FENCED_FILE = "raftq.fenced"
@@ -50,6 +50,10 @@ _JOIN_FILE = "raftq.joins"
 _RECOVERED_FILE = "raftq.recovered"
 
 _POLL_S = 1.0
+
+_NEWER_WRITES = (
+    ". If all volumes were restored, the archive may hold newer writes than the cluster has (see docs/recovery.md)"
+)
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +76,7 @@ class FencedVolume(msgspec.Struct, frozen=True):
     incarnation: Incarnation
     """The incarnation (unique ID) of the volume that the cluster no longer accepts.
 
-    A volume with another incarnation is not archived.
+    A volume with another incarnation, or of another cluster, is not archived.
     """
     others: tuple[str, ...]
     """HTTP addresses of the members, as `host:port`. They are queried to check whether the cluster has a leader."""
@@ -97,9 +101,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
     fenced = _read_fenced_volume(data)
     if fenced is None:
         return
-    owner = owner_of_volume(data)
-    if owner is None or owner.incarnation != fenced.incarnation:
-        (data / _FENCED_FILE).unlink()
+    if not _is_about(fenced, owner_of_volume(data)):
+        delete_fenced_volume_record(data)
         return
     if not await may_be_archived(fenced, has_leader):
         log.warning(
@@ -109,15 +112,23 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         )
         return
     folder = archive_volume(data, f"{fenced.incarnation}-{fenced.kind}")
-    (data / _FENCED_FILE).unlink()
+    delete_fenced_volume_record(data)
     if fenced.kind == "removed":
         _delete_earlier_archives(folder)
     log.warning(
         "the cluster no longer accepts this member's volume (reason: %s); the agent has archived it in %s, and will "
-        "ask to rejoin with an empty volume",
+        "ask to rejoin with an empty volume%s",
         fenced.kind,
         folder,
+        _NEWER_WRITES if fenced.kind == "rolled-back" else "",
     )
+
+
+def _is_about(fenced: FencedVolume, owner: VolumeOwner | None) -> bool:
+    """Return whether the record applies to this volume. A recovery keeps the incarnation, but changes the cluster."""
+    if owner is None or owner.incarnation != fenced.incarnation:
+        return False
+    return owner.bootstrap_record is None or owner.bootstrap_record.cluster == fenced.cluster
 
 
 def _delete_earlier_archives(latest: Path) -> None:
@@ -144,13 +155,15 @@ async def watch_fencing(
         await asyncio.sleep(poll_s)
     try:
         await asyncio.to_thread(write_fenced_volume, data, fenced)
-    except OSError as error:  # the next process learns it again from its peers
+    except OSError as error:
         log.warning(
             "the cluster no longer accepts this member's volume (reason: %s), and the agent cannot save this fact to "
             "disk: %s",
             fenced.kind,
             error,
         )
+        if fenced.kind == "rolled-back":
+            return  # the next process might not notice the copy, and would take part in the cluster
     while True:
         if not node.status().caught_up and await may_be_archived(fenced, has_leader):
             restart()
@@ -179,12 +192,14 @@ def write_fenced_volume(data: Path, fenced: FencedVolume) -> None:
     replace_file(data / _FENCED_FILE, msgspec.json.encode(fenced))
 
 
+def delete_fenced_volume_record(data: Path) -> None:
+    (data / _FENCED_FILE).unlink(missing_ok=True)
+
+
 def _read_fenced_volume(data: Path) -> FencedVolume | None:
     """Read the file `raftq.fenced`, which records that the cluster no longer accepts this volume.
 
     Return `None` if the file is missing or damaged.
-
-    Losing the file is harmless, because the peers will reject the member again.
     """
     try:
         return msgspec.json.decode((data / _FENCED_FILE).read_bytes(), type=FencedVolume)

@@ -30,8 +30,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: ClusterId | None = None
     """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Human-readable reason why this member does not take part in a cluster, or why a possible conflict with another
-    cluster keeps it from starting an election. `None` if neither applies.
+    """Human-readable reason why this member does not take part in a cluster, ignores its leader, or starts no election
+    because of another cluster. An agent also reports here that its cluster leaves the traffic to a recovered one.
+    `None` if none of these applies.
     """
     role: RaftRole = RaftRole.FOLLOWER
     """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
@@ -113,6 +114,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     disk_wait_ms: Milliseconds = 0.0
     """Milliseconds for which the current storage operation has been waiting for the disk, or for which the disk's
     probes have been failing. 0 below 2 seconds. From 10 seconds, the disk counts as stalled.
+    """
+    passes_on_log: bool = False
+    """Whether this member may not lead, and has won a term only to copy its log to a member that may. It then has a
+    quorum, although it reports no leader.
     """
 
     @property

@@ -1,6 +1,7 @@
 """Recovery from a lost quorum: when it is rejected, and what is done to the volume."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from pathlib import Path
 from typing import cast
 
@@ -10,11 +11,15 @@ from msgspec.structs import replace
 from raftq_k8s.agent import recovery
 from raftq_k8s.agent.process import RecentLog, RestartWork
 from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS, LocalAgentOperations
-from raftq_k8s.agent.startup_tasks import read_join_restriction
+from raftq_k8s.agent.startup_tasks import FencedVolume, read_join_restriction, write_fenced_volume
 from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, NodeStatus
+from raftq_k8s.raft.membership import BootstrapRecord
+from raftq_k8s.raft.membership import Member as Voter
+from raftq_k8s.raft.persistence import Write
 from raftq_k8s.raft.types import ClusterId, MemberId, Term
+from raftq_k8s.storage.sqlite import SqliteVolume
 
 HERE, NEW = ClusterId("7f3c"), ClusterId("91ab")
 ME = MemberId("raftq-0")
@@ -74,6 +79,7 @@ class Member:
         pytest.param(replace(LEADERLESS, leaderless_ms=LEADERLESS.leaderless_ms - 1), id="too early"),
         pytest.param(replace(LEADERLESS, voters=(MemberId("raftq-1"),)), id="removed"),
         pytest.param(replace(LEADERLESS, waiting_for="raftq-1 continues this cluster"), id="waiting"),
+        pytest.param(replace(LEADERLESS, passes_on_log=True), id="passes on its log"),
     ],
 )
 async def test_recovery_is_rejected_while_there_may_be_a_quorum(
@@ -101,6 +107,17 @@ async def test_each_recovery_creates_another_cluster_id() -> None:
     clusters = {await Member(LEADERLESS).operations.recover(HERE) for _ in range(3)}
     assert len(clusters) == 3
     assert HERE not in clusters
+
+
+async def test_recovery_deletes_the_fencing_record(tmp_path: Path) -> None:
+    with closing(SqliteVolume(tmp_path, ME)) as volume:
+        incarnation = volume.open().incarnation
+        volume.write(Write(bootstrap_record=BootstrapRecord(HERE, (Voter(ME, incarnation),), Term(1)))).result()
+    write_fenced_volume(tmp_path, FencedVolume("rolled-back", HERE, incarnation, ()))
+    member = Member(replace(LEADERLESS, fenced="rolled-back", waiting_for="it has stopped"), tmp_path)
+    await member.operations.recover(HERE)
+    member.work[0]()
+    assert not (tmp_path / "raftq.fenced").exists()
 
 
 async def test_blank_node_can_be_told_at_once_which_cluster_to_join() -> None:

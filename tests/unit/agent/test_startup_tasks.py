@@ -17,7 +17,8 @@ from raftq_k8s.agent.startup_tasks import FencedKind, FencedVolume, HasLeader, h
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, MemberStatus, NodeStatus
-from raftq_k8s.raft.persistence import Restored
+from raftq_k8s.raft.membership import BootstrapRecord, Member
+from raftq_k8s.raft.persistence import Restored, Write
 from raftq_k8s.raft.types import ClusterId, Incarnation, MemberId, Term
 from raftq_k8s.storage import offline
 from raftq_k8s.storage.permissions import VolumeAccessDenied
@@ -104,6 +105,18 @@ async def test_fencing_record_of_another_volume_is_removed(tmp_path: Path) -> No
     fresh = opened(tmp_path).incarnation
     await run_startup_tasks(tmp_path, with_leader)
     assert opened(tmp_path).incarnation == fresh
+    assert not (tmp_path / "raftq.fenced").exists()
+
+
+@pytest.mark.parametrize(("cluster", "is_archived"), [(HERE, True), (ClusterId("recovered"), False)])
+async def test_fencing_record_counts_only_for_its_own_cluster(tmp_path: Path, cluster, is_archived) -> None:
+    """Releases up to 0.12.1 left the record on a recovered volume."""
+    rolled_back = fence(tmp_path, "rolled-back")
+    with closing(SqliteVolume(tmp_path, ME)) as volume:
+        volume.open()
+        volume.write(Write(bootstrap_record=BootstrapRecord(cluster, (Member(ME, rolled_back),), Term(1)))).result()
+    await run_startup_tasks(tmp_path, with_leader)
+    assert (opened(tmp_path).incarnation != rolled_back) == is_archived
     assert not (tmp_path / "raftq.fenced").exists()
 
 
@@ -210,6 +223,10 @@ async def test_fenced_member_restarts_only_before_it_took_part(
 ) -> None:
     assert await restarts(FakeNode(kind, caught_up=caught_up), tmp_path, has_leader) == expected
     assert (tmp_path / "raftq.fenced").exists()
+
+
+async def test_rolled_back_member_that_cannot_record_it_is_not_restarted(tmp_path: Path) -> None:
+    assert await restarts(FakeNode("rolled-back"), tmp_path / "missing", with_leader) == 0
 
 
 # -------------------------------------------------------------------------------------------------------- quorum probe
