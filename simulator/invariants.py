@@ -31,7 +31,8 @@ class Invariant(StrEnum):
     response."""
     MEMBERSHIP_SAFETY = "8 membership safety"
     """Any two quorums of successive configurations overlap. At most one membership change is uncommitted at a time. A
-    removed incarnation never rejoins. Every member supports the cluster version that is in use."""
+    removed incarnation never rejoins. Every member supports the cluster version that is in use. No good volume counts
+    as rolled back."""
     EXACTLY_ONCE = "9 exactly once"
     """A rejected command is never committed, and every client request gets exactly one response before its deadline. A
     command in a client session takes effect at most once, no matter how often the client sends it."""

@@ -156,6 +156,8 @@ class ClusterObserver:
                 history.candidacy = (term, self._vote_refusal(machine))
             elif raft.vote is not None:
                 self._check_refusal(machine, term, raft.vote, self._vote_refusal(machine))
+        if raft.fenced is not None and raft.fenced.kind == "rolled-back" and not machine.disk.is_old_copy:
+            raise Violation(Invariant.MEMBERSHIP_SAFETY, f"a good volume counts as rolled back: {raft.fenced.reason}")
         if commit != history.commit:
             self.logs.check_commit(machine, raft)
         # A candidate that becomes ineligible may finish its election, as a leader may finish its term.

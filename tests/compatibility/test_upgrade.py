@@ -1,7 +1,7 @@
 """A cluster of a released main is upgraded, and rolled back, while clients read and write.
 
-No acknowledged write is lost or applied twice, the operations on each key are linearizable, sessions go on, and the
-members have equal states in the end.
+No acknowledged write is lost or applied twice, the operations on each key are linearizable, sessions go on, no volume
+is archived, and the members have equal states in the end.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ import random
 import pytest
 
 from raftq_k8s.client import Client
+from raftq_k8s.storage.offline import ARCHIVE_FOLDER
 from tests.soak.torture import Torture
 from tests.soak.torture_faults import Disks, FaultInjector
 from tests.soak.torture_history import History
@@ -52,6 +53,13 @@ class Upgrade:
             run_by(agent, main)
             agent.start()
 
+    async def restart_a_follower(self):
+        leader = await self.cluster.leader()
+        follower = next(agent for agent in self.cluster.agents if agent is not leader)
+        await follower.kill()
+        follower.start()
+        await self.cluster.all_ready()
+
     async def some_writes(self):
         """Wait until the clients have got some more answers of each kind."""
         seen = len(self._history.operations)
@@ -66,6 +74,7 @@ class Upgrade:
         report = await self.clients.check(seed=1)
         assert report.passed, (report, self.cluster.logs(40))
         assert report.acknowledged > 20
+        assert not [agent.name for agent in self.cluster.agents if (agent.data / ARCHIVE_FOLDER).exists()]
 
 
 @pytest.mark.parametrize("main", in_clusters())
@@ -85,6 +94,7 @@ async def test_members_that_were_killed_start_with_this_release(main, tmp_path):
         await upgrade.replace_all_at_once(None)
         await upgrade.cluster.all_ready()
         await upgrade.some_writes()
+        await upgrade.restart_a_follower()
 
     async with upgrade.cluster:
         await upgrade.clients.run_during(faults())

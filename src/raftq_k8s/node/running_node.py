@@ -23,7 +23,7 @@ from raftq_k8s.node.actions import Actions, Token
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.driver_io import DriverEvent, PeerIO, VolumeIO, set_result
 from raftq_k8s.node.proposals import Proposal
-from raftq_k8s.node.status import RaftRole, announced_role
+from raftq_k8s.node.status import RaftRole, announced_role, describe_fencing
 from raftq_k8s.node.transport import ProposalRejected, Transport
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected
@@ -83,6 +83,7 @@ class RunningNode:
         self._peer_io = PeerIO(transport, driver, self.enqueue, self._fail)
         self._volume_io = VolumeIO(volume, driver, clock, partial(self._loop.call_soon_threadsafe, self._run_turn))
         self._role = RaftRole.FOLLOWER
+        self._has_reported_rollback = False
         self._turn_scheduled = False
         self._events: list[DriverEvent] = []
         self._submitted: list[Proposal] = []
@@ -239,6 +240,13 @@ class RunningNode:
         # The timer is never set later than `wake_at`, so `wake_at` need not be computed until the timer is due.
         if (now >= self._timer_at or self._timer is None) and now >= self.driver.wake_at:
             self.driver.tick(now)
+        self._report_rollback()
+
+    def _report_rollback(self) -> None:
+        fenced = self.driver.fenced
+        if fenced is not None and fenced.kind == "rolled-back" and not self._has_reported_rollback:
+            self._has_reported_rollback = True
+            _log.error(describe_fencing(fenced))
 
     def _process_actions(self) -> None:
         until = self.clock() + MAX_TURN_MS

@@ -148,7 +148,28 @@ def describe_membership(entry: Entry) -> str:
 def describe_fencing(rejection: Rejection) -> str:
     if rejection.kind == "removed":
         return f"{rejection.reason}; to let it join as a new member, restart its agent or delete its pod"
-    return f"this process no longer takes part in the cluster: {rejection.reason}"
+    excluded = "this process no longer takes part in the cluster"
+    if rejection.kind == "stale-process":  # a peer's reason is cut to 123 bytes
+        return (
+            f"{excluded}, because a peer has seen a later start on its volume. If all volumes were restored, restart "
+            "this agent or delete its pod until it is accepted. If another process uses the volume, stop this one. If "
+            "only this volume is an old copy, replace it (see docs/recovery.md)"
+        )
+    if rejection.kind == "rolled-back":
+        return (
+            f"{excluded}: {rejection.reason}. An agent archives the volume and rejoins once the other members have a "
+            "leader. If they get none, see docs/recovery.md. With the Python library, move this member's state away "
+            "before you restart it"
+        )
+    return f"{excluded}: {rejection.reason}"
+
+
+def describe_contradicting_leader(leader: MemberId) -> str:
+    return (
+        f"the log of the leader {leader} contradicts what this member has committed, so this member ignores it. The "
+        f"volume of {leader} is probably a restored copy from another history. If this lasts, stop {leader}, so that "
+        "the other members can elect a leader (see docs/recovery.md)"
+    )
 
 
 def describe_disk_full(is_full: bool, space: DiskSpace) -> str:

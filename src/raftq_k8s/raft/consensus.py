@@ -16,6 +16,7 @@ every entry point first checks the deadlines that have passed.
 | `reconfiguration` | membership changes |
 | `joining` | joining and leaving; automatic membership changes |
 | `handshake` | which processes a member talks to |
+| `restored_copies` | how a member notices that its volume is from another history |
 | `other_clusters` | no election while the peers belong to two conflicting clusters |
 | `bootstrap` | first configuration of a cluster; recovery |
 | `config` | timing and limits; clusters whose members run different versions |
@@ -35,6 +36,7 @@ from raftq_k8s.raft import (
     reads,
     reconfiguration,
     replication,
+    restored_copies,
     snapshots,
     transfer,
 )
@@ -175,6 +177,8 @@ class Consensus:
             state.count_ignored("invalid-message")
             return
         match message:
+            case AppendEntries() | SnapshotChunk() if not restored_copies.admits(state, message, now):
+                pass
             case AppendEntries():
                 replication.on_append_entries(state, message, now)
                 reconfiguration.on_commit_advanced(state, now)
@@ -431,6 +435,10 @@ class Consensus:
         state.applied = max(state.applied, index)
         state.log.trim(state.applied, state.config.cached_log_bytes)
         election.resume_after_loading(state)
+
+    def caught_up(self) -> None:
+        """Record that this node has caught up with a leader. It no longer suspects its volume of being a copy."""
+        self.state.stored_history = None
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...], now: Instant) -> None:
         """Process the entries that storage loaded for `request`. Pass an empty tuple if they have been compacted."""

@@ -9,7 +9,8 @@ This module holds only data. The modules in parentheses contain the rules that u
 - `PendingRead`, `ForwardedRead`: reads that wait for confirmation (`reads`);
 - `IncomingSnapshot`: a snapshot that this member receives (`snapshots`);
 - `CrashEvidence`: whether the last leader has crashed (`crash_evidence`);
-- `PeerHistory`: what is needed to detect a rolled-back volume (`handshake`).
+- `PeerHistory`: what is needed to detect a rolled-back volume (`handshake`);
+- `StoredHistory`: what a member needs to detect that its own volume is a copy (`restored_copies`).
 """
 
 from collections import deque
@@ -20,9 +21,10 @@ from zlib import crc32
 import msgspec
 
 from raftq_k8s.raft import types
-from raftq_k8s.raft.membership import Hello, Identity
+from raftq_k8s.raft.membership import Hello, Identity, Member
 from raftq_k8s.raft.messages import SnapshotMetadata
 from raftq_k8s.raft.output import ConfirmedRead, FailedRead, LoadChunk, LoadEntries, ReadContext, ReadFailure
+from raftq_k8s.raft.persistence import KnownProcess
 from raftq_k8s.raft.quorum import Configuration
 from raftq_k8s.raft.types import FOREVER, NEVER, NO_INDEX, Index, Instant, MemberId, Milliseconds, Term
 
@@ -428,6 +430,15 @@ class OtherMember(msgspec.Struct, frozen=True):
 
     hello: Hello
     met_at: Instant
+
+
+class StoredHistory(msgspec.Struct):
+    """The term of the last log entry and the known peer processes, as this process found them on its volume."""
+
+    last_term: Term
+    processes: dict[Member, KnownProcess]
+    contradicting_leader: Identity | None = None
+    """The latest leader with an uncommitted entry that contradicts what this member has committed."""
 
 
 class PeerHistory:

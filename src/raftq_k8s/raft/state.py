@@ -42,7 +42,7 @@ class RaftState:
         "leader_changes", "leave_request_at", "log", "longest_refusal_period", "me", "meets_peers_until", "now",
         "other_members", "outbox", "own_votes", "paused", "peer_histories", "peers", "protocol_versions", "reads",
         "received_chunk", "refuse_forced_votes_until", "refuse_votes_until", "removal_requests", "rng", "role",
-        "snapshot", "term", "turning_down_since", "vote", "wanted_version", "yield_until",
+        "snapshot", "stored_history", "term", "turning_down_since", "vote", "wanted_version", "yield_until",
     )  # fmt: skip
 
     def __init__(
@@ -132,6 +132,10 @@ class RaftState:
 
         It is stored on the volume.
         """
+        self.stored_history: progress.StoredHistory | None = progress.StoredHistory(
+            self.log.last_term, dict(self.known_processes)
+        )
+        """What the leader's messages are checked against. `None` once this node has caught up."""
         self.known_processes_changed = False
         """Whether `known_processes` has changed since the last write."""
         self.accepted: dict[MemberId, Identity] = {}

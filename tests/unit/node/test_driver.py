@@ -15,7 +15,15 @@ from raftq_k8s.raft.bootstrap import BootstrapRule, NoRecord, RecordFound, Recor
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus, NotLeader
 from raftq_k8s.raft.membership import ChangeRejected, Hello, Member, Membership, Rejection, ReplaceVoters
-from raftq_k8s.raft.messages import AppendEntries, Entry, EntryKind, JoinResponse, SnapshotMetadata, VoteRequest
+from raftq_k8s.raft.messages import (
+    AppendEntries,
+    Entry,
+    EntryKind,
+    JoinResponse,
+    SnapshotMetadata,
+    TimeoutNow,
+    VoteRequest,
+)
 from raftq_k8s.raft.output import NO_OUTPUT, LeadershipState, PeerRejected
 from raftq_k8s.raft.types import BootId, Generation, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import Applied, PatchDocument, PauseCluster, PutKey, ResumeCluster, encode
@@ -559,3 +567,20 @@ def test_member_ignores_the_external_record() -> None:
     cluster.settle()
     assert waiting_for(cluster, "a") == ""
     cluster.elect()
+
+
+def test_status_shows_the_quorum_of_a_member_that_only_passes_on_its_log():
+    cluster = DriverCluster("a", "b", "c")
+    leader = cluster.elect()
+    ineligible, behind = cluster.others(leader)
+    cluster[ineligible].driver.set_eligible(False, cluster.now)
+    cluster.cut = {behind}
+    cluster.submit(leader, RED)
+    cluster.cut = {leader}
+    cluster.lost = TimeoutNow
+    statuses = []
+    for _ in range(100):
+        cluster.advance(50)
+        statuses.append(cluster[ineligible].driver.status(cluster.now))
+    assert {each.leader for each in statuses if each.passes_on_log} == {None}
+    assert not statuses[0].passes_on_log

@@ -41,6 +41,7 @@ READ_ONLY = {
     "bootstrap_proposal",
     "cluster_version",
     "consensus",
+    "fenced",
     "hello",
     "leadership",
     "is_removed",
