@@ -15,8 +15,9 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage import sqlite
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import DiskFull, MemoryVolume, VolumeUnusable, WriteFailed
-from tests.support.fake_time import clock
+from tests.support.fake_time import clock, in_fake_time
 from tests.support.raft.faulty_disk import FaultyDisk, corrupt, remove_volume
+from tests.support.raft.library_network import JsonStore, LibraryNetwork
 from tests.support.waiting import until
 
 RESERVE = 1 << 20
@@ -207,3 +208,39 @@ def test_volume_and_persist_agent_exclude_each_other(snapshot: Callable[..., Non
     with pytest.raises(ValueError) as raised:  # noqa: PT011
         Raftq(RaftqOptions(persist_agent=Agent()), volume=MemoryVolume(MemberId("a")))
     snapshot(str(raised.value))
+
+
+async def replicated(network, data):
+    await (await network.leader()).dispatch("replicateData", data)
+    await until(lambda: all(each.get_data() == data and each.status().caught_up for each in network.nodes.values()))
+
+
+@in_fake_time
+async def test_state_in_a_persist_agent_never_counts_as_rolled_back() -> None:
+    async with LibraryNetwork(store=JsonStore()) as network:
+        for number, names in enumerate(["a", "b", "c", "ab", "abc", "c", "b", "a"] * 3):
+            await replicated(network, {"number": number})
+            await network.restart(names)
+        await replicated(network, {"number": "last"})
+        assert [each.status().fenced for each in network.nodes.values()] == [None] * 3
+
+
+@in_fake_time
+async def test_node_with_state_from_another_history_stops_and_says_what_to_do(caplog: pytest.LogCaptureFixture) -> None:
+    store = JsonStore()
+    async with LibraryNetwork(store=store) as network:
+        await replicated(network, {"colour": "red"})
+        await until(lambda: all(len(each.status().voters) == 3 for each in network.nodes.values()))
+        older = dict(store.texts)
+        leader = await network.leader()
+        while not network.nodes["c"].status().snapshot_index:
+            await asyncio.gather(*(leader.dispatch("replicateData", {"number": number}) for number in range(50)))
+        await replicated(network, {"colour": "green"})
+        await asyncio.gather(*map(network.stop, "abc"))
+        store.texts.update(a=older["a"], b=older["b"])
+        await asyncio.gather(*map(network.start, "ab"))
+        await replicated(network, {"colour": "blue"})
+        late = await network.start("c")
+        await until(lambda: late.status().fenced == "rolled-back")
+        assert not late.status().caught_up
+        assert [each.message for each in caplog.records if each.levelname == "ERROR"] == [late.status().waiting_for]
