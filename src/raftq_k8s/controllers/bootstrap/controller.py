@@ -341,7 +341,7 @@ class BootstrapController:
             recovered_from=recovered.recovered_from if recovered and recovered.cluster == record.cluster else None,
             leaderless=status.leader is None and status.leaderless_ms >= self._leaderless_ms,
             members=frozenset(each.name for each in self._node.members.statuses()) if records_members else None,
-            met=frozenset(status.other_clusters.values()),
+            met=status.other_clusters,
         )
 
     async def _update(self, node: ClusterNode) -> None:

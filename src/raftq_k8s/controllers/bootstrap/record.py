@@ -116,8 +116,8 @@ class ClusterNode(msgspec.Struct, frozen=True):
     """Whether the node has been without a leader for a long time, which suggests that the quorum is lost."""
     members: frozenset[MemberId] | None = None
     """The names of the cluster's members, or `None` if this node does not record them."""
-    met: frozenset[ClusterId] = frozenset()
-    """The other clusters of which this node has met a member in the last 60 seconds."""
+    met: Mapping[MemberId, ClusterId] = msgspec.field(default_factory=dict)
+    """The peers of other clusters that this node has met in the last 60 seconds."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
@@ -157,7 +157,7 @@ class UpToDate(msgspec.Struct, frozen=True):
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """The decision that the cluster `old` leaves the traffic to the cluster `new`, which runs in `pods`."""
+    """The finding that the cluster `old` must give way to the cluster `new`, which runs in `pods`."""
 
     old: ClusterId
     new: ClusterId
@@ -232,16 +232,17 @@ def decide_upkeep(
         return ReportProblem(_invalid_data(found))
     mine = node.record.cluster
     recorded = found.record.cluster if found.record is not None else None
+    replaced = decide_replaced(found, mine, node.met)
     if recorded is None:
         may_write = node.leading_term is not None
     elif recorded == mine:
         may_write = node.leading_term is not None or node.recovered_from is not None
     elif recorded == node.recovered_from:
         may_write = True
-    elif node.leaderless and mine in found.recovered_from and recorded in node.met:
+    elif node.leaderless and replaced is not None:
         return JoinRecovered(recorded)
     elif node.leading_term is not None:
-        return ReportProblem(_another_cluster(found, recorded, mine))
+        return ReportProblem(replaced.sentence if replaced else _another_cluster(found, recorded, mine))
     else:
         may_write = False
     wanted = RecordWrite(
@@ -259,7 +260,7 @@ def decide_upkeep(
 def decide_replaced(
     found: BootstrapConfigMap, mine: ClusterId | None, met: Mapping[MemberId, ClusterId]
 ) -> Replaced | None:
-    """Apply rule 7. `met` has the peers of other clusters that this node has met in the last 60 seconds."""
+    """Return the cluster that has replaced `mine`, if one of the peers in `met` belongs to it (rules 5 and 7)."""
     if mine is None or found.record is None or mine not in found.recovered_from:
         return None
     recorded = found.record.cluster

@@ -1,12 +1,9 @@
 """Tells the routing controllers whether a recovery has replaced this member's cluster (rule 7 in `record.py`)."""
 
-import logging
 from collections.abc import Callable
 
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, Replaced, decide_replaced
 from raftq_k8s.node.raftq import Raftq
-
-log = logging.getLogger(__name__)
 
 
 class ReplacementWatch:
@@ -43,9 +40,5 @@ class ReplacementWatch:
         if replaced == self._announced:
             return
         self._announced = replaced
-        if replaced is None:
-            log.warning("this member's cluster no longer leaves the leader's traffic to another cluster")
-        else:
-            log.warning("%s", replaced.sentence)
         for listener in self._listeners:
             listener()

@@ -176,6 +176,7 @@ def state_after(write: Any) -> tuple[ClusterId | None, int, tuple[ClusterId, ...
 
 LEADER = ClusterNode(record(), leading_term=Term(5))
 FOLLOWER = ClusterNode(record())
+MET_NEW = {MemberId("raftq-0"): NEW}
 
 
 def test_only_a_leader_fills_an_empty_config_map() -> None:
@@ -233,19 +234,19 @@ def test_oldest_previous_clusters_are_dropped() -> None:
 
 def test_leaderless_member_joins_the_cluster_recovered_from_its_own() -> None:
     found = recorded(NEW, 1001, (MINE,))
-    assert decide_upkeep(found, ClusterNode(record(), leaderless=True, met=frozenset({NEW}))) == JoinRecovered(NEW)
-    assert decide_upkeep(found, ClusterNode(record(), met=frozenset({NEW}))) == UpToDate()
+    assert decide_upkeep(found, ClusterNode(record(), leaderless=True, met=MET_NEW)) == JoinRecovered(NEW)
+    assert decide_upkeep(found, ClusterNode(record(), met=MET_NEW)) == UpToDate()
     assert isinstance(decide_upkeep(found, LEADER), ReportProblem)
 
 
 @pytest.mark.parametrize("met", [(), (OLD,)], ids=["nobody", "a third cluster"])
 def test_member_does_not_join_a_recovered_cluster_that_it_has_not_met(met: tuple[ClusterId, ...]) -> None:
-    silent = ClusterNode(record(), leaderless=True, met=frozenset(met))
+    silent = ClusterNode(record(), leaderless=True, met={MemberId("raftq-0"): each for each in met})
     assert decide_upkeep(recorded(NEW, 1001, (MINE,)), silent) == UpToDate()
 
 
 def test_leaderless_member_does_not_join_an_unrelated_cluster() -> None:
-    silent = ClusterNode(record(), leaderless=True, met=frozenset({NEW}))
+    silent = ClusterNode(record(), leaderless=True, met=MET_NEW)
     assert decide_upkeep(recorded(NEW), silent) == UpToDate()
     assert decide_upkeep(recorded(NEW, 1, (OLD,)), silent) == UpToDate()
     assert decide_upkeep(recorded(MINE), silent) == UpToDate()
@@ -257,6 +258,8 @@ def test_replaced_cluster_names_the_pods_of_its_replacement(snapshot: Callable[.
     replaced = decide_replaced(recorded(NEW, 1001, (MINE, OLD)), MINE, met)
     assert replaced == Replaced(MINE, NEW, (MemberId("raftq-0"), MemberId("raftq-4")))
     snapshot(replaced.sentence)
+    leader = msgspec.structs.replace(LEADER, met=met)
+    assert decide_upkeep(recorded(NEW, 1001, (MINE,)), leader) == ReportProblem(replaced.sentence)
 
 
 @pytest.mark.parametrize(
