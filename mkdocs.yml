@@ -41,6 +41,7 @@ nav:
       - data.md
       - client.md
       - backup.md
+      - examples/tickets/README.md
       - examples/redis_replicas/README.md
   - Install and operate:
       - install.md

@@ -7,7 +7,7 @@ extraContainers:
     image: localhost/raftq:0.13.0
     command: [/opt/raftq/bin/python, /app/server.py]
     env:
-      - name: TOKEN
+      - name: TOKEN  # has two lines during a rotation, and the client sends only the first
         valueFrom: {secretKeyRef: {name: raftq-auth, key: token}}
     readinessProbe:
       httpGet: {path: /ready, port: 8080}

@@ -1,7 +1,15 @@
-"""Writes that name a term, and the seller of examples/tickets, with real agents."""
+"""Writes that name a term, and the ticket sellers in Python and Go, with real agents.
+
+The tests with the fixture `command` treat a seller as a black box, which follows examples/tickets/README.md. They also
+run against the command in the variable TICKET_SELLER, if that is set. `-k custom` selects only those runs.
+"""
 
 import asyncio
+import os
 import random
+import shlex
+import signal
+import sys
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from types import SimpleNamespace
 
@@ -11,25 +19,57 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from raftq_k8s.client import Change, Client, NotLeaderInTerm, PreconditionFailed, RequestOutcomeUnknown, State
 from raftq_k8s.client.http import HttpRequest
+from tests.support import go_seller
+from tests.support.agents.agent_relay import relay_to
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS, repaired
-from tests.support.ticket_sales import Audit, audit, buying, server_source
+from tests.support.prerequisites import GO
+from tests.support.seller_process import running_seller
+from tests.support.ticket_sales import EXAMPLE, Audit, audit, buying, server_source
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("tickets"), pytest.mark.slow]
 
+TOKEN = "current-token-of-the-agents"
+CUSTOM_SELLER = shlex.split(os.getenv("TICKET_SELLER", ""))
+
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def agents(tmp_path_factory):
-    async with PatientCluster(tmp_path_factory.mktemp("tickets"), 3, LONG_TIMEOUTS) as cluster:
+    folder = tmp_path_factory.mktemp("tickets")
+    (folder / "token").write_text(TOKEN)
+    async with PatientCluster(folder, 3, (*LONG_TIMEOUTS, "--token-file", str(folder / "token"))) as cluster:
         yield cluster
 
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def cluster(agents, request):
     async with repaired(agents, request):
-        await Client((await agents.leader()).url).replace({})
+        await client_of(await agents.leader()).replace({})
         yield agents
+
+
+@pytest.fixture(scope="module")
+def go_program(tmp_path_factory):
+    return go_seller.build(tmp_path_factory.mktemp("go"))
+
+
+@pytest.fixture(params=["python", pytest.param("go", marks=GO.mark), *(["custom"] if CUSTOM_SELLER else [])])
+def command(request):
+    """The command that starts a seller."""
+    if request.param == "go":
+        return request.getfixturevalue("go_program")
+    return CUSTOM_SELLER if request.param == "custom" else [sys.executable, EXAMPLE / "server.py"]
+
+
+def client_of(agent):
+    return Client(agent.url, token=TOKEN)
+
+
+@asynccontextmanager
+async def seller_behind_relay(command, agent, token=TOKEN):
+    async with relay_to(agent.url) as relay, running_seller(command, relay.url, token) as process:
+        yield process.http, relay
 
 
 class SlowClient(Client):
@@ -62,6 +102,7 @@ async def seller(client, **guards):
 async def order(http, name):
     """Return the ticket, or `None` if the seller asks for a retry."""
     async with http.put(f"/orders/{name}") as response:
+        assert response.status in (200, 503), await response.text()
         return None if response.status == 503 else (await response.json())["ticket"]
 
 
@@ -72,14 +113,14 @@ async def document(cluster):
 async def transfer(cluster, successor=None):
     leader = await cluster.leader()
     successor = successor or next(agent for agent in cluster.agents if agent is not leader)
-    await Client(leader.url).transfer_leadership(successor.name)
+    await client_of(leader).transfer_leadership(successor.name)
     assert await cluster.leader() is successor
     return successor
 
 
 async def test_only_the_leader_accepts_a_term_and_only_its_current_one(cluster):
     leader = await cluster.leader()
-    client = Client(leader.url)
+    client = client_of(leader)
     first = (await client.leader()).term
     await transfer(cluster)
     await transfer(cluster, leader)
@@ -92,30 +133,19 @@ async def test_only_the_leader_accepts_a_term_and_only_its_current_one(cluster):
     body = b'{"term": %d, "do": [{"delete": "a"}]}' % term
     for query in {}, {"redirect": "1"}:
         with pytest.raises(NotLeaderInTerm):
-            await Client(follower.url).send(HttpRequest("POST", "/v1/transactions", query, body=body))
-    async with Client(follower.url).session() as session:
+            await client_of(follower).send(HttpRequest("POST", "/v1/transactions", query, body=body))
+    async with client_of(follower).session() as session:
         with pytest.raises(NotLeaderInTerm):
             await session.delete("a", term=term)
     assert await document(cluster) == {"a": "accepted"}
 
 
-async def test_repeated_order_gets_the_same_ticket_from_every_leader(cluster):
-    first = await cluster.leader()
-    async with seller(Client(first.url)) as old:
-        assert await asyncio.gather(order(old, "ann"), order(old, "ann")) == [1, 1]
-        async with seller(Client((await transfer(cluster)).url)) as new:
-            assert [await order(old, "bob"), await order(new, "bob"), await order(new, "ann")] == [None, 2, 1]
-        await transfer(cluster, first)
-        assert [await order(old, "cem"), await order(old, "bob")] == [3, 2]
-        assert (await old.put(f"/orders/{'x' * 600}")).status == 400
-
-
 @pytest.mark.parametrize(("term", "sold_twice"), [(True, 0), (False, 1)])
 async def test_term_alone_stops_the_late_write_of_a_former_leader(cluster, term, sold_twice):
-    client = SlowClient((await cluster.leader()).url)
+    client = SlowClient((await cluster.leader()).url, token=TOKEN)
     async with seller(client, term=term, conditions=False) as old:
         assert await order(old, "ann") is None
-    async with seller(Client((await transfer(cluster)).url), term=term, conditions=False) as new:
+    async with seller(client_of(await transfer(cluster)), term=term, conditions=False) as new:
         assert await order(new, "bob") == 1
     with suppress(NotLeaderInTerm):
         await client.deliver()
@@ -124,7 +154,7 @@ async def test_term_alone_stops_the_late_write_of_a_former_leader(cluster, term,
 
 @pytest.mark.parametrize(("conditions", "sold_twice"), [(True, 0), (False, 1)])
 async def test_only_the_conditions_stop_a_write_that_is_delayed_past_the_next_sale(cluster, conditions, sold_twice):
-    client = SlowClient((await cluster.leader()).url)
+    client = SlowClient((await cluster.leader()).url, token=TOKEN)
     async with seller(client, conditions=conditions) as http:
         assert [await order(http, "ann"), await order(http, "bob")] == [None, 1]
     with suppress(PreconditionFailed):
@@ -132,16 +162,8 @@ async def test_only_the_conditions_stop_a_write_that_is_delayed_past_the_next_sa
     assert audit([], await document(cluster)).sold_twice == sold_twice
 
 
-async def test_seller_sees_a_write_whose_outcome_was_unknown(cluster):
-    client = SlowClient((await cluster.leader()).url)
-    async with seller(client) as http:
-        assert await order(http, "ann") is None
-        await client.deliver()
-        assert [await order(http, "bob"), await order(http, "ann")] == [2, 1]
-
-
 async def test_seller_refuses_the_document_of_the_earlier_seller_until_the_counter_is_set(cluster):
-    client = Client((await cluster.leader()).url)
+    client = client_of(await cluster.leader())
     await client.replace({"order/old": 1, "ticket/1": "old"})
     async with seller(client) as http:
         assert [await order(http, "ann"), await order(http, "old")] == [None, 1]
@@ -150,7 +172,7 @@ async def test_seller_refuses_the_document_of_the_earlier_seller_until_the_count
 
 
 async def test_expiry_deletes_only_old_orders_and_frees_no_ticket(cluster):
-    client = Client((await cluster.leader()).url)
+    client = client_of(await cluster.leader())
     await client.replace({"last-ticket": 100} | {f"order/{number}": number for number in range(1, 101)})
     module = example()
     async with seller(client) as http:
@@ -163,12 +185,80 @@ async def test_expiry_deletes_only_old_orders_and_frees_no_ticket(cluster):
 
 
 async def test_running_seller_expires_orders(cluster):
-    client = Client((await cluster.leader()).url)
+    client = client_of(await cluster.leader())
     revision = await client.replace({"last-ticket": 2, "order/ann": 2})
     module = example()
     module["KEEP_ORDERS_S"] = 0.01
     async with TestServer(module["create_app"](client)), aclosing(client.watch(revision)) as writes:
         assert (await anext(writes)).changes == (Change("order/ann", None),)
+
+
+async def test_repeated_order_gets_the_same_ticket_from_every_leader(cluster, command):
+    first = await cluster.leader()
+    second = next(agent for agent in cluster.agents if agent is not first)
+    async with running_seller(command, first.url, TOKEN) as one, running_seller(command, second.url, TOKEN) as other:
+        old, new = one.http, other.http
+        assert await asyncio.gather(order(old, "ann"), order(old, "ann")) == [1, 1]
+        await transfer(cluster, second)
+        assert [await order(old, "bob"), await order(new, "bob"), await order(new, "ann")] == [None, 2, 1]
+        await transfer(cluster, first)
+        assert [await order(old, "zoë"), await order(old, "bob")] == [3, 2]
+        assert [(await old.put(f"/orders/{name}")).status for name in ("x" * 101, "a.b")] == [400, 400]
+    assert await document(cluster) == {"last-ticket": 3, "order/ann": 1, "order/bob": 2, "order/zoë": 3}
+
+
+async def test_follower_is_ready_but_refuses_orders_and_closes_the_connection(cluster, command):
+    leader = await cluster.leader()
+    await client_of(leader).replace({"last-ticket": 1, "order/ann": 1})
+    async with running_seller(command, next(each.url for each in cluster.agents if each is not leader), TOKEN) as one:
+        for name in "ann", "bob":
+            response = await one.response_until_closed(f"/orders/{name}")
+            status_line, *headers = response.partition("\r\n\r\n")[0].lower().split("\r\n")
+            assert status_line.split()[1] == "503"
+            assert {"connection: close", "retry-after: 1"} <= set(headers)
+
+
+async def test_seller_sends_the_first_line_of_its_token_with_every_request(cluster, command):
+    async with seller_behind_relay(command, await cluster.leader(), f"{TOKEN}\nnext-token") as (http, relay):
+        assert await order(http, "ann") == 1
+    assert relay.authorizations == {f"Bearer {TOKEN}"}
+
+
+async def test_simultaneous_orders_do_not_conflict(cluster, command):
+    async with seller_behind_relay(command, await cluster.leader()) as (http, relay):
+        assert set(await asyncio.gather(*(order(http, f"o{number}") for number in range(16)))) == set(range(1, 17))
+    assert set(relay.transaction_statuses) == {200}
+
+
+async def test_order_whose_outcome_was_unknown_keeps_its_ticket(cluster, command):
+    async with seller_behind_relay(command, await cluster.leader()) as (http, relay):
+        relay.hides_next_outcome = True
+        assert await order(http, "ann") in (None, 1)
+        assert [await order(http, "bob"), await order(http, "ann")] == [2, 1]
+
+
+async def test_delayed_transaction_of_a_former_leader_changes_nothing(cluster, command):
+    async with seller_behind_relay(command, await cluster.leader()) as (http, relay):
+        relay.before_next_transaction = lambda: transfer(cluster)
+        assert await order(http, "ann") is None
+    assert await document(cluster) == {}
+
+
+async def test_delayed_transaction_does_not_overwrite_the_sale_of_another_worker(cluster, command):
+    leader = await cluster.leader()
+    async with seller_behind_relay(command, leader) as (http, relay):
+        for name, taken in ("ann", 1), ("bob", 3):  # the seller has read first a missing counter, and then a stored one
+            sale = {"last-ticket": taken, f"order/rival-{taken}": taken}
+            relay.before_next_transaction = lambda sale=sale: client_of(leader).patch(sale)
+            assert await order(http, name) == taken + 1
+
+
+async def test_seller_exits_on_sigterm(cluster, command):
+    async with running_seller(command, (await cluster.leader()).url, TOKEN) as one:
+        assert await order(one.http, "ann") == 1  # which leaves an idle connection open
+        one.process.terminate()
+        await until(lambda: one.process.returncode is not None, "the seller to exit")
+        assert one.process.returncode == 0
 
 
 async def kill_leader(cluster):
@@ -183,19 +273,64 @@ async def kill_all(cluster):
         agent.start()
 
 
-@pytest.mark.parametrize(
-    ("conditions", "faults"),
-    [(True, [transfer, kill_leader, transfer, kill_all, transfer]), (False, 8 * [transfer])],
-    ids=["both guards", "the term alone"],
-)
-async def test_no_ticket_is_lost_or_sold_twice_while_the_leader_changes(cluster, conditions, faults):
+async def audit_of_sales(cluster, addresses, faults):
+    """Let 16 buyers order from the sellers at these addresses during the faults."""
+    async with buying(lambda: random.choice(addresses)) as sales:
+        for fault in faults:
+            await fault(cluster)
+            await cluster.all_ready()
+            wanted = len(sales) + 40
+            await until(lambda wanted=wanted: len(sales) >= wanted, "more sales")
+    return audit(sales, await document(cluster))
+
+
+async def test_no_ticket_is_lost_or_sold_twice_while_the_leader_changes(cluster, command):
     async with AsyncExitStack() as stack:
-        sellers = [seller(Client(agent.url), conditions=conditions) for agent in cluster.agents]
+        sellers = [running_seller(command, agent.url, TOKEN) for agent in cluster.agents]
+        addresses = [(await stack.enter_async_context(each)).url for each in sellers]
+        faults = [transfer, kill_leader, transfer, kill_all, transfer]
+        assert await audit_of_sales(cluster, addresses, faults) == Audit(lost=0, sold_twice=0)
+
+
+async def test_term_alone_protects_the_tickets_through_transfers(cluster):
+    async with AsyncExitStack() as stack:
+        sellers = [seller(client_of(agent), conditions=False) for agent in cluster.agents]
         addresses = [str((await stack.enter_async_context(each)).make_url("")) for each in sellers]
-        async with buying(lambda: random.choice(addresses)) as sales:
-            for fault in faults:
-                await fault(cluster)
-                await cluster.all_ready()
-                wanted = len(sales) + 40
-                await until(lambda wanted=wanted: len(sales) >= wanted, "more sales")
-    assert audit(sales, await document(cluster)) == Audit(lost=0, sold_twice=0)
+        assert await audit_of_sales(cluster, addresses, 8 * [transfer]) == Audit(lost=0, sold_twice=0)
+
+
+@GO.mark
+async def test_go_seller_without_its_term_sells_in_a_former_leader(cluster, tmp_path):
+    mutant = go_seller.build(tmp_path, {'"term": leader.Term, ': ""})
+    with pytest.raises(AssertionError):
+        await test_delayed_transaction_of_a_former_leader_changes_nothing(cluster, mutant)
+    assert await document(cluster) == {"last-ticket": 1, "order/ann": 1}
+
+
+@GO.mark
+async def test_go_seller_without_its_conditions_sells_a_ticket_twice(cluster, tmp_path):
+    mutant = go_seller.build(tmp_path, {'"if": tx.conditions, ': ""})
+    with pytest.raises(AssertionError):
+        await test_delayed_transaction_does_not_overwrite_the_sale_of_another_worker(cluster, mutant)
+    assert audit([], await document(cluster)).sold_twice == 1
+
+
+@GO.mark
+async def test_go_seller_expires_only_the_orders_from_before_its_wait(cluster, tmp_path):
+    waits_for_a_signal = "woken := make(chan os.Signal, 1); signal.Notify(woken, syscall.SIGUSR1); "
+    waits_for_a_signal += 'agent.Fetch(ctx, "/v1/data/waiting", nil); <-woken'
+    program = go_seller.build(tmp_path, {"time.Sleep(keepOrders)": waits_for_a_signal})
+    leader = await cluster.leader()
+    await client_of(leader).replace({"last-ticket": 100} | {f"order/{number}": number for number in range(1, 101)})
+    async with relay_to(leader.url) as relay, running_seller(program, relay.url, TOKEN) as one:
+        await until(lambda: relay.paths.count("/v1/data/waiting") == 1, "the first wait")
+        assert await order(one.http, "ann") == 101
+        one.process.send_signal(signal.SIGUSR1)
+        await until(lambda: relay.paths.count("/v1/data/waiting") == 2, "the second wait")
+    assert await document(cluster) == {"last-ticket": 101, "order/ann": 101}
+
+
+@GO.mark
+async def test_go_seller_passes_gofmt_and_go_vet():
+    assert go_seller.run("gofmt", "-d", ".") == ""
+    go_seller.run("go", "vet", ".")

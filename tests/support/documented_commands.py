@@ -102,6 +102,7 @@ NEED_A_CLUSTER = (
     ("docs/optional/troubleshooting-optional.md", "kubectl --namespace shop rollout"),
     ("docs/upgrade.md", ""),
     ("docs/optional/wrapper.md", "kubectl"),
+    ("examples/tickets/README.md", "docker build"),
 )
 """Commands that need a Kubernetes cluster, and some a registry."""
 
@@ -150,6 +151,7 @@ TESTED_ELSEWHERE = {
     ("examples/README.md", ""): "integration/test_application_examples.py",
     ("examples/", "docker build"): "e2e/optional_features/test_singletons.py",
     ("examples/redis_replicas/README.md", ""): "e2e/main_use/test_redis_replicas_guide.py",
+    ("examples/tickets/README.md", "TICKET_SELLER="): "integration/test_tickets_example.py",
     ("examples/four_nodes/README.md", ""): "integration/test_four_nodes.py",
 }
 """Those that run until they are stopped, change a cluster for good, or take minutes, with the tests of what they do."""

@@ -80,6 +80,11 @@ HELM = Prerequisite("helm is not installed", _MAKE_TOOLS, _on_path("helm"))
 HELM_3 = Prerequisite("helm3 (Helm 3, to compare it with Helm 4) is not installed", _MAKE_TOOLS, _on_path("helm3"))
 KUBECTL = Prerequisite("kubectl is not installed", _MAKE_TOOLS, _on_path("kubectl"))
 TRAEFIK = Prerequisite("traefik is not installed", _MAKE_TOOLS, _on_path("traefik"))
+GO = Prerequisite(
+    "Go 1.22 or later is not installed",
+    _MAKE_TOOLS,
+    lambda: shutil.which("gofmt") and _succeeds("go", "list", "math/rand/v2"),  # a package that is new in Go 1.22
+)
 WSGI_PACKAGES = Path(sys.prefix, "tools", "wsgi")
 GUNICORN = Prerequisite("gunicorn, Flask and Django are not installed", _MAKE_TOOLS, WSGI_PACKAGES.exists)
 GIT = Prerequisite("git is not installed", "sudo apt-get install git", _on_path("git"))

@@ -1,0 +1,62 @@
+"""Runs a ticket seller in any language as a process, with the variables of examples/tickets/README.md."""
+
+import asyncio
+import os
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import aiohttp
+
+from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
+from tests.support import processes, timeouts
+from tests.support.waiting import until
+
+
+@dataclass
+class SellerProcess:
+    process: asyncio.subprocess.Process
+    port: int
+    http: aiohttp.ClientSession
+    """Sends requests whose URL is only a path to this seller."""
+
+    @property
+    def url(self) -> str:
+        return f"http://{HOST}:{self.port}"
+
+    async def is_ready(self) -> bool:
+        assert self.process.returncode is None, f"the seller has exited with code {self.process.returncode}"
+        with suppress(aiohttp.ClientConnectionError):
+            async with self.http.get("/ready") as response:
+                return response.status == 200
+        return False
+
+    async def response_until_closed(self, path: str) -> str:
+        """Send a PUT request on a keep-alive connection, and return all that arrives until the seller closes it."""
+        reader, writer = await asyncio.open_connection(HOST, self.port)
+        with closing(writer):
+            writer.write(f"PUT {path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 0\r\n\r\n".encode())
+            received = asyncio.ensure_future(reader.read())
+            await until(received.done, "the seller to close the connection")
+            return received.result().decode()
+
+
+@asynccontextmanager
+async def running_seller(command: Sequence[str | Path], agent_url: str, token: str) -> AsyncIterator[SellerProcess]:
+    """Start a seller, wait until it is ready, and kill it at the end. pytest shows its output if the test fails."""
+    [port] = free_ports(1)
+    variables = {"AGENT_URL": agent_url, "TOKEN": token, "LISTEN_HOST": HOST, "LISTEN_PORT": str(port)}
+    process = await processes.create_subprocess_exec(*command, env=os.environ | variables, stdin=subprocess.DEVNULL)
+    try:
+        timeout = aiohttp.ClientTimeout(timeouts.CONDITION_S)
+        async with aiohttp.ClientSession(f"http://{HOST}:{port}", timeout=timeout) as http:
+            seller = SellerProcess(process, port, http)
+            await until(seller.is_ready, "status 200 from the seller's /ready", every_s=0.05)
+            yield seller
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        await process.wait()
