@@ -175,9 +175,15 @@ async def test_58_rolled_back_member_joins_again_once_there_is_a_leader(cluster,
     await old.kill()
     old.start()
     await cluster.until(lambda: fenced_as("rolled-back"), "the restored volume to be rejected as rolled back")
+    await cluster.until(lambda: asyncio.to_thread((old.data / "raftq.fenced").exists), "the agent to record that")
+    for agent in (old, leader):  # the next leader does not remember what the member has acknowledged
+        await agent.kill()
+    old.start()
+    await cluster.until(lambda: fenced_as("rolled-back"), "the member to stay out after a restart")
     assert not (old.data / ARCHIVE_FOLDER).exists()
+    cluster_id = (await status_of(old)).cluster
+    leader.start()
     other.start()
-    cluster_id = (await status_of(leader)).cluster
     await cluster.until(lambda: votes(old, old.name, cluster_id), "the restored member to vote again", REJOIN_S)
     assert (await status_of(old)).incarnation != former
     (kept,) = (old.data / ARCHIVE_FOLDER).iterdir()

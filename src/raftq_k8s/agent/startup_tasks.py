@@ -51,9 +51,7 @@ _RECOVERED_FILE = "raftq.recovered"
 
 _POLL_S = 1.0
 
-_NEWER_WRITES = (
-    ". If all volumes were restored, the archive may hold newer writes than the cluster has (see docs/recovery.md)"
-)
+_NEWER_WRITES = ". The archive may hold newer writes than the cluster has (see docs/recovery.md)"
 
 log = logging.getLogger(__name__)
 
@@ -89,28 +87,31 @@ Its arguments are the cluster's ID and the HTTP addresses of the members to quer
 """
 
 
-async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
+async def run_startup_tasks(data: Path, has_leader: HasLeader) -> bool:
     """Archive the volume if an earlier run of the agent recorded that the cluster no longer accepts it.
 
-    A rolled-back volume is archived only if the cluster has a leader with a quorum. Any archiving that was interrupted
-    earlier is completed first. Raise `VolumeUnusable` if the volume is not accessible or cannot be archived.
+    A rolled-back volume is archived only if the cluster has a leader with a quorum. Return whether such a volume is
+    still in place, in which case the node must not take part in the cluster.
+
+    Any archiving that was interrupted earlier is completed first. Raise `VolumeUnusable` if the volume is not
+    accessible or cannot be archived.
     """
     check_access(data)  # this comes first, so that an unreadable record is not mistaken for a missing one
     if (folder := finish_archiving(data)) is not None:
         log.warning("archiving the old volume was interrupted, and is now complete; the archive is in %s", folder)
     fenced = _read_fenced_volume(data)
     if fenced is None:
-        return
+        return False
     if not _is_about(fenced, owner_of_volume(data)):
         delete_fenced_volume_record(data)
-        return
+        return False
     if not await may_be_archived(fenced, has_leader):
         log.warning(
-            "this member cannot rejoin yet, because its volume is an outdated copy. The agent is waiting to confirm "
+            "this member cannot rejoin yet, because its volume is rolled back. The agent is waiting to confirm "
             "that cluster %s has a leader with a quorum. It will then archive the volume and ask to rejoin",
             fenced.cluster,
         )
-        return
+        return True
     folder = archive_volume(data, f"{fenced.incarnation}-{fenced.kind}")
     delete_fenced_volume_record(data)
     if fenced.kind == "removed":
@@ -122,6 +123,7 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         folder,
         _NEWER_WRITES if fenced.kind == "rolled-back" else "",
     )
+    return False
 
 
 def _is_about(fenced: FencedVolume, owner: VolumeOwner | None) -> bool:
@@ -151,8 +153,23 @@ async def watch_fencing(
     If the member has not caught up with the cluster since it started, call `restart` as soon as the volume may be
     archived.
     """
-    while (fenced := fenced_volume(node)) is None:  # noqa: ASYNC110 (no event to wait for)
+    last = None
+    is_recorded = False
+    while True:
+        if (fenced := fenced_volume(node)) is not None:
+            if fenced != last:  # the node may have learned more addresses
+                last = fenced
+                is_recorded = await _record(data, fenced)
+            # Without the record, the next process would learn of a removal again, but might not notice a rollback.
+            may_restart = is_recorded or fenced.kind == "removed"
+            if not node.status().caught_up and may_restart and await may_be_archived(fenced, has_leader):
+                restart()
+                return
         await asyncio.sleep(poll_s)
+
+
+async def _record(data: Path, fenced: FencedVolume) -> bool:
+    """Write the file `raftq.fenced`, and return whether that has succeeded."""
     try:
         await asyncio.to_thread(write_fenced_volume, data, fenced)
     except OSError as error:
@@ -162,13 +179,8 @@ async def watch_fencing(
             fenced.kind,
             error,
         )
-        if fenced.kind == "rolled-back":
-            return  # the next process might not notice the copy, and would take part in the cluster
-    while True:
-        if not node.status().caught_up and await may_be_archived(fenced, has_leader):
-            restart()
-            return
-        await asyncio.sleep(poll_s)
+        return False
+    return True
 
 
 def fenced_volume(node: Raftq) -> FencedVolume | None:

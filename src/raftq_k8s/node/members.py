@@ -10,7 +10,14 @@ from raftq_k8s.node import arguments, errors
 from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transport import ProposalUnknown
-from raftq_k8s.raft.membership import ConfigurationChange, Member, PromoteLearner, RemoveMember, ReplaceVoters
+from raftq_k8s.raft.membership import (
+    ConfigurationChange,
+    Member,
+    PromoteLearner,
+    Rejection,
+    RemoveMember,
+    ReplaceVoters,
+)
 from raftq_k8s.raft.quorum import Configuration
 from raftq_k8s.util.renamed import deprecated_aliases
 
@@ -106,6 +113,12 @@ class Members:
         """
         running = self._running() or errors.raise_not_started()
         running.enqueue(partial(running.driver.remove_member, running.driver.identity.member))
+
+    def stay_out(self) -> None:
+        """Stop taking part in the cluster, because an earlier process has found this node's volume rolled back."""
+        running = self._running() or errors.raise_not_started()
+        rejection = Rejection("rolled-back", "an earlier process has found that its volume is rolled back")
+        running.enqueue(partial(running.driver.rejected_by, running.driver.identity, rejection))
 
 
 deprecated_aliases(__name__, {"Members.__call__": "statuses"})

@@ -15,7 +15,8 @@ The member then counts as rolled back, and is fenced. The checks end once the me
 member that serves. They change no term and no vote.
 
 They can miss a copy. The handshake overwrites the recorded process, so a restart erases the evidence for rule 2, and a
-second election gives the leader a term that the copy does not have.
+second election gives the leader a term that the copy does not have. Nor can they tell which history is the better one:
+if a single old copy has helped to elect a leader that lacks writes, the members that have those writes stop.
 """
 
 from raftq_k8s.raft.membership import Member, Rejection
@@ -86,6 +87,6 @@ def _commit_index(message: AppendEntries | SnapshotChunk) -> Index:
 
 
 def _stop(state: RaftState, evidence: str, now: Instant) -> None:
-    reason = f"the volume of {state.me} is a copy from another history of the cluster, because {evidence}"
+    reason = f"the volume of {state.me} and that of the leader have different histories, because {evidence}"
     state.fence(Rejection("rolled-back", reason), now)
     state.discard_messages()

@@ -90,9 +90,9 @@ async def test_rolled_back_volume_is_kept_until_the_cluster_has_a_leader(tmp_pat
     rolled_back = fence(tmp_path, "rolled-back")
     earlier = tmp_path / "archive" / "i0-removed"
     earlier.mkdir(parents=True)
-    await run_startup_tasks(tmp_path, without_leader)
+    assert await run_startup_tasks(tmp_path, without_leader)
     assert opened(tmp_path).incarnation == rolled_back
-    await run_startup_tasks(tmp_path, with_leader)
+    assert not await run_startup_tasks(tmp_path, with_leader)
     assert opened(tmp_path).incarnation != rolled_back
     assert earlier.exists()
 
@@ -226,7 +226,9 @@ async def test_fenced_member_restarts_only_before_it_took_part(
 
 
 async def test_rolled_back_member_that_cannot_record_it_is_not_restarted(tmp_path: Path) -> None:
-    assert await restarts(FakeNode("rolled-back"), tmp_path / "missing", with_leader) == 0
+    node = FakeNode("rolled-back")
+    assert await restarts(node, tmp_path / "missing", with_leader) == 0
+    assert node.polls >= 20, "the task must keep running, or the agent would exit"
 
 
 # -------------------------------------------------------------------------------------------------------- quorum probe
