@@ -483,8 +483,10 @@ def _volume_facts(report: VolumeReport) -> dict[str, object]:
         if report.membership.learners:
             facts["learners"] = ", ".join(member.name for member in report.membership.learners)
     if report.member is not None:
-        log = f"entries {report.base_index + 1} to {report.last_index}, last term {report.last_term}"
-        facts["log"] = f"no entries after index {report.base_index}" if report.last_index == report.base_index else log
+        entries = f"entries {report.base_index + 1} to {report.last_index}"
+        if report.last_index == report.base_index:
+            entries = f"no entries after index {report.base_index}"
+        facts["log"] = f"{entries}, last term {report.last_term}"
     if report.snapshot_index is not None and report.snapshot_bytes is not None:
         facts["snapshot"] = f"up to index {report.snapshot_index}, {format_bytes(report.snapshot_bytes)}"
     if report.files:

@@ -52,4 +52,4 @@ def suspect_exclusion(view: ClusterView) -> Exclusion | None:
     unknown = [each.name for each in view.members if each.http_address is None and each.role == "away"]
     names = [name for name in unknown if name != view.asked and name not in view.other_clusters]
     cause = "not running, or rejected for the volume's start counter, as the agent's own status would show"
-    return Exclusion(names, cause, _RESTART) if names else None
+    return Exclusion(names, cause, f"{_RESTART}, which also covers members that are lost") if names else None

@@ -87,7 +87,7 @@ def find_cluster_conflict(view: ClusterView) -> RoutingProblem | None:
     others = " and ".join(sorted(set(view.other_clusters.values())))
     return RoutingProblem(
         SEVERAL_CLUSTERS,
-        f"Clients can reach the clusters {view.cluster} and {others}, whose data may differ. "
+        f"Clients may reach the clusters {view.cluster} and {others}, whose data may differ. "
         "A stopped cluster is reported for another 60 seconds.",
     )
 

@@ -18,6 +18,7 @@ from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import ClusterView
 
 _MEMBER_TIMEOUT_S = 1.0
+_OTHER_SERVERS_TIMEOUT_S = 3.0
 _STATUS = HttpRequest("GET", "/v1/status")
 _EMPTY, _EXCLUDED, _WORKING = range(3)
 
@@ -52,8 +53,8 @@ async def _choose_server(client: Client) -> str:
         return best.server
     requests = [asyncio.create_task(client.send_once(_STATUS, each)) for each in others]
     try:
-        for request in asyncio.as_completed(requests):
-            with contextlib.suppress(ClientError):
+        for request in asyncio.as_completed(requests, timeout=_OTHER_SERVERS_TIMEOUT_S):
+            with contextlib.suppress(ClientError, TimeoutError):
                 best = max(best, await request, key=_rank)
             if _rank(best) == _WORKING:
                 break
