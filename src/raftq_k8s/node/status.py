@@ -151,9 +151,10 @@ def describe_fencing(rejection: Rejection) -> str:
     excluded = "this process no longer takes part in the cluster"
     if rejection.kind == "stale-process":  # a peer's reason is cut to 123 bytes
         return (
-            f"{excluded}, because a peer has seen a later start on its volume. If all volumes were restored, restart "
-            "this agent or delete its pod until it is accepted. If another process uses the volume, stop this one. If "
-            "only this volume is an old copy, replace it (see docs/recovery.md)"
+            f"{excluded}, because a peer has seen another start on its volume. If all volumes were restored, follow "
+            "docs/restore-volumes.md. You can also restart this agent until it is accepted, but that may lose writes. "
+            "If another process uses the volume, stop this one. If only this volume is an old copy, replace it (see "
+            "docs/recovery.md)"
         )
     if rejection.kind == "rolled-back":
         return (

@@ -9,8 +9,9 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.verdict.facts import ClusterView
 
 _RESTART: Final = (
-    "If all volumes were restored, restart each rejected agent or delete its pod until it is accepted. If another "
-    "process still uses its volume, stop one of the two. If only its volume is an old copy, see docs/recovery.md"
+    "If all volumes were restored, follow docs/restore-volumes.md. You can also restart each rejected agent until it "
+    "is accepted, but that may lose writes. If another process still uses its volume, stop one of the two. If only its "
+    "volume is an old copy, see docs/recovery.md"
 )
 _ROLLED_BACK: Final = (
     "Such a member archives its volume and rejoins once the others have a leader. If they get none, keep all volumes, "

@@ -4,12 +4,10 @@ A cluster keeps serving if the ConfigMap records another one, as after an abando
 recorded, and if a recovery has replaced it, its members can archive their volumes when they meet the replacement.
 """
 
-import json
-
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, with_commands
-from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap
+from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, removal_arguments
 from raftq_k8s.verdict.facts import ClusterView
 
 CHECK = "bootstrap"
@@ -31,17 +29,14 @@ def check_recorded_cluster(found: BootstrapConfigMap, view: ClusterView) -> Find
             "cluster to keep (see docs/recovery.md#two-clusters-exist)"
         )
         return Finding.error(CHECK, conflict, advice)
-    changes: dict[str, str | None] = {"cluster": None}
     guide = "docs/recovery.md#two-clusters-exist"
-    if view.cluster in found.recovered_from:  # a cluster that stays in this list still counts as replaced
+    if view.cluster in found.recovered_from:
         conflict += ", which a recovery has replaced"
-        changes["recovered-from"] = ",".join(each for each in found.recovered_from if each != view.cluster) or None
         guide = "docs/recovery.md#abandon-a-recovery"
     advice = (
         f"cluster {recorded} may only be stopped, and may have newer data (see {guide}). To keep cluster "
         f"{view.cluster}, first make sure that no member of cluster {recorded} can return with its volume. Then let "
         "the leader record its cluster:"
     )
-    patch = json.dumps({"data": changes}, separators=(",", ":"))
-    command = ANY_CLUSTER.kubectl(f"patch configmap {found.name} --type merge --patch '{patch}'")
+    command = ANY_CLUSTER.kubectl(removal_arguments(found, view.cluster))
     return Finding.error(CHECK, conflict, with_commands(advice, [command]))

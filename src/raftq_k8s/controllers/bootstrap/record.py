@@ -363,9 +363,10 @@ def _empty_volumes(found: BootstrapConfigMap, record: BootstrapRecord, blank: It
     return (
         f"ConfigMap {found.name} records the existing cluster {record.cluster}, so the agents refuse to create a new "
         f"cluster. These pods have empty volumes: {pods}. If there are other volumes, first start the pod of each one, "
-        "because they may hold the data. If no volume has the data, restore the volumes or a backup (see "
-        "docs/recovery.md#all-volumes-are-lost). The setting new_cluster_if_empty lets the agents start an empty "
-        f"cluster whenever this happens. To start an empty cluster only this time, run: {_remove_cluster(found)}"
+        "because they may hold the data: list the PVCs, and raise the number of replicas. If no volume has the data, "
+        "restore the volumes or a backup (see docs/recovery.md#all-volumes-are-lost). The setting "
+        "new_cluster_if_empty lets the agents start an empty cluster whenever this happens. Only if no other volume "
+        f"exists, you can start an empty cluster this time with: {_remove_cluster(found)}"
     )
 
 
@@ -389,12 +390,17 @@ def _invalid_data(found: BootstrapConfigMap) -> str:
 def _another_cluster(found: BootstrapConfigMap, recorded: ClusterId, mine: ClusterId) -> str:
     return (
         f"ConfigMap {found.name} records cluster {recorded}, but this agent is the leader of cluster {mine}. Make sure "
-        f"that cluster {recorded} is permanently gone, and then run: {_remove_cluster(found)}"
+        f"that cluster {recorded} is permanently gone, and then run: {_remove_cluster(found, mine)}"
     )
 
 
-def _remove_cluster(found: BootstrapConfigMap) -> str:
-    return (
-        f"kubectl --namespace AGENTS_NAMESPACE patch configmap {found.name} "
-        '--type merge --patch \'{"data":{"cluster":null}}\''
-    )
+def _remove_cluster(found: BootstrapConfigMap, keep: ClusterId | None = None) -> str:
+    return f"kubectl --namespace AGENTS_NAMESPACE {removal_arguments(found, keep)}"
+
+
+def removal_arguments(found: BootstrapConfigMap, keep: ClusterId | None) -> str:
+    """Return the kubectl arguments that remove the recorded cluster, so that the cluster `keep` can record itself."""
+    changes: dict[str, str | None] = {_CLUSTER: None}
+    if keep in found.recovered_from:  # a cluster that stays in this list still counts as replaced
+        changes[_RECOVERED_FROM] = ",".join(each for each in found.recovered_from if each != keep) or None
+    return f"patch configmap {found.name} --type merge --patch '{msgspec.json.encode({'data': changes}).decode()}'"

@@ -12,6 +12,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, WAITS, Issue
 from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.verdict.exclusions import find_exclusions
 from raftq_k8s.verdict.facts import ClusterView
 
 PATIENCE_S = 120.0
@@ -54,7 +55,7 @@ def excuse_voters(finding: Finding, view: ClusterView, replaced: frozenset[str])
     """Turn the error about unavailable voters into a warning if their pods are `replaced` and a quorum remains."""
     away = [each for each in view.members if (each.kind, each.role) == ("voter", "away")]
     is_expected = all(each.name in replaced and (each.last_seen_ms or 0) < _MAX_ABSENCE_MS for each in away)
-    if finding.check == "voters" and away and is_expected and view.tolerates >= 0:
+    if finding.check == "voters" and away and is_expected and view.tolerates >= 0 and not find_exclusions(view):
         advice = f"this is normal while a pod is replaced, as in a rollout; {WAIT_FOR_POD}"
         return replace(finding, state=Severity.WARNING, advice=advice)
     return finding

@@ -102,9 +102,9 @@ def test_container_that_keeps_exiting_is_reported_with_its_exit_code_while_it_ru
 def voters(monkeypatch, closed_address):
     """Return a function that gives the state of the check `voters`, if Kubernetes is read with these results."""
 
-    async def examine(*diagnoses, away=2, tolerates=0, last_seen_ms=10_000):
+    async def examine(*diagnoses, away=2, tolerates=0, last_seen_ms=10_000, fenced=None):
         members = {each: {"http_address": None} for each in range(3)}
-        members[away] |= {"role": "away", "last_seen_ms": last_seen_ms}
+        members[away] |= {"role": "away", "last_seen_ms": last_seen_ms, "fenced": fenced}
         view = cluster(by_member=members, tolerates=tolerates, version=None)
         monkeypatch.setattr(command, "diagnose_release", AsyncMock(side_effect=[*diagnoses, diagnoses[-1]]))
         monkeypatch.setattr(command, "fetch_view", AsyncMock(return_value=view))
@@ -123,7 +123,11 @@ async def test_voter_of_a_replaced_pod_is_an_error_only_if_it_is_overdue(voters,
     assert await voters(after(age_s, last)) is state
 
 
-@pytest.mark.parametrize("outage", [{"away": 1}, {"tolerates": -1}], ids=["another voter", "no quorum"])
+@pytest.mark.parametrize(
+    "outage",
+    [{"away": 1}, {"tolerates": -1}, {"fenced": "stale-process"}],
+    ids=["another voter", "no quorum", "rejected volume"],
+)
 async def test_rollout_excuses_no_other_outage(voters, outage):
     assert await voters(after(10, TERMINATING), **outage) is Severity.ERROR
 
