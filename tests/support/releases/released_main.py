@@ -34,6 +34,7 @@ RELEASED = (
     "f98a58de",
     "c5b2a643",
     "dd246240",
+    "3bf96830",
 )
 """The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
