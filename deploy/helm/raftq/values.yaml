@@ -205,6 +205,8 @@ service:
   directAnnotations: {}
   # Labels for the Service NAME-leader-direct only.
   directLabels: {}
+  # Annotations for the Service NAME-leader-local of `nodeProxy` only, for example for Traefik (docs/expose.md).
+  localAnnotations: {}
   # Annotations for the Service NAME-followers only.
   followersAnnotations: {}
   # Labels for the Service NAME-followers only.
@@ -237,8 +239,12 @@ proxy:
 # ports and options under `proxy`, but none of the members' values for placement, labels and resources.
 nodeProxy:
   # Create the DaemonSet NAME-node-proxy and the Service NAME-leader-local, which has the proxied TCP ports of
-  # `leaderPorts`. A client on a node without a Ready proxy gets no connection through that Service.
+  # `leaderPorts`. Without `fallback`, a client on a node without a Ready proxy gets no connection through that Service.
   enabled: false
+  # Let a node without a Ready proxy use the proxy of another node (`trafficDistribution: PreferSameNode`). Such a
+  # connection hangs if that other node is lost. It needs Kubernetes and kube-proxy 1.34 or later. Leave it off with
+  # Linkerd or a default Cilium, which ignore the preference and would send all clients to random nodes.
+  fallback: false
   # Node selector of the node proxies. It must match every node on which clients run.
   nodeSelector:
     kubernetes.io/os: linux
@@ -247,11 +253,13 @@ nodeProxy:
   # Tolerations of the node proxies. Add those of your clients. Do not tolerate every taint, because a lost node would
   # then make `helm upgrade --wait` fail.
   tolerations: []
-  # PriorityClass of the node proxies. With a higher priority than other pods, they also start on a full node.
+  # PriorityClass of the node proxies. With a higher priority than other pods, they also start on a full node. Give the
+  # members the same class, because an upgrade of the proxies could otherwise preempt several members at once.
   priorityClassName: ""
   # Additional labels of the node proxies' pods.
   podLabels: {}
-  # Annotations of the node proxies' pods.
+  # Annotations of the node proxies' pods. Unless you set it here, the chart adds
+  # `cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"`, so that a proxy outlives its node's clients.
   podAnnotations: {}
   # Resource requests and limits of a node proxy. During an upgrade, each node needs room for two. The memory limit
   # sets the connection limit, as in `proxy.resources`.

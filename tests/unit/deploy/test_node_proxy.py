@@ -28,6 +28,8 @@ ON = {"leaderPorts": [1883], "nodeProxy": {"enabled": True}}
 OPEN, CLOSED = {"allowExternal": True}, {"allowExternal": False}
 LABELS = {"app.kubernetes.io/name": "raftq-node-proxy", "app.kubernetes.io/instance": "raftq"}
 OWN_OBJECTS = {("Service", "raftq-leader-local"), ("DaemonSet", "raftq-node-proxy")}
+FALLBACK = {"enabled": True, "fallback": True}
+EVICTION = "cluster-autoscaler.kubernetes.io/enable-ds-eviction"
 HARDENED = {"files": (CHART / "values-hardened.yaml",), "tls": {"secretName": "http-tls"}}
 
 
@@ -66,6 +68,39 @@ def test_service_has_only_the_proxied_ports_and_stays_on_the_node(deployment: De
     assert {each["targetPort"] for each in service["ports"]} < {each["name"] for each in proxy["ports"]}
 
 
+def test_fallback_changes_only_how_the_service_chooses_a_proxy(deployment: Deployment) -> None:
+    expected = render(deployment)
+    service = expected.one("Service", "raftq-leader-local")["spec"]
+    assert "trafficDistribution" not in service
+    service |= {"internalTrafficPolicy": "Cluster", "trafficDistribution": "PreferSameNode"}
+    assert render(deployment, nodeProxy=FALLBACK, kubernetes="v1.34.0-gke.100") == expected
+
+
+def test_only_fallback_needs_a_recent_kubernetes(deployment: Deployment) -> None:
+    old = "v1.33.9-eks-100"
+    assert render(deployment, kubernetes=old).names() >= OWN_OBJECTS
+    with pytest.raises(Refused, match=r"nodeProxy\.fallback.*v1\.33\.9.*--kube-version"):
+        render(deployment, nodeProxy=FALLBACK, kubernetes=old)
+
+
+def test_local_annotations_change_only_their_service(deployment: Deployment) -> None:
+    expected = render(deployment)
+    expected.one("Service", "raftq-leader-local")["metadata"]["annotations"] = {"a": "true"}
+    assert render(deployment, service={"localAnnotations": {"a": "true"}}) == expected
+
+
+def test_users_annotation_lets_the_autoscaler_evict_the_proxies(deployment: Deployment) -> None:
+    pod = pod_of(render(deployment, nodeProxy={"enabled": True, "podAnnotations": {EVICTION: "true"}}))
+    assert pod["metadata"]["annotations"] == {EVICTION: "true"}
+
+
+def test_pods_do_not_name_the_namespace_in_which_they_were_installed(deployment: Deployment) -> None:
+    pod = pod_of(render(deployment))
+    assert pod_of(render(deployment, namespace="copy")) == pod
+    variables = list(environment(pod["spec"]["containers"][0]))
+    assert variables == ["POD_NAMESPACE", "RAFTQ_SERVER"], "Kubernetes expands only the earlier variables"
+
+
 @pytest.mark.parametrize(
     ("values", "cause"),
     [
@@ -101,7 +136,10 @@ def test_container_differs_from_the_members_only_in_its_agents_readiness_and_res
     [own], members = pod["containers"], chart.pod()["spec"]["containers"][-1]
     assert {key for key in own | members if own[key] != members[key]} == {"args", "env", "readinessProbe", "resources"}
     assert [each for each in own["args"] if each not in members["args"]] == ["--headless"]
-    assert environment(own) == environment(members) | {"RAFTQ_SERVER": "https://raftq-headless.here.svc:7480"}
+    assert environment(own) == environment(members) | {
+        "POD_NAMESPACE": {"fieldRef": {"fieldPath": "metadata.namespace"}},
+        "RAFTQ_SERVER": "https://raftq-headless.$(POD_NAMESPACE).svc:7480",
+    }
     assert own["readinessProbe"]["httpGet"]["path"] == "/readyz?agent=recent"
     assert pod["automountServiceAccountToken"] is False
     assert "serviceAccountName" not in pod
@@ -121,7 +159,7 @@ def test_pods_have_their_own_values_instead_of_the_members(deployment: Deploymen
     given = fields | {"podLabels": {"team": "a"}, "podAnnotations": {"a": "b"}, "resources": {"requests": {"cpu": 2}}}
     pull_secrets = [{"name": "registry"}]
     default = pod_of(render(deployment, imagePullSecrets=pull_secrets, **given))
-    assert default["metadata"] == {"labels": LABELS}
+    assert default["metadata"] == {"labels": LABELS, "annotations": {EVICTION: "false"}}
     assert {key: default["spec"][key] for key in fields.keys() & default["spec"].keys()} == {
         "nodeSelector": {"kubernetes.io/os": "linux"}
     }
@@ -129,19 +167,22 @@ def test_pods_have_their_own_values_instead_of_the_members(deployment: Deploymen
     assert default["spec"]["containers"][0]["resources"]["requests"]["cpu"] == "50m"
 
     own = pod_of(render(deployment, nodeProxy=given | {"enabled": True}))
-    assert own["metadata"] == {"labels": LABELS | {"team": "a"}, "annotations": {"a": "b"}}
+    assert own["metadata"] == {"labels": LABELS | {"team": "a"}, "annotations": {EVICTION: "false", "a": "b"}}
     fields["nodeSelector"] |= default["spec"]["nodeSelector"]
     assert {key: own["spec"][key] for key in fields} == fields
     assert own["spec"]["containers"][0]["resources"]["requests"]["cpu"] == 2
 
 
-def test_reused_values_of_the_last_release_give_the_same_proxies(deployment: Deployment, tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", ["dd246240", "3bf96830"])
+def test_reused_values_give_the_same_proxies(deployment: Deployment, tmp_path: Path, release: str) -> None:
     """`helm upgrade --reuse-values` replaces the chart's defaults with those of the running version."""
     for each in CHART.iterdir():
         (tmp_path / "chart").mkdir(exist_ok=True)
-        source = chart_values_of("dd246240") if each.name == "values.yaml" else each
+        source = chart_values_of(release) if each.name == "values.yaml" else each
         (tmp_path / "chart" / each.name).symlink_to(source)
-    assert render(deployment, chart=tmp_path / "chart").one("DaemonSet") == render(deployment).one("DaemonSet")
+    reused, current = render(deployment, chart=tmp_path / "chart"), render(deployment)
+    for kind, name in OWN_OBJECTS:
+        assert reused.one(kind, name) == current.one(kind, name)
 
 
 def test_null_removes_a_default(deployment: Deployment) -> None:

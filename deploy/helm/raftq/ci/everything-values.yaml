@@ -39,6 +39,8 @@ service:
     external-dns.alpha.kubernetes.io/hostname: leader.example.com
   leaderLabels:
     example.com/service: leader
+  localAnnotations:
+    traefik.ingress.kubernetes.io/service.nativelb: "true"
   followersAnnotations:
     example.com/reads: "yes"
   followersLabels:
@@ -93,6 +95,7 @@ proxy:
       cpu: 100m
 nodeProxy:
   enabled: false # it needs leaderPorts
+  fallback: true
   nodeSelector: {pool: clients}
   affinity:
     nodeAffinity:

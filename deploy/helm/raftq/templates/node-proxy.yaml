@@ -4,15 +4,20 @@
 {{- $own := .Values.nodeProxy -}}
 {{- if $own.enabled -}}
 # Routes to the proxy on the client's own node, which outlives the leader's node and can therefore close the connection.
-# It never falls back to another node, because the loss of that node would leave the connection hanging.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ printf "%s-leader-local" $name | quote }}
-  {{- include "raftq.serviceMetadata" (list . "node-proxy" dict dict) | nindent 2 }}
+  {{- include "raftq.serviceMetadata" (list . "node-proxy" dict .Values.service.localAnnotations) | nindent 2 }}
 spec:
   type: ClusterIP
+  {{- if $own.fallback }}
+  {{- /* An omitted policy would stay Local, and override the preference, if another field manager also owns it. */}}
+  internalTrafficPolicy: Cluster
+  trafficDistribution: PreferSameNode
+  {{- else }}
   internalTrafficPolicy: Local
+  {{- end }}
   publishNotReadyAddresses: false
   {{- include "raftq.ipFamilies" . }}
   selector:
@@ -46,10 +51,10 @@ spec:
         {{- with $own.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- with $own.podAnnotations }}
+      {{- /* The cluster autoscaler would otherwise evict a node's proxy while its clients are still shutting down. */}}
+      {{- $annotations := dict "cluster-autoscaler.kubernetes.io/enable-ds-eviction" "false" }}
       annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- mergeOverwrite $annotations ($own.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

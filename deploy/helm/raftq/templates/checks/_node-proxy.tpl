@@ -13,6 +13,13 @@
   "be too long: run the proxy as a sidecar of your clients instead (docs/open-connections.md)"
 ) $name (len $name)) -}}
 {{- end -}}
+{{- $kubernetes := .Capabilities.KubeVersion.Version -}}
+{{- if and .Values.nodeProxy.fallback (semverCompare "<1.34.0-0" $kubernetes) -}}
+{{- fail (printf (print
+  "nodeProxy.fallback needs Kubernetes 1.34 or later, but the version is %s: set `fallback: false` under `nodeProxy`. "
+  "If you render the chart without a cluster, give Helm your cluster's version with --kube-version"
+) $kubernetes) -}}
+{{- end -}}
 {{- if not (or .Values.networkPolicy.enabled .Values.networkPolicy.isDeclined) -}}
 {{- fail (printf (print
   "nodeProxy.enabled is true, but the chart would create no NetworkPolicy, so clients could bypass your policies for "

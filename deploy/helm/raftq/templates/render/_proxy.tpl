@@ -7,7 +7,7 @@ It is also the only container of a node proxy.
 {{- define "raftq.proxyContainer" -}}
 {{- $isMember := eq (index . 1) "member" -}}
 {{- with index . 0 -}}
-{{- $host := $isMember | ternary "127.0.0.1" (printf "%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace) -}}
+{{- $host := $isMember | ternary "127.0.0.1" (printf "%s-headless.$(POD_NAMESPACE).svc" (include "raftq.name" .)) -}}
 {{- $proxy := .Values.proxy -}}
 {{- $files := include "raftq.proxyFiles" . | fromYaml -}}
 {{- $drain := div (include "raftq.drainMilliseconds" .) 1000 -}}
@@ -39,6 +39,13 @@ leaderPorts has named adds that time, so that a move from proxy.ports to leaderP
     {{- toYaml . | nindent 4 }}
     {{- end }}
   env:
+    {{- if not $isMember }}
+    {{- /* If a backup is restored into another namespace, its proxies must not serve the original's application. */}}
+    - name: POD_NAMESPACE
+      valueFrom:
+        fieldRef:
+          fieldPath: metadata.namespace
+    {{- end }}
     - name: RAFTQ_SERVER
       value: {{ include "raftq.scheme" . }}://{{ $host }}:7480
     {{- if .Values.tls.enabled }}
