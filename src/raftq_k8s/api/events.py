@@ -28,29 +28,26 @@ in between are unknown. All clients are then disconnected, and get 410 if they r
 
 import asyncio
 import logging
-import math
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import groupby
-from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
-import msgspec
 from aiohttp import hdrs, web
 
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
+from raftq_k8s.api.change_events import ChangeBatch, EncodedEvents, encode_events
 from raftq_k8s.api.cluster import encode_leader
 from raftq_k8s.api.connections import Connection
-from raftq_k8s.api.http import RESPONSE_GRACE_S, SERVER, encode_json, route
+from raftq_k8s.api.http import RESPONSE_GRACE_S, SERVER, route
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up
 from raftq_k8s.node.errors import NoLeader, NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NO_INDEX, Index
-from raftq_k8s.state.document import HistoryCompacted, KeyChange
+from raftq_k8s.state.document import HistoryCompacted
 
 KEEP_ALIVE_S = 15.0
 """Seconds between keep-alive messages on an event stream."""
@@ -80,8 +77,6 @@ It is divided equally among the clients, but each may buffer at least `MIN_SHARE
 """
 MIN_SHARE_BYTES = 16 << 10
 
-_FRAMING_BYTES = 80
-"""Approximate number of bytes that an event adds to the key and the value of a change."""
 _HEADERS = {
     hdrs.CONTENT_TYPE: "text/event-stream",
     hdrs.SERVER: SERVER,
@@ -96,11 +91,6 @@ _REQUIRE_LEADER = spec.parameter(
     f"changes when it has been behind the leader for {MAX_STUCK_S:g} seconds without progress",
 )
 _NUMBER = re.compile(r"[0-9]{1,19}")
-_NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")
-"""Translation table that puts JSON on one line. This is safe, because a JSON string never contains a raw line break."""
-
-_revision_of = attrgetter("revision")
-_split_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 log = logging.getLogger(__name__)
 
@@ -163,7 +153,7 @@ class EventStream:
         """Return `take_position()` if the position is past the last ID, and otherwise no bytes."""
         return self.take_position() if self.position > self.last_id else b""
 
-    def take_events(self, events: "EncodedEvents", position: int) -> bytes:
+    def take_events(self, events: EncodedEvents, position: int) -> bytes:
         """Advance to `position`, up to which `events` must be complete. The caller must send the returned bytes."""
         if position > self.position:
             self.position = position
@@ -425,7 +415,7 @@ class EventApi:
         members = {"oldest": self._raftq.state.changes.oldest}
         return Problem(410, "compacted", "Change history compacted", detail, members=members)
 
-    def _changes_after(self, position: int) -> "ChangeBatch":
+    def _changes_after(self, position: int) -> ChangeBatch:
         """Return all changes after revision `position`. Raise `HistoryCompacted` if some are no longer stored."""
         state = self._raftq.state
         return ChangeBatch(state.changes.since(position), state.document.applied_index)
@@ -438,7 +428,9 @@ class EventApi:
         stream.send(stream.take_position())
         while stream.position < self._raftq.state.document.applied_index:
             try:
-                held = next(self._changes_after(stream.position).for_stream(stream).split(MAX_HELD_BYTES))
+                held = next(
+                    self._changes_after(stream.position).select(stream.position, stream.prefix).split(MAX_HELD_BYTES)
+                )
             except HistoryCompacted:
                 raise ConnectionAbortedError("the client reads more slowly than the document changes") from None
             for batch in held.split(BATCH_BYTES, CATCH_UP_EVENTS):
@@ -472,6 +464,23 @@ class EventApi:
         return b"event: leader\ndata: %s\n\n" % encode_leader(self._raftq.status())
 
 
+def _new_events(batch: ChangeBatch) -> Callable[[EventStream], bytes]:
+    """Return a function that encodes the events of `batch` that one client's stream lacks.
+
+    The function also advances the stream's position to that of `batch`. Streams with the same position and prefix share
+    the encoded bytes.
+    """
+    encoded: dict[tuple[int, str], EncodedEvents] = {}
+
+    def events_for(stream: EventStream) -> bytes:
+        key = stream.position, stream.prefix
+        if key not in encoded:
+            encoded[key] = encode_events(batch.select(stream.position, stream.prefix).changes, stream.prefix)
+        return stream.take_events(encoded[key], batch.position)
+
+    return events_for
+
+
 def _same_for_all(event: bytes, _: EventStream) -> bytes:
     return event
 
@@ -500,90 +509,3 @@ def _requested_position(request: web.BaseRequest) -> int | None:
             'the query parameter "after" and the header Last-Event-ID must be revision numbers',
         )
     return int(position)
-
-
-# ------------------------------------------------------------------------------------------------------------- encoding
-
-
-class ChangeBatch(NamedTuple):
-    """The changes of consecutive revisions, in order."""
-
-    changes: Sequence[KeyChange]
-    position: Index
-    """Revision up to which `changes` is complete."""
-
-    def for_stream(self, stream: EventStream) -> "ChangeBatch":
-        """Leave out the changes that `stream` has already been sent, and those of keys without its prefix."""
-        changes = [
-            change
-            for change in self.changes
-            if change.revision > stream.position and (change.key is None or change.key.startswith(stream.prefix))
-        ]
-        return ChangeBatch(changes, self.position)
-
-    def split(self, max_bytes: int, max_events: float = math.inf) -> Iterator["ChangeBatch"]:
-        """Yield at least one batch. Each ends with the revision that reaches a limit, so no revision is divided."""
-        changes: list[KeyChange] = []
-        size_bytes = events = 0
-        for _, revision in groupby(self.changes, _revision_of):
-            if size_bytes >= max_bytes or events >= max_events:
-                yield ChangeBatch(changes, changes[-1].revision)
-                changes = []
-                size_bytes = events = 0
-            events += 1
-            for change in revision:
-                changes.append(change)
-                size_bytes += _FRAMING_BYTES + len(change.key or "") + len(change.value or b"")
-        yield ChangeBatch(changes, self.position)
-
-
-class EncodedEvents(NamedTuple):
-    data: bytes
-    last_id: int
-    """ID of the last event in `data`, or 0 if there is none."""
-
-
-def _new_events(batch: ChangeBatch) -> Callable[[EventStream], bytes]:
-    """Return a function that encodes the events of `batch` that one client's stream lacks.
-
-    The function also advances the stream's position to that of `batch`. Streams with the same position and prefix share
-    the encoded bytes.
-    """
-    encoded: dict[tuple[int, str], EncodedEvents] = {}
-
-    def events_for(stream: EventStream) -> bytes:
-        key = stream.position, stream.prefix
-        if key not in encoded:
-            encoded[key] = _encode_events(batch.for_stream(stream).changes, stream.prefix)
-        return stream.take_events(encoded[key], batch.position)
-
-    return events_for
-
-
-def _encode_events(changes: Sequence[KeyChange], prefix: str) -> EncodedEvents:
-    """Encode each revision as a server-sent event. A replaced document keeps only its keys with `prefix`."""
-    events = []
-    for revision, group in groupby(changes, _revision_of):
-        members = b",".join([_encode_change(change, prefix) for change in group])
-        data = b'{"revision":%d,"changes":[%s]}' % (revision, members)
-        events.append(b"id: %d\nevent: change\ndata: %s\n\n" % (revision, data.translate(_NEWLINES_TO_SPACES)))
-    return EncodedEvents(b"".join(events), changes[-1].revision if changes else 0)
-
-
-def _encode_change(change: KeyChange, prefix: str) -> bytes:
-    key, value = change.key, change.value
-    if key is None:
-        document = value or b"null"
-        return b'{"document":%s}' % (_members_with_prefix(document, prefix) if prefix else document)
-    if value is None:
-        return b'{"key":%s,"deleted":true}' % encode_json(key)
-    return b'{"key":%s,"value":%s}' % (encode_json(key), value)
-
-
-def _members_with_prefix(document: bytes, prefix: str) -> bytes:
-    if not document.startswith(b"{"):
-        return b"{}"
-    members = _split_members(document).items()
-    return b"{%s}" % b",".join(
-        b"%s:%s" % (encode_json(key), bytes(value)) for key, value in members if key.startswith(prefix)
-    )

@@ -1,0 +1,88 @@
+"""Divides changes to the document into batches, and encodes them as the server-sent events that `events.py` sends."""
+
+import math
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import NamedTuple
+
+import msgspec
+
+from raftq_k8s.api.http import encode_json
+from raftq_k8s.raft.types import Index
+from raftq_k8s.state.document import KeyChange
+
+_FRAMING_BYTES = 80
+"""Approximate number of bytes that an event adds to the key and the value of a change."""
+_NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")
+"""Translation table that puts JSON on one line. This is safe, because a JSON string never contains a raw line break."""
+
+_revision_of = attrgetter("revision")
+_split_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+class ChangeBatch(NamedTuple):
+    """The changes of consecutive revisions, in order."""
+
+    changes: Sequence[KeyChange]
+    position: Index
+    """Revision up to which `changes` is complete."""
+
+    def select(self, after: int, prefix: str) -> "ChangeBatch":
+        """Keep only the changes after the revision `after`, and leave out those of keys without `prefix`."""
+        changes = [
+            change
+            for change in self.changes
+            if change.revision > after and (change.key is None or change.key.startswith(prefix))
+        ]
+        return ChangeBatch(changes, self.position)
+
+    def split(self, max_bytes: int, max_events: float = math.inf) -> Iterator["ChangeBatch"]:
+        """Yield at least one batch. Each ends with the revision that reaches a limit, so no revision is divided."""
+        changes: list[KeyChange] = []
+        size_bytes = events = 0
+        for _, revision in groupby(self.changes, _revision_of):
+            if size_bytes >= max_bytes or events >= max_events:
+                yield ChangeBatch(changes, changes[-1].revision)
+                changes = []
+                size_bytes = events = 0
+            events += 1
+            for change in revision:
+                changes.append(change)
+                size_bytes += _FRAMING_BYTES + len(change.key or "") + len(change.value or b"")
+        yield ChangeBatch(changes, self.position)
+
+
+class EncodedEvents(NamedTuple):
+    data: bytes
+    last_id: int
+    """ID of the last event in `data`, or 0 if there is none."""
+
+
+def encode_events(changes: Sequence[KeyChange], prefix: str) -> EncodedEvents:
+    """Encode each revision as a server-sent event. A replaced document keeps only its keys with `prefix`."""
+    events = []
+    for revision, group in groupby(changes, _revision_of):
+        members = b",".join([_encode_change(change, prefix) for change in group])
+        data = b'{"revision":%d,"changes":[%s]}' % (revision, members)
+        events.append(b"id: %d\nevent: change\ndata: %s\n\n" % (revision, data.translate(_NEWLINES_TO_SPACES)))
+    return EncodedEvents(b"".join(events), changes[-1].revision if changes else 0)
+
+
+def _encode_change(change: KeyChange, prefix: str) -> bytes:
+    key, value = change.key, change.value
+    if key is None:
+        document = value or b"null"
+        return b'{"document":%s}' % (_members_with_prefix(document, prefix) if prefix else document)
+    if value is None:
+        return b'{"key":%s,"deleted":true}' % encode_json(key)
+    return b'{"key":%s,"value":%s}' % (encode_json(key), value)
+
+
+def _members_with_prefix(document: bytes, prefix: str) -> bytes:
+    if not document.startswith(b"{"):
+        return b"{}"
+    members = _split_members(document).items()
+    return b"{%s}" % b",".join(
+        b"%s:%s" % (encode_json(key), bytes(value)) for key, value in members if key.startswith(prefix)
+    )
