@@ -4,7 +4,15 @@ from tests.support.cli.listed_routes import service
 from tests.support.cli.stuck_objects import LABELS, RUNNING, condition, container, metadata, pod, unscheduled_pod
 
 PROXY_LABELS = LABELS | {"app.kubernetes.io/name": "raftq-node-proxy"}
-LOCAL_SERVICE = service("raftq-leader-local", PROXY_LABELS)
+
+
+def proxy_service(name="raftq-leader-local", **spec):
+    created = service(name, PROXY_LABELS)
+    return created | {"spec": created["spec"] | {"internalTrafficPolicy": "Cluster"} | spec}
+
+
+LOCAL_SERVICE = proxy_service(internalTrafficPolicy="Local")
+FALLBACK_SERVICE = proxy_service(trafficDistribution="PreferSameNode")
 
 
 def node(name, ready="True", **spec):

@@ -52,7 +52,7 @@ from raftq_k8s.cli.doctor.environment import (
     check_volume,
 )
 from raftq_k8s.cli.doctor.hung_volume import does_reading_hang, does_writing_hang
-from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, check_node_proxies
+from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, NodeProxies, check_node_proxies, judge_node_proxies
 from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies_in_pod
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
@@ -141,8 +141,9 @@ def doctor(
     With a kubeconfig, it also explains why pods do not start, and checks the backup
     jobs, your Ingresses and HTTPRoutes, the proxy's CPU and connection limits, and
     whether a Prometheus selects the PodMonitor and the PrometheusRule. With
-    nodeProxy.enabled, it names the nodes that lack a Ready node proxy. The exit
-    code is 1 if traffic reaches no Ready leader, or any check reports an error.
+    nodeProxy.enabled, it names the nodes that lack a Ready node proxy, or will lose
+    it because of a taint. The exit code is 1 if traffic reaches no Ready leader, or
+    any check reports an error.
     """
     try:
         result = asyncio.run(examine(server, token_file, settings or [], ca_file, chosen_cluster(context)))
@@ -213,13 +214,14 @@ async def _examine_once(
         fetched = await fetch_view(client, remote)
         view = require_cluster(fetched)
         routes = asyncio.create_task(_read_routes(planned, reader))
+        node_proxies = asyncio.create_task(_read_node_proxies(planned, reader))
         if planned is not None:
             checks += _environment_checks(planned, view, client)
         if isinstance(view, ClusterView):
             checks += _cluster_checks(view, client, reader, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
-        checks.append((NODE_PROXY, _check_node_proxies(planned, reader)))
+        checks.append((NODE_PROXY, _check_node_proxies(node_proxies)))
         checks.append((BACKUP, _check_backups(reader)))
         checks.append((MONITORING, _check_monitoring(reader)))
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
@@ -234,6 +236,8 @@ async def _examine_once(
     if installation.has_lost_agent:  # its remedy also restores the Services
         findings = [each for each in findings if each != endpoints.NO_SERVICE]
     verdict = judge_traffic(fetched if isinstance(fetched, ClusterView) else None, installation)
+    if not node_proxies.cancelled() and (proxies := await node_proxies) is not None:  # a timeout cancels the task
+        verdict = judge_node_proxies(verdict, proxies, time.time())
     if planned is not None and not place.namespace:
         with suppress(NotInCluster):
             place = place.in_namespace(KubeClientConfig.in_cluster().namespace)
@@ -267,12 +271,16 @@ def _fill_in(finding: Finding, place: KubeContext, pod: str) -> Finding:
     return replace(finding, found=place.fill_in(finding.found, pod), advice=place.fill_in(finding.advice, pod))
 
 
-async def _check_node_proxies(planned: ResolvedConfig | None, reader: "RemoteReader | None") -> list[Finding]:
-    seen = None
+async def _read_node_proxies(planned: ResolvedConfig | None, reader: "RemoteReader | None") -> NodeProxies | None:
     if reader is not None:
-        seen = await reader.read_node_proxies()
-    elif planned is not None and planned.kubernetes:
-        seen = await read_node_proxies_in_pod(planned.name)
+        return await reader.read_node_proxies()
+    if planned is not None and planned.kubernetes:
+        return await read_node_proxies_in_pod(planned.name)
+    return None
+
+
+async def _check_node_proxies(reading: Awaitable[NodeProxies | None]) -> list[Finding]:
+    seen = await reading
     return [] if seen is None else list(check_node_proxies(seen, time.time()))
 
 

@@ -1,7 +1,8 @@
 """Names the nodes that lack a Ready node proxy, and the likely cause. This module does no I/O.
 
-The Service NAME-leader-local routes only to the proxy on the client's own node. A node that should have a proxy and has
-none is therefore an error. A node that the chart's values exclude is not, because it may run no clients.
+By default, the Service NAME-leader-local routes only to the proxy on the client's own node. A node that should have a
+proxy and has none is therefore an error. A node that the chart's values exclude is not, because it may run no clients.
+With the chart value `nodeProxy.fallback`, a missing proxy is only a warning, as long as any other proxy is Ready.
 """
 
 import re
@@ -18,6 +19,7 @@ from raftq_k8s.cli.doctor.release.placement import check_node
 from raftq_k8s.cli.node_rules import has_ready_condition, required_terms, selects_node, untolerated_taints
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState, TrafficVerdict
 
 NODE_PROXY: Final = "node proxy"
 
@@ -27,6 +29,14 @@ _CONTAINER: Final = "raftq-proxy"
 _START_S: Final = 60.0
 """Seconds after its creation for which a pod that shows no error counts as starting."""
 _CONTROL_PLANE: Final = {"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"}
+_REMOVAL_TAINTS: Final = {
+    "ToBeDeletedByClusterAutoscaler",
+    "karpenter.sh/disrupted",
+    "karpenter.sh/disruption",
+    "cloud.google.com/impending-node-termination",
+}
+_MAX_LEADING_NAMES: Final = 10
+"""A longer list of nodes goes to the end of a finding, where it does not hide the cause."""
 _NO_ROOM: Final = re.compile(r"Insufficient [\w-]+|Too many pods")
 _DESCRIBE_POD: Final = ANY_CLUSTER.kubectl("describe pod POD")
 
@@ -40,6 +50,8 @@ class NodeProxies(NamedTuple):
     """`None` if the nodes could not be listed."""
     daemon_set: _Object | None = None
     """`None` if the DaemonSet does not exist or could not be read."""
+    has_fallback: bool = False
+    """Whether the Service also routes to the proxies of other nodes. `False` if it could not be read."""
 
 
 class _Cause(NamedTuple):
@@ -75,7 +87,8 @@ _UNEXPLAINED: Final = _Cause(
 def check_node_proxies(seen: NodeProxies, now: float) -> Iterator[Finding]:
     """Yield one finding for each cause, with the names of all its nodes. `now` is the Unix time."""
     placed = [(_node_of(each), go_json.convert(each, Pod)) for each in seen.pods]
-    served = {node for node, pod in placed if pod.is_ready and pod.metadata.deletion_timestamp is None}
+    served = {node for node, pod in placed if _serves(pod)}
+    falls_back = seen.has_fallback and bool(served)
     nodes = {each["metadata"]["name"]: each for each in seen.nodes or ()}
     affected: dict[tuple[_Cause, bool], dict[str, str]] = {}
     # Of the two pods that a node has during a rollout, the one that stays explains the node's state.
@@ -93,11 +106,29 @@ def check_node_proxies(seen: NodeProxies, now: float) -> Iterator[Finding]:
     if not placed:
         yield _describe_no_pods()
     for (cause, is_served), pods in affected.items():
-        yield _describe(cause, pods, is_served=is_served)
+        yield _describe(cause, pods, is_served=is_served, falls_back=falls_back)
+    if seen.daemon_set is not None:
+        yield from _check_taints([nodes[name] for name in sorted(served.intersection(nodes))], seen.daemon_set)
     if served:
         yield Finding.ok(NODE_PROXY, f"nodes with a Ready node proxy: {len(served)}")
     if seen.nodes is None:
-        yield from _check_unknown_nodes(seen.daemon_set, len(latest))
+        yield from _check_unknown_nodes(seen.daemon_set, len(latest), falls_back=falls_back)
+
+
+def judge_node_proxies(verdict: TrafficVerdict, seen: NodeProxies, now: float) -> TrafficVerdict:
+    """Extend the verdict on the other routes to the node proxies. A verdict that already names a fault stays."""
+    if verdict.state in (TrafficState.DOWN, TrafficState.IMPAIRED):
+        return verdict
+    if not any(_serves(go_json.convert(each, Pod)) for each in seen.pods):
+        return TrafficVerdict(TrafficState.DOWN, f"{REACHES_NO_LEADER} through the node proxies", "none is ready")
+    if verdict.state is TrafficState.OK and any(each.state is Severity.ERROR for each in check_node_proxies(seen, now)):
+        headline = f"{verdict.headline}, but not from every node"
+        return TrafficVerdict(TrafficState.IMPAIRED, headline, "a node lacks a ready node proxy")
+    return verdict
+
+
+def _serves(pod: Pod) -> bool:
+    return pod.is_ready and pod.metadata.deletion_timestamp is None
 
 
 def _node_of(pod: _Object) -> str:
@@ -117,13 +148,39 @@ def _explain_absence(node: _Object | None, daemon_set: _Object | None) -> _Cause
     if not selects_node(spec, node):
         advice = "if clients run there, change the Helm value nodeProxy.nodeSelector or nodeProxy.affinity"
         return _Cause(Severity.SKIPPED, "the node selector or affinity excludes the node", advice)
-    if taints := sorted({each["key"] for each in untolerated_taints(spec, node)}):
-        return _Cause(
-            Severity.SKIPPED if _CONTROL_PLANE.intersection(taints) else Severity.WARNING,
-            f"the proxy does not tolerate the taint {' and '.join(taints)}",
-            "if clients run there, add a toleration to the Helm value nodeProxy.tolerations",
-        )
-    return _NOT_CREATED
+    return _explain_taints(node, daemon_set) or _NOT_CREATED
+
+
+def _explain_taints(node: _Object, daemon_set: _Object) -> _Cause | None:
+    """Return why the node's taints keep new proxies away, or `None` if they do not."""
+    taints = sorted({each["key"] for each in untolerated_taints(daemon_set["spec"]["template"]["spec"], node)})
+    if not taints:
+        return None
+    if _is_leaving(node):
+        return _Cause(Severity.SKIPPED, "the node is cordoned or is being removed", "")
+    return _Cause(
+        Severity.SKIPPED if _CONTROL_PLANE.intersection(taints) else Severity.WARNING,
+        f"the proxy does not tolerate the taint {' and '.join(taints)}",
+        "if clients run there, add a toleration to the Helm value nodeProxy.tolerations",
+    )
+
+
+def _is_leaving(node: _Object) -> bool:
+    spec = node["spec"]
+    has_removal_taint = any(each["key"] in _REMOVAL_TAINTS for each in spec["taints"])
+    return bool(has_removal_taint or spec.get("unschedulable") or node["metadata"].get("deletionTimestamp"))
+
+
+def _check_taints(served: Sequence[_Object], daemon_set: _Object) -> Iterator[Finding]:
+    """Warn of nodes that were tainted after their proxy had started. A rollout deletes it and creates no successor."""
+    affected: dict[_Cause, list[str]] = {}
+    for node in served:
+        cause = _explain_taints(node, daemon_set)
+        if cause is not None and not _is_leaving(node):
+            affected.setdefault(cause, []).append(node["metadata"]["name"])
+    for cause, names in affected.items():
+        found = _name_nodes("the next upgrade will leave NODES without a node proxy", cause, names)
+        yield Finding.warning(NODE_PROXY, found, cause.advice)
 
 
 def _explain_pod(pod: Pod, now: float) -> _Cause | None:
@@ -158,7 +215,8 @@ def _explain_pending(message: str) -> _Cause:
     if lacking := sorted(set(_NO_ROOM.findall(message))):
         advice = (
             "check the requests in the Helm value nodeProxy.resources; if they are right, make room on the node, or "
-            "set nodeProxy.priorityClassName so that the proxy can preempt other pods"
+            "set nodeProxy.priorityClassName so that the proxy can preempt other pods, and give the members the same "
+            "class in priorityClassName"
         )
         found = f"its pod is Pending, because it does not fit on the node ({', '.join(lacking)})"
         return _Cause(Severity.ERROR, found, advice)
@@ -166,14 +224,26 @@ def _explain_pending(message: str) -> _Cause:
     return _Cause(Severity.ERROR, found, with_commands("read its Events:", [_DESCRIBE_POD]))
 
 
-def _describe(cause: _Cause, pods: Mapping[str, str], *, is_served: bool) -> Finding:
+def _describe(cause: _Cause, pods: Mapping[str, str], *, is_served: bool, falls_back: bool) -> Finding:
     """Return the finding for the nodes that share a cause. `pods` has the name of each node's pod, if it has one."""
-    nodes, advice = ", ".join(pods), cause.advice.replace("POD", next(iter(pods.values())))
     if is_served:
-        found = f"the previous node proxy still serves on {nodes}, because the new one is not Ready: {cause.found}"
-        return Finding.warning(NODE_PROXY, found, advice)
-    found = f"clients on {nodes} cannot connect through a node proxy: {cause.found}"
-    return Finding(cause.severity, NODE_PROXY, found, advice)
+        effect = "the previous node proxy still serves on NODES, because the new one is not Ready"
+    elif falls_back:
+        effect = "clients on NODES depend on the proxies of other nodes"
+    else:
+        effect = "clients on NODES cannot connect through a node proxy"
+    is_mitigated = is_served or (falls_back and cause.severity is Severity.ERROR)
+    severity = Severity.WARNING if is_mitigated else cause.severity
+    advice = cause.advice.replace("POD", next(iter(pods.values())))
+    return Finding(severity, NODE_PROXY, _name_nodes(effect, cause, list(pods)), advice)
+
+
+def _name_nodes(effect: str, cause: _Cause, nodes: Sequence[str]) -> str:
+    """Return a finding's text. `NODES` in `effect` stands for the nodes."""
+    names = ", ".join(nodes)
+    if len(nodes) <= _MAX_LEADING_NAMES:
+        return f"{effect.replace('NODES', names)}: {cause.found}"
+    return f"{effect.replace('NODES', f'{len(nodes)} nodes')}: {cause.found}; the nodes are {names}"
 
 
 def _describe_no_pods() -> Finding:
@@ -185,13 +255,14 @@ def _describe_no_pods() -> Finding:
     return Finding.error(NODE_PROXY, "the node proxy has no pod on any node, so its Service reaches no leader", advice)
 
 
-def _check_unknown_nodes(daemon_set: _Object | None, nodes_with_pod: int) -> Iterator[Finding]:
+def _check_unknown_nodes(daemon_set: _Object | None, nodes_with_pod: int, *, falls_back: bool) -> Iterator[Finding]:
     wanted = ((daemon_set or {}).get("status") or {}).get("desiredNumberScheduled", 0)
     if 0 < nodes_with_pod < wanted:
         found = f"the DaemonSet of the node proxy has pods on only {nodes_with_pod} of its {wanted} nodes"
-        yield Finding.error(NODE_PROXY, found, _NOT_CREATED.advice)
+        yield Finding(Severity.WARNING if falls_back else Severity.ERROR, NODE_PROXY, found, _NOT_CREATED.advice)
     yield Finding.skipped(
         NODE_PROXY,
-        "nodes that have neither a node proxy nor a member are not checked, because the nodes could not be listed",
+        "taints, and nodes that have neither a node proxy nor a member, are not checked, because the nodes could not "
+        "be listed",
         "to check them, repeat this command with a kubeconfig that may list nodes",
     )

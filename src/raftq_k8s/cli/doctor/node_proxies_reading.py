@@ -44,14 +44,17 @@ async def read_node_proxies_in_pod(pod: str) -> NodeProxies | None:
 
 async def _read_pods(api: KubeApi, release: str, services: Sequence[Service]) -> NodeProxies | None:
     labels = node_proxy_labels(release)
-    has_service = any(each.spec.selector == labels for each in services)
-    if services and not has_service:
+    selecting = [each for each in services if each.spec.selector == labels]
+    if services and not selecting:
         return None
     pods = await api.list(PODS.raw, labels=",".join(map("=".join, labels.items())))
-    if not pods and not has_service:
+    if not pods and not selecting:
         return None
     members = await list_installed(api, PODS, release)
-    return NodeProxies(pods, {each.spec.node_name for each in members if each.spec.node_name})
+    member_nodes = {each.spec.node_name for each in members if each.spec.node_name}
+    # Kubernetes fills in the policy `Cluster`. The user's own Services may select the proxies too.
+    policies = {each.spec.internal_traffic_policy for each in selecting}
+    return NodeProxies(pods, member_nodes, has_fallback=policies == {"Cluster"})
 
 
 async def _add_placement(api: KubeApi, release: str, seen: NodeProxies) -> NodeProxies:

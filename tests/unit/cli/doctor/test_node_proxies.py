@@ -1,5 +1,7 @@
 """`raftq doctor` names each node that lacks a Ready node proxy."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from raftq_k8s.cli.doctor import command, node_proxies_reading
@@ -8,7 +10,18 @@ from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.resources import SERVICES
-from tests.support.cli.listed_node_proxies import LOCAL_SERVICE, PROXY_LABELS, daemon_set, node, pending, proxy
+from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict
+from tests.support.cli.cluster_views import cluster
+from tests.support.cli.listed_node_proxies import (
+    FALLBACK_SERVICE,
+    LOCAL_SERVICE,
+    PROXY_LABELS,
+    daemon_set,
+    node,
+    pending,
+    proxy,
+    proxy_service,
+)
 from tests.support.cli.listed_routes import ListedRoutes, service
 from tests.support.cli.stuck_objects import BACK_OFF, CREATED_AT, RUNNING, terminated, waiting
 
@@ -16,6 +29,7 @@ LATER = "2026-01-05T09:30:00Z"
 FULL = "0/3 nodes are available: 1 Insufficient memory, 2 node(s) didn't satisfy plugin(s) [NodeAffinity]."
 GPU = {"key": "gpu", "effect": "NoSchedule"}
 CONTROL_PLANE = {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}
+SCALE_DOWN = {"key": "ToBeDeletedByClusterAutoscaler", "value": "1767605400", "effect": "NoSchedule"}
 
 
 def problems(*pods, age_s=3600, **seen):
@@ -72,6 +86,7 @@ def test_terminating_predecessor_of_a_ready_proxy_is_no_problem():
         (node("node-b", taints=[GPU]), {"nodeSelector": {"name": "node-a"}}, "skipped", "nodeProxy.nodeSelector"),
         (node("node-b", taints=[GPU]), {"tolerations": [GPU]}, "error", "describe daemonsets"),
         (node("node-b", ready="Unknown"), {}, "warning", "get nodes"),
+        (node("node-b", taints=[SCALE_DOWN]), {}, "skipped", "removed"),
     ],
 )
 def test_node_without_a_pod_is_an_error_only_if_it_should_have_one(other, spec, state, named):
@@ -79,13 +94,45 @@ def test_node_without_a_pod_is_an_error_only_if_it_should_have_one(other, spec, 
     assert (found, named in text) == (state, True)
 
 
+def tainted(other, **spec):
+    return problems(proxy("node-b"), nodes=[node("node-a"), other], daemon_set=daemon_set(**spec))
+
+
+@pytest.mark.parametrize("taint", [GPU, CONTROL_PLANE])
+def test_ready_proxy_that_the_next_upgrade_deletes_is_a_warning(taint):
+    [(state, text)] = tainted(node("node-b", taints=[taint]))
+    assert (state, taint["key"] in text, "nodeProxy.tolerations" in text) == ("warning", True, True)
+
+
+def test_tolerated_taint_is_no_problem():
+    assert tainted(node("node-b", taints=[GPU]), tolerations=[{"key": "gpu", "operator": "Exists"}]) == []
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        node("node-b", taints=[GPU | {"effect": "PreferNoSchedule"}]),
+        node("node-b", taints=[GPU | {"key": "node.kubernetes.io/disk-pressure"}]),
+        node("node-b", taints=[GPU | {"key": "karpenter.sh/disrupted"}]),
+        node("node-b", taints=[GPU, SCALE_DOWN]),
+        node("node-b", taints=[GPU], unschedulable=True),
+        node("node-b", taints=[GPU]) | {"metadata": {"name": "node-b", "deletionTimestamp": LATER}},
+    ],
+    ids=["preference", "transient", "Karpenter", "autoscaler", "cordoned", "deleted"],
+)
+def test_harmless_taint_or_leaving_node_is_no_problem(other):
+    assert tainted(other) == []
+
+
 def test_node_of_a_member_is_known_without_the_list_of_nodes():
     assert [found for found, _ in problems(member_nodes={"node-a", "node-b"})] == ["warning"]
 
 
-def test_nodes_with_the_same_cause_share_a_finding():
-    [(_, text)] = problems(*(pending(f"node-b{number}", FULL) for number in range(9)))
-    assert all(f"node-b{number}" in text for number in range(9))
+@pytest.mark.parametrize("count", [9, 200])
+def test_nodes_with_the_same_cause_share_a_finding(count):
+    names = [f"node-b{number:03}" for number in range(count)]
+    [(_, text)] = problems(*(pending(name, FULL) for name in names))
+    assert all(name in text for name in names)
 
 
 @pytest.mark.parametrize(
@@ -124,5 +171,57 @@ async def test_agents_permissions_suffice(monkeypatch, planned, services, states
     api = ListedRoutes(services=services, pods=[pending("node-b", FULL)])
     monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: None)
     monkeypatch.setattr(node_proxies_reading, "KubeClient", lambda config: api)
-    found = await command._check_node_proxies(planned._replace(kubernetes=True), None)
+    found = await command._check_node_proxies(command._read_node_proxies(planned._replace(kubernetes=True), None))
     assert [each.state.value for each in found] == states
+
+
+@pytest.fixture
+def examine(monkeypatch, closed_address):
+    """Return the verdict and the states of the node proxies' findings, for a cluster without other problems."""
+
+    async def run(services, pods, verdict=None, **lists):
+        api = ListedRoutes(services=services, pods=pods, **lists)
+        seen = await read_node_proxies(api, "raftq", await api.list(SERVICES))
+        reader = AsyncMock(remote=None, **{"read_node_proxies.return_value": seen})
+        view = cluster(leader_endpoints=("raftq-0",))
+        monkeypatch.setattr(command, "fetch_view", AsyncMock(return_value=view))
+        monkeypatch.setattr(command, "_cluster_checks", lambda *_: ())
+        for name in ("_read_routes", "_check_backups", "_check_monitoring"):
+            monkeypatch.setattr(command, name, AsyncMock(return_value=[]))
+        if verdict is not None:
+            monkeypatch.setattr(command, "judge_traffic", lambda *_: verdict)
+        result = await command._examine_once(None, [f"http://{closed_address}"], None, (), None, reader)
+        return result.verdict, {each.state.value for each in result.findings if each.check == "node proxy"}
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("services", "pods", "traffic", "problem"),
+    [
+        ([LOCAL_SERVICE], [proxy("a"), proxy("b")], "ok", None),
+        ([LOCAL_SERVICE], [proxy("a"), proxy("b", deletionTimestamp=LATER)], "ok", "warning"),
+        ([LOCAL_SERVICE], [proxy("a"), proxy("b", RUNNING)], "impaired", "error"),
+        ([LOCAL_SERVICE], [proxy("a", RUNNING), proxy("b", RUNNING)], "down", "error"),
+        ([LOCAL_SERVICE], [], "down", "error"),
+        ([FALLBACK_SERVICE], [proxy("a"), proxy("b", RUNNING)], "ok", "warning"),
+        ([FALLBACK_SERVICE], [proxy("a", RUNNING), proxy("b", RUNNING)], "down", "error"),
+        ([proxy_service("own"), LOCAL_SERVICE], [proxy("a"), proxy("b", RUNNING)], "impaired", "error"),
+        ([], [proxy("a"), proxy("b", RUNNING)], "impaired", "error"),
+    ],
+)
+async def test_verdict_and_severity_depend_on_the_fallback(examine, services, pods, traffic, problem):
+    verdict, states = await examine(services, pods)
+    assert (verdict.state, states - {"ok", "skipped"}) == (traffic, {problem} - {None})
+
+
+async def test_fallback_also_covers_missing_pods_whose_nodes_are_unknown(examine):
+    verdict, states = await examine([FALLBACK_SERVICE], [proxy("a")], daemonsets=[daemon_set(wanted=2)])
+    assert (verdict.state, states) == ("ok", {"ok", "warning", "skipped"})
+
+
+@pytest.mark.parametrize("state", [TrafficState.DOWN, TrafficState.IMPAIRED])
+async def test_unready_proxies_do_not_hide_a_fault_of_the_members(examine, state):
+    fault = TrafficVerdict(state, "Separate clusters exist")
+    verdict, _ = await examine([LOCAL_SERVICE], [proxy("a", RUNNING)], fault)
+    assert verdict == fault
