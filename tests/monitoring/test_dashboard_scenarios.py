@@ -462,7 +462,6 @@ def test_events_are_counted_in_whole_numbers(shows, counter, events):
         ("overview", "Open connections", 0, "proxy_connections", {'pod="a"': 1200}),
         ("overview", "Interrupted connections", 0, "proxy_failures_total", {'reason="b"': 30}),
         ("overview", "Interrupted connections", 1, "proxy_leader_change_closes_total", {"": 30}),
-        ("overview", "Proxies over time", 0, "proxy_leader_known", {'pod="a"': 1200}),
         ("internals", "Certificate expiry", 0, "certificate_expiry_timestamp_seconds", {"": 600}),
         ("internals", "Certificate expiry", 1, "http_certificate_expiry_timestamp_seconds", {"": 600}),
         ("internals", "Hook failures", 0, "application_hooks_total", {'hook="c"': 30}),
@@ -474,6 +473,38 @@ def test_panel_shows_a_growing_metric(shows, dashboard, title, query, metric, sh
     of_proxy = 'proxy_cluster="raftq",' if metric.startswith("proxy_") else ""
     series = {f'raftq_{metric}{{{of_proxy}pod="a",reason="b",hook="c",outcome="failed"}}': "0+30x40"}
     shows(series, panel(title, dashboard)["targets"][query], shown)
+
+
+def proxy(pod: str, leaderless_scrapes: int = 0, release: str = "raftq") -> dict[str, str]:
+    """Return the series of a proxy that has known no leader in its last scrapes."""
+    labels = f'{{proxy_cluster="{release}",pod="{pod}"}}'
+    known = " ".join(["1"] * (SCRAPES + 1 - leaderless_scrapes) + ["0"] * leaderless_scrapes)
+    return {f"raftq_proxy_leader_known{labels}": known, f"up{labels}": values(1)}
+
+
+MANY_PROXIES = {name: each for n in range(30) for name, each in proxy(f"p{n}").items()}
+"""With many more proxies, the query would exceed promtool's fixed limit of samples."""
+DOWN_PROXY = {'up{proxy_cluster="raftq",pod="down"}': values(0)}
+LEADERLESS_PROXIES = {name: each for n in range(9) for name, each in proxy(f"p{n}", n + 1).items()}
+
+
+@pytest.mark.parametrize(
+    ("series", "worst", "bands"),
+    [
+        (proxy("a") | proxy("b", 9, release="other") | {'up{pod="raftq-0"}': values(0)}, "forwarding", {}),
+        (proxy("a") | DOWN_PROXY, "down or not scraped", {"down": "down or not scraped"}),
+        (
+            MANY_PROXIES | LEADERLESS_PROXIES | DOWN_PROXY,
+            "no leader",
+            {"down": "down or not scraped"} | {f"p{n}": "no leader" for n in range(5, 9)},
+        ),
+    ],
+    ids=["healthy", "crashed", "many proxies"],
+)
+def test_only_the_five_worst_proxies_get_a_band(shows, series, worst, bands):
+    timeline = panel("Proxies over time")
+    shown = {f'pod="{pod}"': state for pod, state in {"Worst of all": worst, **bands}.items()}
+    shows(series, target(timeline), as_values(shown, timeline))
 
 
 @pytest.mark.parametrize(("role", "shown"), [("candidate", {'election="a"': "no Raft leader"}), ("leader", {})])

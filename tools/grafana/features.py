@@ -20,7 +20,7 @@ from tools.grafana.panels import (
     table,
     timeline,
 )
-from tools.grafana.selection import joined
+from tools.grafana.selection import any_age, joined
 
 
 def feature_rows() -> list[Section]:
@@ -58,13 +58,23 @@ def _proxy() -> Panels:
                 "closed by a leader change": increments("raftq_proxy_leader_change_closes_total"),
             },
         ),
-        timeline(
-            "Proxies over time",
-            "Whether each proxy had a leader to forward to.",
-            {"{{pod}}": "min by (pod) (raftq_proxy_leader_known)"},
-            {1: ("forwarding", GOOD), 0: ("no leader", BAD)},
-        ),
+        _proxies_over_time(),
     ]
+
+
+def _proxies_over_time() -> StateTimeline:
+    """Build a timeline with at most six bands, because each of 200 nodes may have a proxy."""
+    state = "(1 + min by (pod) (up == 0) or 2 * min by (pod) (raftq_proxy_leader_known))"
+    faulty_steps = f"count_over_time(({any_age(state)} < 2)[$__range:$__interval] @ end())"
+    worst = f'label_replace(min({state}), "pod", "Worst of all", "", "")'
+    return timeline(
+        "Proxies over time",
+        "Whether the proxies had a leader to forward to. The first band shows the worst state of any proxy. Up to five "
+        "further bands show the proxies that were in a bad state for the longest time.",
+        {"{{pod}}": f"{worst} or ({state} and topk(5, {faulty_steps}))"},
+        {2: ("forwarding", GOOD), 1: ("down or not scraped", WARNING), 0: ("no leader", BAD)},
+        present=any_age(state),
+    ).height(7)
 
 
 def _over_time(title: str, description: str, state: str, label: str, states: States) -> StateTimeline:

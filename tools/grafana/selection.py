@@ -34,7 +34,8 @@ class Scope(NamedTuple):
 
 
 _OF_RULES: Final = frozenset({"ALERTS", RULES_INSTALLED})
-_OF_PROXIES: Final = frozenset(re.findall(r"# TYPE (\w+)", render_metrics(())))
+_OF_PROXIES: Final = frozenset(re.findall(r"# TYPE (\w+)", render_metrics(()))) | {"up"}
+"""The dashboards read Prometheus' own metric `up` only for the proxies."""
 _SERIES: Final = _OF_RULES.union(_OF_PROXIES, *(metric.series for metric in METRICS.values()))
 _MAX_AGE_S: Final = 90
 _ANY_RELEASE: Final = "<any release>"
@@ -42,7 +43,7 @@ _ANY_AGE: Final = "<any age>"
 _TERM: Final = re.compile(
     rf"""
     (?: (?P<function> timestamp | rate | increase | \w+_over_time ) \( )?
-    \b (?! (?:raftq_cluster|{RELEASE})\b ) (?P<name> raftq[_:][\w:]+ | process_\w+ | ALERTS ) \b
+    \b (?! (?:raftq_cluster|{RELEASE})\b ) (?P<name> raftq[_:][\w:]+ | process_\w+ | ALERTS | up ) \b
     (?P<exemptions> (?: <[\w\ ]+> )* )
     (?: \{{ (?P<matchers> [^}}]* ) \}} )?
     (?(function) (?P<period> (?: \[ [^]]+ \] (?: \ offset\ [^)]+ )? )? ) \) )
