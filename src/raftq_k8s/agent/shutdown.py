@@ -16,6 +16,9 @@ Each step has a time limit:
 The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts these steps, and they run only once.
 They do not stop the process: the agent keeps running until it receives SIGTERM or SIGINT.
 
+In `fenced` mode, step 3 does not wait for a promotion in progress. After the signal, the agent waits until that
+promotion has been undone, but not beyond the time at which step 3 would have timed out.
+
 Another voter may stop meanwhile, so the agent repeats step 2 just before it exits. The two waits share one time limit.
 If the pods of all voters are terminating, the whole cluster is stopping, and the agent does not wait.
 """
@@ -25,6 +28,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Collection
+from typing import Protocol
 
 import msgspec
 
@@ -68,6 +72,11 @@ class ShutdownTimeouts(msgspec.Struct, frozen=True):
     """A fixed delay at the end of the shutdown, in seconds. The agent keeps forwarding requests during this time."""
 
 
+class StoppingApplication(Application, Protocol):
+    async def wait_promotion_undone(self) -> None:
+        """Wait until a promotion that outlasted `shut_down` has been undone, within the time limit of that call."""
+
+
 class Shutdown:
     def __init__(
         self,
@@ -76,7 +85,7 @@ class Shutdown:
         *,
         redirect_clients: Callable[[], None],
         handover: HandoverController,
-        application: Application | None,
+        application: StoppingApplication | None,
         operator: Operator | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
@@ -102,7 +111,12 @@ class Shutdown:
         await asyncio.shield(self.begin(reason))
 
     async def wait_before_exit(self) -> None:
-        """Wait while the quorum depends on this member, for at most the time that `run` has not spent on that."""
+        """Wait for an open promotion, and then while the quorum depends on this member.
+
+        Each wait gets only the time that `run` has left of its limit.
+        """
+        if self._application is not None:
+            await self._application.wait_promotion_undone()
         if self._quorum_wait_left_s > 0:
             await self._wait_for_quorum_of_others(must_delay_exit)
 

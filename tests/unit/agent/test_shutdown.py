@@ -28,6 +28,8 @@ class FakeNode:
         self.calls = []
         self.is_transferring = False
         self.stop_fails = self.release_fails = None
+        self.promotion = None
+        """An event that is set when the open promotion, if any, has been undone."""
         self.routed = []
         """Whether the Services route to the successor, at each question."""
 
@@ -57,6 +59,11 @@ class FakeNode:
                 raise self.stop_fails
             self.calls.append("application stopped")
 
+        async def wait_promotion_undone():
+            if self.promotion is not None:
+                self.calls.append("promotion awaited")
+                await self.promotion.wait()
+
         async def is_routed_to(successor):
             self.calls.append(f"routed to {successor}?")
             answer = self.routed.pop(0) if self.routed else True
@@ -72,7 +79,7 @@ class FakeNode:
             timeouts,
             redirect_clients=redirect_clients,
             handover=self,
-            application=SimpleNamespace(shut_down=stop_application),
+            application=SimpleNamespace(shut_down=stop_application, wait_promotion_undone=wait_promotion_undone),
             operator=SimpleNamespace(
                 release_routes=release,
                 routes=SimpleNamespace(route_only_to=is_routed_to),
@@ -180,6 +187,20 @@ async def test_exit_does_not_wait_again_after_the_time_for_a_quorum_is_used_up()
     node.calls.clear()
     await shutdown.wait_before_exit()
     assert node.calls == []
+
+
+async def test_exit_checks_the_quorum_after_the_wait_for_an_open_promotion():
+    node = FakeNode("b")
+    node.promotion = asyncio.Event()
+    shutdown = node.shutdown()
+    await shutdown.run("asked")
+    exiting = asyncio.create_task(shutdown.wait_before_exit())
+    await until(lambda: node.calls[-1] == "promotion awaited", "the wait for the promotion", every_s=0)
+    node.connected = ("b",)
+    node.promotion.set()
+    await until(lambda: node.calls[-1] == "sleep 0.1", "the wait for a quorum", every_s=0)
+    node.connected = ("b", "c")
+    await exiting
 
 
 async def test_exit_waits_for_a_second_missing_voter_after_the_first_has_returned():

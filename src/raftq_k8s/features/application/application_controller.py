@@ -32,7 +32,7 @@ from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import UNKNOWN_HOLDER
 from raftq_k8s.util.boottime import boottime
-from raftq_k8s.util.control_loop import ControlLoop, backoff
+from raftq_k8s.util.control_loop import ControlLoop, backoff, loop_time
 
 log = logging.getLogger(__name__)
 
@@ -50,6 +50,10 @@ _EXPIRY_MARGIN_S: Final = 1.0
 """Extra seconds to wait after the application's stop deadline for the hooks to confirm that it has stopped."""
 _START_TIMED_OUT: Final = "the application's start was not confirmed within application_start_timeout_ms"
 _STOP_TIMED_OUT: Final = "the application's stop was not confirmed in time, so the application may still be running"
+_UNDO_TIMED_OUT: Final = (
+    "a promotion was not undone within application_stop_timeout_ms, so the application may stay active after the "
+    "agent has exited"
+)
 _NOTICE_TIMED_OUT: Final = "the application may have missed a lease renewal or a change of leader"
 
 
@@ -104,6 +108,8 @@ class ApplicationController:
         self._loop = ControlLoop(log)
         self._running = False
         self._shutting_down = self._has_shut_down = False
+        self._exit_by = 0.0
+        """Event loop time at which the shutdown has used up `application_stop_timeout_ms`."""
         self._suspensions = 0
         """Number of leadership transfers in progress. The application is kept stopped during any transfer."""
         self._application_stopped = asyncio.Event()
@@ -193,8 +199,19 @@ class ApplicationController:
         Wait up to `application_stop_timeout_ms` for the application to stop, and up to 2 seconds for the release.
         """
         self._shutting_down = True
+        self._exit_by = loop_time() + self._timeouts.stop
         await self._suspend()
         self._has_shut_down = True
+
+    async def wait_promotion_undone(self) -> None:
+        """Wait until a promotion that outlasted the stop in `fenced` mode has ended and has been undone.
+
+        Call this after `shut_down`. The two share `application_stop_timeout_ms`, counted from that call, because the
+        pod's grace period includes this timeout only once.
+        """
+        with contextlib.suppress(TimeoutError):
+            async with _hook_timeout(max(0.0, self._exit_by - loop_time()), _UNDO_TIMED_OUT):
+                await self._hooks.wait_promotion_undone()
 
     async def abandon(self) -> None:
         """Tell the application to stop, unless it has already been told.

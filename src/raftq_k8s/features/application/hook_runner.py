@@ -28,6 +28,11 @@ class HookRunner:
             if result is not None:
                 raise result
 
+    async def wait_promotion_undone(self) -> None:
+        """Wait for each hook in turn. This is not counted as a call, and does not yield if nothing is left to undo."""
+        for hook in self._hooks:
+            await hook.wait_promotion_undone()
+
     async def _counted(self, hook: Hook, call: HookCall) -> None:
         outcome = "failed"
         try:

@@ -61,6 +61,12 @@ class Hook:
     async def wait_stopped(self) -> None:
         """Wait until this hook considers the application stopped. The default implementation returns immediately."""
 
+    async def wait_promotion_undone(self) -> None:
+        """Wait until a promotion that outlasted `stop` has been undone. By default, return immediately.
+
+        The agent calls this before it exits. Cancelling the call gives up on that promotion.
+        """
+
     async def announce_leader(self, notice: RoleNotice) -> None:
         """Tell the application on a follower which member is the leader. By default, do nothing."""
 

@@ -7,7 +7,9 @@ import pytest
 from aiohttp import web
 
 from raftq_k8s.config.settings import AgentConfig
+from raftq_k8s.features.application import application_controller
 from raftq_k8s.features.application.options import create_application_controller
+from raftq_k8s.util import control_loop
 from tests.support import timeouts
 from tests.support.programs.application_scene import FakeNode
 from tests.support.waiting import until
@@ -173,14 +175,6 @@ async def test_fenced_stop_does_not_wait_for_a_promotion_and_is_repeated_after_i
         await member.stays("stopped")
 
 
-async def test_failed_repeat_of_a_fenced_stop_is_logged(caplog):
-    async with stopped_member(**FENCED) as member:
-        finish_promotion = await stops_during_promotion(member)
-        finish_promotion(204)
-        await member.responds("follower", 4, 507)
-        await until(lambda: "status 507" in caplog.text, "the warning")
-
-
 async def test_fenced_promotion_is_repeated_after_that_of_an_earlier_term():
     async with stopped_member(**FENCED) as member:
         finish_earlier_promotion = await stops_during_promotion(member)
@@ -190,3 +184,141 @@ async def test_fenced_promotion_is_repeated_after_that_of_an_earlier_term():
         finish_earlier_promotion(204)
         await member.responds("leader", 5)
         await member.stays("promoted")
+
+
+class BackOff:
+    """Records the delays that the webhook asks for, and replaces them with `delay_s`."""
+
+    def __init__(self):
+        self.delay_s = 0.0
+        self.asked_s = []
+        self._backoff = control_loop.backoff
+
+    def __call__(self, *arguments):
+        self.asked_s.append(self._backoff(*arguments))
+        return self.delay_s
+
+
+@pytest.fixture
+def back_off(monkeypatch):
+    back_off = BackOff()
+    monkeypatch.setattr(control_loop, "backoff", back_off)
+    return back_off
+
+
+def warnings(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+
+
+async def refuses_repeat(member, back_off, delay_s):
+    """Refuse the repeat of a stop, and return once the back-off has begun."""
+    back_off.delay_s = delay_s
+    finish_promotion = await stops_during_promotion(member)
+    finish_promotion(204)
+    await member.responds("follower", 4, 507)
+    await until(lambda: back_off.asked_s, "the back-off")
+
+
+async def test_refused_repeat_of_a_fenced_stop_is_retried_with_a_back_off_and_one_warning(back_off, caplog):
+    async with stopped_member(**FENCED) as member:
+        await refuses_repeat(member, back_off, 0.0)
+        for status in (*range(500, 507), 204):
+            await member.responds("follower", 4, status)
+        await member.stays("stopped")
+    assert back_off.asked_s == [1, 2, 4, 8, 16, 32, 60, 60]
+    assert ["507" in warning for warning in warnings(caplog)] == [True]
+
+
+async def test_promotion_ends_the_retries_of_a_fenced_stop(back_off):
+    async with stopped_member(**FENCED) as member:
+        await refuses_repeat(member, back_off, 0.0)
+        finish_retry = await member.receives("follower", 4)
+        member.node.lead(5)
+        await member.responds("leader", 5)
+        await member.reaches("promoted")
+        finish_retry(507)
+        await member.responds("leader", 5)
+        await member.stays("promoted")
+
+
+async def test_notice_and_promotion_do_not_wait_for_the_back_off(back_off):
+    async with stopped_member(**FENCED) as member:
+        await refuses_repeat(member, back_off, 600.0)
+        member.node.follow("raftq-1", 5)
+        await member.responds("follower", 5)
+        member.node.lead(6)
+        await member.responds("leader", 6)
+        await member.reaches("promoted")
+
+
+async def test_each_late_promotion_is_undone(back_off):
+    async with stopped_member(**FENCED) as member:
+        await refuses_repeat(member, back_off, 0.0)
+        await member.responds("follower", 4)
+        await member.stays("stopped")
+        member.node.lead(5)
+        finish_promotion = await member.receives("leader", 5)
+        member.node.follow(None, 6)
+        await member.responds("follower", 6)
+        finish_promotion(204)
+        await member.responds("follower", 6, 507)
+        await member.responds("follower", 6)
+    assert back_off.asked_s == [1, 1]
+
+
+async def begins_exit(member):
+    """Shut the controller down, and return the task of the wait before the agent's exit."""
+    await member.controller.shut_down()
+    return asyncio.create_task(member.controller.wait_promotion_undone())
+
+
+async def test_exit_waits_until_an_open_promotion_has_been_undone(back_off):
+    async with stopped_member(**FENCED, application_stop_timeout_ms=600_000.0) as member:
+        finish_promotion = await stops_during_promotion(member)
+        exiting = await begins_exit(member)
+        await member.stays("stopped")
+        finish_promotion(204)
+        await member.responds("follower", 4, 507)
+        finish_retry = await member.receives("follower", 4)
+        assert not exiting.done()
+        finish_retry(204)
+        await asyncio.wait_for(exiting, timeouts.CONDITION_S)
+
+
+async def test_exit_retries_a_refused_repeat_without_waiting_for_the_back_off(back_off):
+    async with stopped_member(**FENCED, application_stop_timeout_ms=600_000.0) as member:
+        await refuses_repeat(member, back_off, 600.0)
+        await begins_exit(member)
+        await member.responds("follower", 4, 507)
+        await until(lambda: back_off.asked_s == [1, 1], "the back-off to start again")
+
+
+async def test_exit_waits_only_for_the_rest_of_the_stop_timeout(monkeypatch, caplog):
+    async with stopped_member(**FENCED, application_stop_timeout_ms=600_000.0) as member:
+        await stops_during_promotion(member)
+        await member.controller.shut_down()
+        monkeypatch.setattr(application_controller, "loop_time", lambda: control_loop.loop_time() + 600)
+        await asyncio.wait_for(member.controller.wait_promotion_undone(), timeouts.CONDITION_S)
+    assert ["application_stop_timeout_ms" in warning for warning in warnings(caplog)] == [True]
+
+
+async def test_interrupted_exit_ends_the_retries(back_off):
+    async with stopped_member(**FENCED, application_stop_timeout_ms=600_000.0) as member:
+        await refuses_repeat(member, back_off, 600.0)
+        back_off.delay_s = 0.0
+        exiting = await begins_exit(member)
+        finish_retry = await member.receives("follower", 4)
+        exiting.cancel()
+        await asyncio.wait([exiting], timeout=timeouts.CONDITION_S)
+        finish_retry(507)
+        await member.stays("stopped")
+        assert exiting.cancelled()
+
+
+@pytest.mark.parametrize("mode", ["fenced", "exclusive"])
+async def test_exit_does_not_wait_for_an_unanswered_notice(mode):
+    async with stopped_member(application_mode=mode, application_stop_timeout_ms=600_000.0) as member:
+        member.node.follow("raftq-1", 2)
+        await member.receives("follower", 2)
+        await asyncio.wait_for(await begins_exit(member), timeouts.CONDITION_S)
+        await member.stays("stopped")
