@@ -176,6 +176,11 @@ async def test_58_rolled_back_member_joins_again_once_there_is_a_leader(cluster,
     old.start()
     await cluster.until(lambda: fenced_as("rolled-back"), "the restored volume to be rejected as rolled back")
     await cluster.until(lambda: asyncio.to_thread((old.data / "raftq.fenced").exists), "the agent to record that")
+
+    async def names_the_address():
+        return f":{leader.http_port}" in (await status_of(old)).waiting_for
+
+    await cluster.until(names_the_address, "the member to say where it looks for a leader")
     for agent in (old, leader):  # the next leader does not remember what the member has acknowledged
         await agent.kill()
     old.start()
@@ -189,6 +194,19 @@ async def test_58_rolled_back_member_joins_again_once_there_is_a_leader(cluster,
     (kept,) = (old.data / ARCHIVE_FOLDER).iterdir()
     assert kept.name == f"{former}-rolled-back"
     assert (await request(old, "GET", "/v1/data/key-7"))[1] == 7
+
+    async def archives():
+        return (await request(old, "GET", "/v1/status"))[1]["rolled_back_archives"]
+
+    await cluster.until(archives, "the member to report its archive")
+    _, found = await findings(leader)
+    assert (found["archives"]["state"], str(kept) in found["archives"]["found"]) == ("warning", True)
+    shutil.rmtree(kept)
+
+    async def has_no_archives():
+        return not await archives()
+
+    await cluster.until(has_no_archives, "the report to end without a restart")
 
 
 async def test_new_cluster_starts_from_a_snapshot(cluster, tmp_path):

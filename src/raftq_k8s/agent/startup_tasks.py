@@ -3,13 +3,9 @@
 This module also reads and writes the files that record a recovery.
 
 A member is *fenced* when it learns that it was removed from the cluster, or that its volume was rolled back to an old
-copy. It stops taking part in Raft, and records the reason on its volume. The next process archives the volume and
-rejoins as a new incarnation. A rolled-back volume is archived only once the cluster has a leader with a quorum. Until
-then, the old copy may be the only data that is left.
-
-A process that is fenced while it is serving keeps running, so that it can be inspected. A process that is fenced before
-it has caught up restarts as soon as its volume may be archived. A pod that returns with an old volume therefore rejoins
-automatically.
+copy. It stops taking part in Raft, and `fencing_watch.py` records the reason on its volume. The next process archives
+the volume and rejoins as a new incarnation. A rolled-back volume is archived only once the cluster has a leader with a
+quorum. Until then, the old copy may be the only data that is left.
 
 Two more files on the volume support recovery. `raftq.joins` contains the only cluster that this member may join, as
 requested by `raftq recover --join` or shown by the bootstrap ConfigMap. `raftq.recovered` contains the IDs of the old
@@ -48,8 +44,6 @@ from raftq_k8s.util.text_input import split_lines
 _FENCED_FILE = "raftq.fenced"
 _JOIN_FILE = "raftq.joins"
 _RECOVERED_FILE = "raftq.recovered"
-
-_POLL_S = 1.0
 
 _NEWER_WRITES = ". The archive may hold newer writes than the cluster has (see docs/recovery.md)"
 
@@ -105,10 +99,10 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> bool:
     if not _is_about(fenced, owner_of_volume(data)):
         delete_fenced_volume_record(data)
         return False
-    if not await may_be_archived(fenced, has_leader):
+    if fenced.kind == "rolled-back" and not await has_leader(fenced.cluster, fenced.others):
         log.warning(
             "this member cannot rejoin yet, because its volume is rolled back. The agent is waiting to confirm "
-            "that cluster %s has a leader with a quorum. It will then archive the volume and ask to rejoin",
+            "over HTTP that cluster %s has a leader with a quorum. It will then archive the volume and ask to rejoin",
             fenced.cluster,
         )
         return True
@@ -143,46 +137,6 @@ def _delete_earlier_archives(latest: Path) -> None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-async def watch_fencing(
-    node: Raftq, data: Path, has_leader: HasLeader, restart: Callable[[], object], poll_s: float = _POLL_S
-) -> None:
-    """Wait until this member learns that it was removed, or that its volume is an outdated copy.
-
-    Then record that fact in the file `raftq.fenced`.
-
-    If the member has not caught up with the cluster since it started, call `restart` as soon as the volume may be
-    archived.
-    """
-    last = None
-    is_recorded = False
-    while True:
-        if (fenced := fenced_volume(node)) is not None:
-            if fenced != last:  # the node may have learned more addresses
-                last = fenced
-                is_recorded = await _record(data, fenced)
-            # Without the record, the next process would learn of a removal again, but might not notice a rollback.
-            may_restart = is_recorded or fenced.kind == "removed"
-            if not node.status().caught_up and may_restart and await may_be_archived(fenced, has_leader):
-                restart()
-                return
-        await asyncio.sleep(poll_s)
-
-
-async def _record(data: Path, fenced: FencedVolume) -> bool:
-    """Write the file `raftq.fenced`, and return whether that has succeeded."""
-    try:
-        await asyncio.to_thread(write_fenced_volume, data, fenced)
-    except OSError as error:
-        log.warning(
-            "the cluster no longer accepts this member's volume (reason: %s), and the agent cannot save this fact to "
-            "disk: %s",
-            fenced.kind,
-            error,
-        )
-        return False
-    return True
-
-
 def fenced_volume(node: Raftq) -> FencedVolume | None:
     """Return a `FencedVolume` if this member knows that it was removed or that its volume is an outdated copy.
 
@@ -194,10 +148,6 @@ def fenced_volume(node: Raftq) -> FencedVolume | None:
         return None
     others = tuple(member.http_address for member in node.members.statuses() if member.http_address)
     return FencedVolume(kind, status.cluster, status.incarnation, others)
-
-
-async def may_be_archived(fenced: FencedVolume, has_leader: HasLeader) -> bool:
-    return fenced.kind == "removed" or await has_leader(fenced.cluster, fenced.others)
 
 
 def write_fenced_volume(data: Path, fenced: FencedVolume) -> None:

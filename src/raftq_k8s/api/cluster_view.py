@@ -56,6 +56,8 @@ class StatusReport(NodeStatus, frozen=True):
     """Size of the member's copy of the replicated document."""
     certificates: dict[str, CertificateExpiry] = msgspec.field(default_factory=dict)
     """Expiry of the TLS certificates that the member has loaded: `http` for its API, `members` for its Raft port."""
+    rolled_back_archives: tuple[str, ...] = ()
+    """Paths of the member's archives of rolled-back volumes. They may hold writes that the cluster lacks."""
 
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
@@ -259,6 +261,7 @@ def _summarize_member(
         certificates=status.certificates,
         fenced=fenced,
         has_rejected_stale_process="hello-stale-process" in status.ignored_messages if answer else None,
+        rolled_back_archives=status.rolled_back_archives,
     )
 
 

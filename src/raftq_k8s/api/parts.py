@@ -55,6 +55,10 @@ class AgentParts(NamedTuple):
     """A function that returns this member's failover history. The history includes failovers from before the agent last
     restarted.
     """
+    rejoin_waiting_for: Callable[[], str | None] = lambda: None
+    """A function that returns what this member needs before it can rejoin, if its volume is rolled back."""
+    rolled_back_archives: Callable[[], tuple[str, ...]] = lambda: ()
+    """A function that returns the paths of the archives of rolled-back volumes, without waiting for the disk."""
 
     def member_client(self) -> MemberClient:
         """Create a client for requests to the other members."""

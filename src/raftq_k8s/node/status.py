@@ -158,9 +158,8 @@ def describe_fencing(rejection: Rejection) -> str:
         )
     if rejection.kind == "rolled-back":
         return (
-            f"{excluded}: {rejection.reason}. An agent archives the volume and rejoins once the other members have a "
-            "leader. If they get none, see docs/recovery.md. With the Python library, move this member's state away "
-            "before you restart it"
+            f"{excluded}: {rejection.reason} (see docs/recovery.md). With the Python library, move this member's state "
+            "away before you restart it"
         )
     return f"{excluded}: {rejection.reason}"
 

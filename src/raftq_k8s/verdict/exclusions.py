@@ -14,8 +14,8 @@ _RESTART: Final = (
     "volume is an old copy, see docs/recovery.md"
 )
 _ROLLED_BACK: Final = (
-    "Such a member archives its volume and rejoins once the others have a leader. If they get none, keep all volumes, "
-    "because the stopped members may have the newest writes, and see docs/recovery.md"
+    "Such a member archives its volume and rejoins after the others have a leader. If it does not, raftq status shows "
+    "what it waits for (see docs/recovery.md)"
 )
 _REMEDIES: Final = {
     "stale-process": ("rejected for the volume's start counter", _RESTART),

@@ -173,6 +173,8 @@ class MemberView(msgspec.Struct, frozen=True):
     """Why the member's process is excluded from the cluster, as in `/v1/status`. `None` if it is not, or is silent."""
     has_rejected_stale_process: bool | None = None
     """Whether the member has rejected a peer for its volume's start counter since it started. `None` if unknown."""
+    rolled_back_archives: tuple[str, ...] = ()
+    """Paths of the member's archives of rolled-back volumes, as in `/v1/status`."""
 
     @property
     def is_unhealthy(self) -> bool:
@@ -242,6 +244,10 @@ class ClusterView(msgspec.Struct, frozen=True):
         """`last_failover`, unless there has been a later election."""
         last = self.last_failover
         return None if last is None or any(each.term > last.term for each in self.failovers) else last
+
+    @property
+    def runs_in_pods(self) -> bool:
+        return self.label is not None or any(each.pod_ready is not None for each in self.members)
 
     @property
     def stalled_disks(self) -> dict[MemberId, float]:

@@ -1,22 +1,16 @@
 """Records that a process leaves on its volume, and what the next one does with them."""
 
-import asyncio
 import os
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
-from typing import cast
 
-import msgspec
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from raftq_k8s.agent import startup_tasks
-from raftq_k8s.agent.startup_tasks import FencedKind, FencedVolume, HasLeader, has_leader, run_startup_tasks
+from raftq_k8s.agent.startup_tasks import FencedKind, FencedVolume, has_leader, run_startup_tasks
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import UNSTARTED, MemberStatus, NodeStatus
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.persistence import Restored, Write
 from raftq_k8s.raft.types import ClusterId, Incarnation, MemberId, Term
@@ -156,79 +150,6 @@ def test_recovery_record_is_kept(tmp_path: Path) -> None:
     assert startup_tasks.read_recovery_record(tmp_path) == recovered
     (tmp_path / "raftq.recovered").write_bytes(b'{"cluster":')
     assert startup_tasks.read_recovery_record(tmp_path) is None
-
-
-# ------------------------------------------------------------------------------------------------------------- fencing
-
-
-class FakeNode:
-    def __init__(self, rejection: str | None, *, caught_up: bool = False) -> None:
-        self._rejection = rejection
-        self._caught_up = caught_up
-        self.members = SimpleNamespace(statuses=self._statuses)
-        self.polls = 0
-
-    def status(self) -> NodeStatus:
-        self.polls += 1
-        return msgspec.structs.replace(
-            UNSTARTED,
-            member=ME,
-            cluster=HERE,
-            waiting_for=None,
-            term=Term(1),
-            caught_up=self._caught_up,
-            incarnation=Incarnation("i0"),
-            fenced=self._rejection,
-        )
-
-    def _statuses(self) -> tuple[MemberStatus, ...]:
-        return tuple(
-            MemberStatus(MemberId(address), Incarnation("i"), "voter", True, None, None, None, None, address)
-            for address in OTHERS
-        )
-
-
-async def restarts(node: FakeNode, data: Path, has_leader: HasLeader) -> int:
-    """Number of restarts that were requested within some polls. All but the first come after the record was written."""
-    requested: list[None] = []
-    watching = asyncio.create_task(
-        startup_tasks.watch_fencing(cast(Raftq, node), data, has_leader, lambda: requested.append(None), 0.001)
-    )
-    async with asyncio.timeout(60):
-        while not watching.done() and node.polls < 20:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
-    if watching.done():
-        watching.result()
-    watching.cancel()
-    return len(requested)
-
-
-@pytest.mark.parametrize("rejection", [None, "version", "older-process"])
-async def test_member_that_may_take_part_is_not_restarted(tmp_path: Path, rejection: str | None) -> None:
-    assert await restarts(FakeNode(rejection), tmp_path, with_leader) == 0
-    assert files(tmp_path) == []
-
-
-@pytest.mark.parametrize(
-    ("kind", "has_leader", "caught_up", "expected"),
-    [
-        ("removed", without_leader, False, 1),
-        ("removed", without_leader, True, 0),
-        ("rolled-back", without_leader, False, 0),
-        ("rolled-back", with_leader, False, 1),
-    ],
-)
-async def test_fenced_member_restarts_only_before_it_took_part(
-    tmp_path: Path, kind: FencedKind, has_leader: HasLeader, caught_up: bool, expected: int
-) -> None:
-    assert await restarts(FakeNode(kind, caught_up=caught_up), tmp_path, has_leader) == expected
-    assert (tmp_path / "raftq.fenced").exists()
-
-
-async def test_rolled_back_member_that_cannot_record_it_is_not_restarted(tmp_path: Path) -> None:
-    node = FakeNode("rolled-back")
-    assert await restarts(node, tmp_path / "missing", with_leader) == 0
-    assert node.polls >= 20, "the task must keep running, or the agent would exit"
 
 
 # -------------------------------------------------------------------------------------------------------- quorum probe

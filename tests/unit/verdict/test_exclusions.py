@@ -1,6 +1,9 @@
 """`raftq status` and `raftq doctor` give the remedy for members that are excluded for an old copy of a volume."""
 
+import re
+
 import pytest
+from msgspec.structs import replace
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.cli.common.findings import Severity
@@ -21,7 +24,7 @@ def isolated_view(statuses, *, knows_addresses=True):
         for name in NAMES
     ]
     common = {"cluster": "c", "term": 3, "version": "0.13.0", "leaderless_ms": 90_000.0}
-    answers = {NAMES[n]: Answer(0.0, StatusReport(NAMES[n], **common, **each), members, ()) for n, each in statuses}
+    answers = {NAMES[n]: Answer(0.0, StatusReport(NAMES[n], **common | each), members, ()) for n, each in statuses}
     return summarize(NAMES[0], answers, {}, 0.0, 0.0)
 
 
@@ -38,6 +41,25 @@ def test_excluded_members_get_their_own_remedy(kind, remedy, responding, exclude
     assert all(NAMES[n] in leader.advice for n in excluded)
     assert not any(word in advice(view) for word in ("network", "reachable", "raftq recover"))
     assert "REASON" in as_text(draw(view))
+
+
+@pytest.mark.parametrize(("copy", "good"), [(0, 1), (1, 0)])
+def test_quorum_that_lacks_an_old_copy_is_restored_by_the_missing_member_or_the_good_one(copy, good):
+    view = isolated_view([(copy, {"fenced": "rolled-back"}), (good, {})])
+    leader = next(check_members(view, {}))
+    assert "(raftq-2)" in leader.advice
+    assert re.findall(r"raftq recover on ([^,]+)", advice(view)) == [NAMES[good]]
+    assert "raftq recover" not in advice(replace(view, leaderless_s=30.0))
+
+
+def test_good_member_is_recovered_beside_an_old_copy_and_an_empty_volume():
+    view = isolated_view([(0, {"fenced": "rolled-back"}), (1, {}), (2, {"term": 0, "waiting_for": "REASON"})])
+    assert re.findall(r"raftq recover on ([^,]+)", advice(view)) == ["raftq-1"]
+
+
+def test_stopped_majority_is_led_to_the_restore_procedure():
+    view = isolated_view([(0, {}), (1, {"fenced": "rolled-back"}), (2, {"fenced": "rolled-back"})])
+    assert "docs/restore-volumes.md" in next(check_members(view, {})).advice
 
 
 def test_member_that_has_rejected_its_peers_names_the_restart():

@@ -4,7 +4,7 @@ import asyncio
 import math
 import re
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -15,6 +15,7 @@ from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.doctor.archives import check_archives
 from raftq_k8s.cli.doctor.release.issue import LOST_VOLUME_GUIDE
 from raftq_k8s.cli.status import describe_document, describe_slow_disks, describe_stalled_disks
 from raftq_k8s.client import Client, ClientError, RequestRejected, Unauthorized, Unreachable
@@ -220,6 +221,7 @@ def check_members(
         found = f"members of these clusters have met in the last 60 s: {clusters}"
         yield Finding.error("clusters", found, next(reasons, OTHER_CLUSTERS_ADVICE))
     yield from _check_waiting_members(cluster)
+    yield from check_archives(cluster, place)
     present = [member for member in members if member.role != "away"]
     if slow := [
         f"{member.name} by {member.lag:,} log entries" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES
@@ -294,7 +296,7 @@ def _check_leader(
     """Check that the cluster has a leader.
 
     Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable
-    or have no data. It is not suggested if the quorum lacks members that are excluded for an old copy of a volume.
+    or have no data. It is never suggested on a member that is excluded for an old copy of a volume.
     """
     if cluster.leader is not None:
         return Finding.ok("leader", _describe_leader(cluster))
@@ -317,8 +319,8 @@ def _check_leader(
     running = [each for each in cluster.members if each.kind == "voter" and each.name not in absent]
     if 2 * len(running) > cluster.voters:
         return Finding.error("leader", found, _advise_running_majority(cluster, running, ineligible))
-    if exclusions:
-        return Finding.error("leader", found, "; ".join(each.advice for each in exclusions))
+    if remedies := [each.advice for each in exclusions]:
+        return Finding.error("leader", found, "; ".join([*_find_way_out(cluster, missing, running), *remedies]))
     advice = f"start {', '.join(missing)}, or repair the network between the members"
     if not missing:
         advice = "read their logs, and check that they have their original volumes"
@@ -329,6 +331,29 @@ def _check_leader(
     if blank:
         advice += f"; {_LOOK_FOR_ARCHIVE}"
     return Finding.error("leader", found, advice)
+
+
+def _find_way_out(cluster: ClusterView, missing: Sequence[MemberId], running: Sequence[MemberView]) -> Iterator[str]:
+    """Yield the steps that restore a quorum without the rolled-back members, which do not vote even after a restart."""
+    copies = [each.name for each in cluster.members if each.fenced == "rolled-back"]
+    survivors = [each.name for each in running if each.problem is None]
+    if not copies:
+        return
+    if 2 * len(copies) > cluster.voters or not (survivors or missing):
+        yield (
+            "the stopped members may have the newest writes, so keep all volumes, and follow "
+            "docs/restore-volumes.md#if-the-members-have-run-on-the-copies"
+        )
+        return
+    if missing:
+        yield f"start the voters that do not respond ({', '.join(missing)})"
+    else:
+        yield "check that the other voters have their original volumes"
+    if survivors and cluster.leaderless_s >= _QUORUM_LOST_AFTER_S:
+        yield (
+            f"if their volumes are permanently lost, run raftq recover on {' or '.join(survivors)}, and never on "
+            f"{' or '.join(copies)} (see docs/recovery.md#the-quorum-is-lost)"
+        )
 
 
 def _advise_running_majority(
@@ -443,8 +468,7 @@ def _advise_on_absence(away: list[MemberId], cluster: ClusterView, place: KubeCo
 
 def _advise_on_loss(voter: MemberId, cluster: ClusterView, place: KubeContext) -> str:
     """Return the remedy for a lost voter. A StatefulSet recreates its pod, and a scale-down removes it anyway."""
-    runs_in_pods = cluster.label is not None or any(each.pod_ready is not None for each in cluster.members)
-    if runs_in_pods:
+    if cluster.runs_in_pods:
         return (
             f"if the node or volume of {voter} is permanently lost, see {LOST_VOLUME_GUIDE}; for other causes, see "
             "docs/runbooks/RaftqMemberDown.md"
