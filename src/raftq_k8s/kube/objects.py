@@ -353,6 +353,15 @@ class TemplateMeta(msgspec.Struct, frozen=True):
     labels: dict[str, str] = {}
 
 
+class TemplateSpec(msgspec.Struct, frozen=True):
+    affinity: Any = None
+
+
+class PodTemplate(msgspec.Struct, frozen=True):
+    metadata: TemplateMeta = TemplateMeta()
+    spec: TemplateSpec = TemplateSpec()
+
+
 class ClaimTemplate(msgspec.Struct, frozen=True):
     metadata: TemplateMeta = TemplateMeta()
 
@@ -375,6 +384,7 @@ class StatefulSetSpec(msgspec.Struct, frozen=True, rename="camel"):
     persistent_volume_claim_retention_policy: ClaimRetentionPolicy = ClaimRetentionPolicy()
     update_strategy: UpdateStrategy = UpdateStrategy()
     volume_claim_templates: tuple[ClaimTemplate, ...] = ()
+    template: PodTemplate = PodTemplate()
 
 
 class StatefulSetStatus(msgspec.Struct, frozen=True, rename="camel"):
@@ -399,10 +409,6 @@ class JobStatus(msgspec.Struct, frozen=True, rename="camel"):
 class Job(msgspec.Struct, frozen=True):
     metadata: ObjectMeta
     status: JobStatus = JobStatus()
-
-
-class PodTemplate(msgspec.Struct, frozen=True):
-    metadata: TemplateMeta = TemplateMeta()
 
 
 class JobSpec(msgspec.Struct, frozen=True):

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 import pytest
-import yaml
 
 from raftq_k8s.agent.main import CLOSE_TIMEOUT_S
 from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S, QUORUM_WAIT_S, ROUTE_WAIT_S, TRANSFER_ELECTION_TIMEOUTS
@@ -20,7 +19,6 @@ from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.release import VERSION
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.rendered_chart import Deployment, Refused, environment, selected
-from tests.support.documented_commands import values_blocks
 
 
 def test_all_members_start_at_once_and_keep_their_volumes(deployment: Deployment) -> None:
@@ -333,15 +331,3 @@ def test_a_digest_pins_the_image(deployment: Deployment) -> None:
     digest = "sha256:" + "0" * 64
     image = {"repository": "registry.example/raftq", "tag": "1", "digest": digest}
     assert deployment.template(image=image).agent()["image"] == f"registry.example/raftq@{digest}"
-
-
-@pytest.mark.parametrize("page", ["docs/install.md", "examples/redis_replicas/README.md"])
-def test_documented_rule_for_separate_nodes_fits_any_release_name(deployment: Deployment, page: str) -> None:
-    [block] = [each for each in values_blocks() if each.page == page and REQUIRED in each.text]
-    values = yaml.safe_load(block.text.replace("raftq # the name of your Helm release", "shop"))
-    pod = deployment.template(release="shop", **values).pod()
-    labels = pod["metadata"]["labels"]
-    [rule] = pod["spec"]["affinity"]["podAntiAffinity"][REQUIRED]
-    assert selected(rule["labelSelector"]["matchLabels"], labels)
-    assert not selected(rule["labelSelector"]["matchLabels"], labels | {"app.kubernetes.io/instance": "other"})
-    assert "matchLabelKeys" not in rule  # the API server refuses to create such a pod again from a backup

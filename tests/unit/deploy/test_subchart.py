@@ -1,5 +1,6 @@
 """The chart as a part of a user's chart: `enabled`, `global` and `extraObjects`."""
 
+import re
 import shutil
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from tests.support.deploy.rendered_chart import CHART, Deployment, Refused, copy
 from tests.support.documented_commands import values_blocks
 
 CONFIG_MAP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "mine"}}
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
 def parent_chart(folder: Path, **dependency: str) -> Path:
@@ -87,6 +89,27 @@ def test_documented_service_selects_the_leader_of_a_subchart(deployment: Deploym
     chart = deployment.template(chart=parent_chart(tmp_path), release="shop", **values)
     selector, labels = chart.one("Service", "shop-raftq-web")["spec"]["selector"], chart.pod()["metadata"]["labels"]
     assert [selected(selector, labels | {"role": role}) for role in ("leader", "follower")] == [True, False]
+
+
+@pytest.mark.parametrize("page", ["docs/install.md", "examples/redis_replicas/README.md"])
+@pytest.mark.parametrize("is_subchart", [False, True])
+def test_documented_rule_for_separate_nodes_works_with_the_value_of_the_label_that_it_names(
+    deployment: Deployment, tmp_path: Path, page: str, is_subchart: bool
+) -> None:
+    def render(values: Any) -> Any:
+        if is_subchart:
+            return deployment.template(chart=parent, release="shop", raftq=values).pod()
+        return deployment.template(release="shop", fullnameOverride="till", **values).pod()
+
+    parent = parent_chart(tmp_path)
+    labels = render({})["metadata"]["labels"]
+    [block] = [each for each in values_blocks() if each.page == page and REQUIRED in each.text]
+    text, count = re.subn(r"raftq # the value of this label.*", labels["app.kubernetes.io/instance"], block.text)
+    assert count == 1
+    [rule] = render(yaml.safe_load(text))["spec"]["affinity"]["podAntiAffinity"][REQUIRED]
+    assert selected(rule["labelSelector"]["matchLabels"], labels)
+    assert not selected(rule["labelSelector"]["matchLabels"], labels | {"app.kubernetes.io/instance": "other"})
+    assert "matchLabelKeys" not in rule  # the API server refuses to create such a pod again from a backup
 
 
 @pytest.mark.parametrize("item", [{"kind": "ConfigMap"}, "apiVersion: v1", "some words", "a: [", "- a"], ids=str)

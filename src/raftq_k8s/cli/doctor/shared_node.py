@@ -10,7 +10,7 @@ from raftq_k8s.raft.quorum import majority
 from raftq_k8s.verdict.facts import ClusterView
 
 SPREAD = "spread"
-_GUIDE = "docs/install.md#survive-the-loss-of-a-node"
+SPREAD_GUIDE = "docs/install.md#survive-the-loss-of-a-node"
 
 
 def find_crowded_nodes(cluster: ClusterView) -> dict[str, list[str]]:
@@ -36,10 +36,12 @@ def check_spread(cluster: ClusterView, usable: Set[str]) -> list[Finding]:
             "cost the quorum"
         )
         if len(known) * _spare(cluster) >= cluster.voters:
-            advice = f"once all pods are Ready, move pods to other nodes, one at a time; see {_GUIDE}"
+            advice = f"once all pods are Ready, move pods to other nodes, one at a time; see {SPREAD_GUIDE}"
             findings.append(Finding.warning(SPREAD, found, advice))
         else:
-            findings.append(Finding.ok(SPREAD, found, f"in production, spread the pods over more nodes; see {_GUIDE}"))
+            findings.append(
+                Finding.ok(SPREAD, found, f"in production, spread the pods over more nodes; see {SPREAD_GUIDE}")
+            )
     return findings
 
 

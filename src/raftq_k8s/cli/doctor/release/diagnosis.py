@@ -40,6 +40,7 @@ from raftq_k8s.cli.doctor.release.placement import (
 )
 from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
 from raftq_k8s.cli.doctor.release.rollout import excuse_symptom, find_replaced_pods
+from raftq_k8s.cli.doctor.release.separate_nodes import check_separate_nodes
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.cli.doctor.release.stalled_rollout import check_rollout, describe_stuck_pods, find_stuck_pods
 from raftq_k8s.kube.objects import Pod
@@ -76,6 +77,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     findings[:0] = check_accounts(seen.deleted_accounts, place)
     findings += (found for each in seen.releases for found in _check_proxy(each))
     findings += (found for each in seen.releases for found in sidecar.check_sidecar(each))
+    findings += (found for each in seen.releases for found in check_separate_nodes(each))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
         findings.append(check_record(record, place, is_running=is_running))
