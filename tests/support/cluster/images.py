@@ -1,7 +1,9 @@
 """Build the images that the cluster tests need, and load them into the nodes of the test cluster or of kind."""
 
+import shutil
 from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from raftq_k8s.release import commit
 from tests.support import timeouts
@@ -35,6 +37,18 @@ def released(main: str) -> Image:
 def derived(folder: Path) -> Image:
     """Return the image of a Dockerfile that builds on the image under test."""
     return _build(folder, f"{folder.name}:e2e", f"RAFTQ_IMAGE={current().name}")
+
+
+@cache
+def with_program(name: str) -> Image:
+    """Return the image under test with a statically linked program from the PATH in its root folder."""
+    if not (program := shutil.which(name)):
+        raise CannotBuild(f"{name} is not installed")
+    with TemporaryDirectory() as temporary:
+        folder = Path(temporary)
+        shutil.copy(program, folder)
+        (folder / "Dockerfile").write_text(f"FROM {current().name}\nCOPY {name} /\n")
+        return _build(folder, f"{name}:e2e")
 
 
 def _build(folder: Path, tag: str, *arguments: str) -> Image:

@@ -46,6 +46,13 @@ MEMBERS = names(3)
 SELECTOR = f"app.kubernetes.io/name=raftq,app.kubernetes.io/instance={NAME}"
 BY_LABEL, DIRECT = f"{NAME}-leader", f"{NAME}-leader-direct"
 """Services of the leader."""
+LOCAL = f"{NAME}-leader-local"
+"""Service of the node proxies."""
+NODE_PROXIES = f"app.kubernetes.io/name=raftq-node-proxy,app.kubernetes.io/instance={NAME}"
+SEPARATE_NODES = "--set-json=affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution=" + json.dumps(
+    [{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "raftq"}}}]
+)
+"""Value that gives each member its own node."""
 
 _POLL_S = 0.02
 """Between two requests of each observer of a failover. More of them slow down what they measure."""
@@ -213,6 +220,12 @@ class Release:
         words = ("rollout", "status", f"statefulset/{NAME}", f"--timeout={timeouts.RECOVERY_S:g}s")
         kubectl("--namespace", self.namespace, *words)
 
+    def wait_node_proxies_replaced(self) -> None:
+        """Wait until the node proxies are rolled out, and the earlier ones have ended."""
+        self.kubectl("rollout", "status", f"daemonset/{NAME}-node-proxy", f"--timeout={timeouts.RECOVERY_S:g}s")
+        ending = ("get", "pods", f"--selector={NODE_PROXIES}", "--output=jsonpath={..deletionTimestamp}")
+        eventually(lambda: not self.kubectl(*ending), "the earlier node proxies to end", every_s=0.5)
+
     @contextmanager
     def without(self, kind: str, name: str) -> Iterator[None]:
         """Delete an object, and create it again at the end."""
@@ -249,6 +262,9 @@ class Release:
     @property
     def pods(self) -> State[Pod]:
         return {name: pod for name, pod in self.watch.pods.state.items() if name.rpartition("-")[0] == NAME}
+
+    def node_of(self, pod: str) -> str:
+        return str(self.get("pod", pod)["spec"]["nodeName"])
 
     def place(self, pod: Pod) -> Place:
         if pod.address is None:
