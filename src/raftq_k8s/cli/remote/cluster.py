@@ -376,7 +376,7 @@ def _describe(pods: list[Pod]) -> ClusterView:
 def _describe_pod(pod: Pod) -> MemberView:
     labels = pod.metadata.labels.values()  # search the values, because the label's key is configurable
     label = next((role for role in ("leader", "follower") if role in labels), None)
-    unknown = dict.fromkeys(MemberView.__struct_fields__)
+    unknown = dict.fromkeys(each.name for each in msgspec.structs.fields(MemberView) if each.required)
     known = {
         "name": pod.metadata.name,
         "role": (label or "follower") if _is_agent_ready(pod) else "away",
@@ -389,6 +389,5 @@ def _describe_pod(pod: Pod) -> MemberView:
         "volume_full": False,
         "other_clusters": {},
         "durations": {},
-        "certificates": {},
     }
     return msgspec.convert(unknown | known, MemberView)
