@@ -11,23 +11,18 @@ from tests.support import timeouts
 from tests.support.cluster import web_example
 from tests.support.cluster.cluster_access import Access, Image, helm
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, Release
+from tests.support.cluster.raftq_release import BY_LABEL, LOCAL, MEMBERS, NAME, NODE_PROXIES, SEPARATE_NODES, Release
 from tests.support.cluster.untuned_client import UntunedClient
 from tests.support.cluster.web_example import PORT, WebExample
 from tests.support.documented_commands import documented_file
 from tests.support.waiting import eventually
 
-LOCAL = f"{NAME}-leader-local"
 OPEN, NEW = f"open {LOCAL}:{PORT}", f"new {LOCAL}:{PORT}"
 OPEN_BY_LABEL, NEW_BY_LABEL = f"open {BY_LABEL}:{PORT}", f"new {BY_LABEL}:{PORT}"
 DAEMON_SET = f"daemonset/{NAME}-node-proxy"
 WAIT = ("--wait", f"--timeout={timeouts.INSTALL_S:g}s")
-SEPARATE_NODES = {
-    "requiredDuringSchedulingIgnoredDuringExecution": [
-        {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "raftq"}}}
-    ]
-}
-VALUES = ("--set=nodeProxy.enabled=true", f"--set-json=affinity.podAntiAffinity={json.dumps(SEPARATE_NODES)}")
+VALUES = ("--set=nodeProxy.enabled=true", SEPARATE_NODES)
+FALLBACK = "--set=nodeProxy.fallback=true"
 
 StartClient = Callable[..., UntunedClient]
 
@@ -51,7 +46,7 @@ def start_client(release: Release, image: Image) -> Iterator[StartClient]:
 
         def start(*routes: str, **spec: object) -> UntunedClient:
             follower = MEMBERS[MEMBERS.index(release.wait_settled().name) - 1]
-            client = UntunedClient(release, image, "client", list(routes), nodeName=node_of(release, follower), **spec)
+            client = UntunedClient(release, image, "client", list(routes), nodeName=release.node_of(follower), **spec)
             clients.enter_context(closing(client))
             for route in routes:
                 client.wait_on_leader(route)
@@ -60,12 +55,8 @@ def start_client(release: Release, image: Image) -> Iterator[StartClient]:
         yield start
 
 
-def node_of(release: Release, pod: str) -> str:
-    return str(release.get("pod", pod)["spec"]["nodeName"])
-
-
 def replace_node_proxies(release: Release) -> None:
-    old = release.kubectl("get", "pods", "--selector=app.kubernetes.io/name=raftq-node-proxy", "--output=name").split()
+    old = release.kubectl("get", "pods", f"--selector={NODE_PROXIES}", "--output=name").split()
     release.kubectl("rollout", "restart", DAEMON_SET)
     release.kubectl("wait", *old, "--for=delete", f"--timeout={timeouts.RECOVERY_S:g}s")
 
@@ -73,7 +64,7 @@ def replace_node_proxies(release: Release) -> None:
 def assert_only_route_survives_lost_node(release: Release, faults: Faults, client: UntunedClient, route: str) -> None:
     before = client.wait_on_leader(route)
     failures = client.failures(route)
-    with faults.isolated_node(node_of(release, before.pod)):
+    with faults.isolated_node(release.node_of(before.pod)):
         after = client.wait_on_leader(route)
         assert after.pod != before.pod
         assert 1 <= client.failures(route) - failures <= after.term - before.term
@@ -125,6 +116,43 @@ def test_turning_the_value_off_and_on_restarts_no_member(release: Release, image
         release.upgrade(image, f"--set=nodeProxy.enabled={str(is_on).lower()}", *WAIT)
         assert (LOCAL in release.services) == is_on
         assert revision() == before
+
+
+@pytest.mark.long
+def test_turning_fallback_on_and_off_restarts_no_pod(release: Release, image: Image, start_client: StartClient) -> None:
+    def containers() -> str:
+        return release.kubectl("get", "pods", "--output=jsonpath={..containerID}")
+
+    client = start_client(OPEN, NEW)
+    before = containers(), client.failures(OPEN), client.failures(NEW)
+    for values, expected in (([FALLBACK], ("Cluster", "PreferSameNode")), ([], ("Local", None))):
+        release.upgrade(image, *values, *WAIT)
+        service = release.get("service", LOCAL)["spec"]
+        assert (service["internalTrafficPolicy"], service.get("trafficDistribution")) == expected
+        client.wait_on_leader(NEW)
+        assert (containers(), client.failures(OPEN), client.failures(NEW)) == before
+
+
+@pytest.mark.long
+def test_node_without_a_proxy_is_served_only_with_fallback(
+    release: Release, image: Image, start_client: StartClient
+) -> None:
+    def connects() -> bool:
+        program = f"import socket; s = socket.socket(); s.settimeout(2); print(s.connect_ex(('{LOCAL}', {PORT})))"
+        return release.kubectl("exec", "client", "--", "python3", "-c", program).strip() == "0"
+
+    client = start_client(NEW)
+    leaders_node = {"kubernetes.io/hostname": release.node_of(release.wait_settled().name)}
+    elsewhere = f"--set-json=nodeProxy.nodeSelector={json.dumps(leaders_node)}"
+    try:
+        release.upgrade(image, elsewhere, FALLBACK, *WAIT)
+        release.wait_node_proxies_replaced()
+        client.wait_on_leader(NEW)
+        assert connects()
+        release.upgrade(image, elsewhere, *WAIT)
+        eventually(lambda: not connects(), "the control to get no connection")
+    finally:
+        release.upgrade(image, *WAIT)
 
 
 @pytest.mark.long

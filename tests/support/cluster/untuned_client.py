@@ -1,6 +1,8 @@
 """A client pod of the web example that has neither timeouts nor TCP keep-alive, as with most libraries' defaults."""
 
 import json
+from datetime import datetime
+from itertools import pairwise
 from typing import NamedTuple
 
 from tests.support import timeouts
@@ -65,6 +67,13 @@ class UntunedClient:
 
     def failures(self, route: str) -> int:
         return sum(each.pod is None for each in self.answers(route))
+
+    def longest_pause_s(self, route: str) -> float:
+        """Return the longest time between two answers on a route."""
+        lines = self._release.kubectl("logs", self._name, "--container=client", "--timestamps").splitlines()
+        entries = [(datetime.fromisoformat(at), *json.loads(text)) for at, text in (e.split(" ", 1) for e in lines)]
+        times = [at for at, name, pod, _ in entries if name == route and pod]
+        return max(later - earlier for earlier, later in pairwise(times)).total_seconds()
 
     def wait_on_leader(self, route: str) -> Answer:
         """Wait for a further answer on a route that comes from the leader in its current term, and return it."""
