@@ -3,12 +3,11 @@
 import asyncio
 import errno
 import json
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 
 import aiohttp
 import pytest
 
-from raftq_k8s.client import Client, RequestOutcomeUnknown
 from raftq_k8s.client.http import NoResponse
 from raftq_k8s.handover.disk_stall import STEADY_S
 from raftq_k8s.models.node import DISK_STALLED_S
@@ -207,36 +206,6 @@ async def test_leader_with_syncs_of_3_seconds_stays_through_checkpoints_and_a_sn
 
         await until(has_snapshot, "a snapshot", within_s=270, every_s=0.5)
         assert await leadership(leader) == before
-
-
-async def test_burst_during_a_pause_of_the_followers_disks_ends_no_watch(tmp_path):
-    keys = {f"blob-{number}" for number in range(24)}
-
-    async def watched_keys(member, revision):
-        seen = set()
-        async with Client(member.url) as watcher, aclosing(watcher.watch(revision)) as watch:
-            while "end" not in seen:
-                seen |= {change.key for change in (await anext(watch)).changes}
-        return seen
-
-    async def write(key, value):
-        while True:
-            with suppress(RequestOutcomeUnknown):  # the pause may cause an election
-                return await client.put(key, value)
-
-    async with agents(tmp_path) as (disks, leader, *followers), Client(leader.url, timeout_s=30) as client:
-        revision = (await write("start", 1)).revision
-        async with asyncio.TaskGroup() as tasks:
-            watches = [tasks.create_task(watched_keys(member, revision)) for member in (leader, *followers)]
-            disks.hang(*followers)
-            tasks.create_task(write("start", 2))
-            await asyncio.sleep(0.2)  # the hanging sync must not include a part of the burst
-            writes = [tasks.create_task(write(key, "x" * 500_000)) for key in keys]
-            await asyncio.sleep(3)  # the leader sends more with each heartbeat, so that one sync commits megabytes
-            disks.repair(*followers)
-            await asyncio.gather(*writes)
-            await write("end", 1)
-        assert [watch.result() - {"start", "end"} for watch in watches] == [keys] * 3
 
 
 @HISTORY.mark

@@ -20,16 +20,18 @@ With `require_leader=1`, an agent that learns of no changes ends the stream, so 
   streams until its next check, because it may catch up by more than its history holds while a refused client waits.
 
 Slow clients delay neither each other nor the event loop. Events are sent in batches. Each batch of new events is
-encoded once and written to 8 clients at a time. After writing to all clients, the sender sleeps for as long as it
-worked, so it uses at most half of the event loop's time. A client that has too much unread data before a batch is
-disconnected, and resumes from the last event that it received. When a Raft snapshot replaces the document, the changes
-in between are unknown. All clients are then disconnected, and get 410 if they resume on the same node.
+encoded once and written to the clients whose prefix it matches, 8 at a time. It costs the other clients nothing. The
+sender then sleeps for as long as it worked, so on average it uses at most half of the event loop's time. A client that
+has too much unread data before a batch is disconnected, and resumes from the last event that it received.
+
+If the sender falls behind the history, or a Raft snapshot replaces the document, the changes in between are unknown.
+All clients are then disconnected, and get 410 if they resume on the same node.
 """
 
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias
@@ -73,7 +75,7 @@ MAX_HELD_BYTES = 4 << 20
 MAX_UNREAD_BYTES = 32 << 20
 """Total number of bytes that one `Broadcast` may buffer for its slow clients.
 
-It is divided equally among the clients, but each may buffer at least `MIN_SHARE_BYTES`.
+It is divided equally among the clients that have unread data, but each may buffer at least `MIN_SHARE_BYTES`.
 """
 MIN_SHARE_BYTES = 16 << 10
 
@@ -104,7 +106,7 @@ class EventStream:
         self, request: web.BaseRequest, *, position: int = 0, prefix: str = "", requires_leader: bool = False
     ) -> None:
         self.position = position
-        """Revision up to which the client has been sent all events."""
+        """Revision up to which the client has been sent all events. `Broadcast.position` may be further."""
         self.last_id = position
         """The last ID that was sent, from which the client would resume."""
         self.prefix = prefix
@@ -125,24 +127,28 @@ class EventStream:
         self.send(b"retry: 1000\n\n")
         return response
 
-    def send(self, data: bytes, max_unread_bytes: int = MAX_UNREAD_BYTES) -> None:
-        """Queue `data` for the client without waiting.
-
-        If more than `max_unread_bytes` are already queued, disconnect the client instead. Clients without TLS share
-        the buffer of `data`, but each TLS client gets an encrypted copy.
-        """
+    def send(self, data: bytes) -> None:
+        """Queue `data` without waiting. Clients without TLS share its buffer, but each TLS client gets a copy."""
         if not data:  # an empty chunk would end the response
             return
         transport = self._request.transport
         if transport is None or transport.is_closing():
             self.end()
-        elif transport.get_write_buffer_size() > max_unread_bytes:
-            transport.abort()
-            self.end()
         elif self._chunked:
             transport.writelines((b"%x\r\n" % len(data), data, b"\r\n"))
         else:
             transport.write(data)
+
+    def unread_bytes(self) -> int:
+        """Return the number of bytes that are queued for the client."""
+        transport = self._request.transport
+        return 0 if transport is None else transport.get_write_buffer_size()
+
+    def disconnect(self) -> None:
+        """Close the connection, and discard the queued bytes."""
+        if (transport := self._request.transport) is not None:
+            transport.abort()
+        self.end()
 
     def take_position(self) -> bytes:
         """Return a message that has only an ID, the stream's position. The caller must send it."""
@@ -179,6 +185,35 @@ class EventStream:
         await self._ended
 
 
+class StreamsByPrefix:
+    """Finds the streams that a change concerns, without looking at the others."""
+
+    def __init__(self) -> None:
+        self._streams: dict[str, list[EventStream]] = {}
+        self._lengths: set[int] = set()
+
+    def add(self, stream: EventStream) -> None:
+        self._streams.setdefault(stream.prefix, []).append(stream)
+        self._lengths.add(len(stream.prefix))
+
+    def remove(self, stream: EventStream) -> None:
+        self._streams[stream.prefix].remove(stream)
+        if not self._streams[stream.prefix]:
+            del self._streams[stream.prefix]
+            self._lengths = set(map(len, self._streams))
+
+    def prefixes_of(self, key: str | None) -> Collection[str]:
+        """Return the watched prefixes that match `key`. All match `None`, which stands for the whole document."""
+        if key is None:
+            return self._streams.keys()
+        return self._streams.keys() & {key[:length] for length in self._lengths}
+
+    def watching(self, keys: Iterable[str | None]) -> list[EventStream]:
+        """Return the streams whose prefix matches any of `keys`."""
+        prefixes = {prefix for key in keys for prefix in self.prefixes_of(key)}
+        return [stream for prefix in prefixes for stream in self._streams[prefix]]
+
+
 Feed: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
@@ -198,10 +233,16 @@ class Broadcast:
         `start_feed`. `keep_alive` returns the keep-alive message for a client. While `is_outdated` returns true, the
         streams that require a leader are ended.
         """
+        self.position = 0
+        """Revision up to which the feed has sent all events. A stream adopts it when its own position is needed."""
+        self.by_prefix = StreamsByPrefix()
         self._is_outdated = is_outdated
         self._start_feed = start_feed
         self._keep_alive = keep_alive
         self._streams: dict[EventStream, None] = {}
+        self._backlogs: dict[EventStream, int] = {}
+        """Unread bytes of each slow client, at most as many as it had before the last batch that it was sent."""
+        self._worked_s = 0.0
         self._tasks: tuple[asyncio.Task[None], ...] = ()
 
     def __len__(self) -> int:
@@ -209,7 +250,9 @@ class Broadcast:
 
     def add(self, stream: EventStream) -> None:
         self._streams[stream] = None
+        self.by_prefix.add(stream)
         if not self._tasks:
+            self.position = 0
             feeds = {
                 "events": self._start_feed(),
                 "event keep-alive": self._send_keep_alive,
@@ -218,34 +261,69 @@ class Broadcast:
             self._tasks = tuple(asyncio.create_task(self._run(feed), name=name) for name, feed in feeds.items())
 
     def remove(self, stream: EventStream) -> None:
-        self._streams.pop(stream, None)
+        stream.position = max(stream.position, self.position)
+        del self._streams[stream]
+        self.by_prefix.remove(stream)
+        self._backlogs.pop(stream, None)
         if not self._streams:
             self._cancel_tasks()
 
-    async def send(self, events_for: Callable[[EventStream], bytes], *, spare_slow_clients: bool = False) -> None:
-        """Send each client the bytes that `events_for` returns for its stream. Skip a client if the result is empty.
+    async def send(
+        self,
+        events_for: Callable[[EventStream], bytes],
+        streams: Sequence[EventStream] | None = None,
+        *,
+        spare_slow_clients: bool = False,
+        postpone_sleep: bool = False,
+    ) -> None:
+        """Send each of `streams` (by default, all) the bytes that `events_for` returns for it, unless they are empty.
 
-        With `spare_slow_clients`, a client may exceed its share of `MAX_UNREAD_BYTES`. Use it only for a few bytes.
+        A client that has more unread data than its share of `MAX_UNREAD_BYTES` is disconnected instead. With
+        `spare_slow_clients`, it may exceed its share. Use that only for a few bytes. With `postpone_sleep`, a later
+        call sleeps for the time that this one has worked.
         """
         loop = asyncio.get_running_loop()
-        worked_s = 0.0
-        streams = tuple(self._streams)
-        share_bytes = max(MIN_SHARE_BYTES, MAX_UNREAD_BYTES // max(1, len(streams)))
-        max_unread_bytes = MAX_UNREAD_BYTES if spare_slow_clients else share_bytes
+        streams = tuple(self._streams) if streams is None else streams
+        share_bytes = MAX_UNREAD_BYTES if spare_slow_clients else None
         for first in range(0, len(streams), CLIENTS_PER_TURN):
             started = loop.time()
             for stream in streams[first : first + CLIENTS_PER_TURN]:
+                if stream.position < self.position:
+                    stream.position = self.position
                 # A response may have ended since the first turn.
-                if (data := events_for(stream)) and stream in self._streams:
-                    stream.send(data, max_unread_bytes)
-            worked_s += loop.time() - started
+                if not (data := events_for(stream)) or stream not in self._streams:
+                    continue
+                if unread_bytes := stream.unread_bytes():
+                    share_bytes = share_bytes or self._divide_buffer(streams[streams.index(stream) :])
+                    if unread_bytes > share_bytes:
+                        stream.disconnect()
+                        continue
+                stream.send(data)
+            self._worked_s += loop.time() - started
             await asyncio.sleep(0)
-        await asyncio.sleep(worked_s)
+        if not postpone_sleep:
+            worked_s, self._worked_s = self._worked_s, 0.0
+            await asyncio.sleep(worked_s)
 
     def end(self) -> None:
         """Finish the streams of all clients."""
         for stream in self._streams:
             stream.end()
+
+    def _divide_buffer(self, recipients: Iterable[EventStream]) -> int:
+        """Return the number of unread bytes that each slow client may have before a batch for `recipients`.
+
+        Also disconnect the clients whose backlog dates from a larger share. Otherwise, clients that stop reading one
+        after another would keep the whole buffer, half of it, a third, and so on.
+        """
+        earlier = {stream: min(size, stream.unread_bytes()) for stream, size in self._backlogs.items()}
+        self._backlogs = {stream: size for stream, size in earlier.items() if size}
+        self._backlogs |= {stream: size for stream in recipients if (size := stream.unread_bytes())}
+        share_bytes = max(MIN_SHARE_BYTES, MAX_UNREAD_BYTES // max(1, len(self._backlogs)))
+        for stream, size in earlier.items():
+            if size > share_bytes:
+                stream.disconnect()
+        return share_bytes
 
     async def _send_keep_alive(self) -> None:
         while True:
@@ -255,7 +333,7 @@ class Broadcast:
     async def _check_streams(self) -> None:
         while True:
             await asyncio.sleep(CHECK_S)
-            if any(stream.position > stream.last_id for stream in self._streams):
+            if any(max(stream.position, self.position) > stream.last_id for stream in self._streams):
                 await self.send(EventStream.take_moved_position, spare_slow_clients=True)
             if self._is_outdated():
                 for stream in self._streams:
@@ -442,12 +520,19 @@ class EventApi:
     async def _feed_changes(self, sent_index: Index) -> None:
         # This is tracked apart from the document's applied index, because the last log entries may hold no command.
         applied = NO_INDEX
+        by_prefix = self._changes.by_prefix
         with suppress(HistoryCompacted, NotStarted):
             while True:
                 applied = await self._raftq.next_applied(applied)
-                for batch in self._changes_after(sent_index).split(BATCH_BYTES):
-                    await self._changes.send(_new_events(batch))
-                    sent_index = batch.position
+                changes, position = self._changes_after(sent_index)
+                # A stream that joins from now on has caught up to `position`, so it needs none of these changes.
+                watched = [change for change in changes if by_prefix.prefixes_of(change.key)]
+                for batch in ChangeBatch(watched, position).split(BATCH_BYTES):
+                    streams = by_prefix.watching({change.key for change in batch.changes})
+                    # While writes keep arriving, a sleep after each batch would make the feed fall out of the history.
+                    is_falling_behind = batch.position < position < self._raftq.state.document.applied_index
+                    await self._changes.send(_new_events(batch), streams, postpone_sleep=is_falling_behind)
+                    self._changes.position = sent_index = batch.position
 
     # --------------------------------------------------------------------------------------------------------- leaders
 
@@ -474,9 +559,9 @@ def _new_events(batch: ChangeBatch) -> Callable[[EventStream], bytes]:
 
     def events_for(stream: EventStream) -> bytes:
         key = stream.position, stream.prefix
-        if key not in encoded:
-            encoded[key] = encode_events(batch.select(stream.position, stream.prefix).changes, stream.prefix)
-        return stream.take_events(encoded[key], batch.position)
+        if (events := encoded.get(key)) is None:
+            events = encoded[key] = encode_events(batch.select(stream.position, stream.prefix).changes, stream.prefix)
+        return stream.take_events(events, batch.position)
 
     return events_for
 

@@ -17,7 +17,7 @@ from raftq_k8s.node.errors import NoLeader, NotStarted
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument, Transaction
-from raftq_k8s.state.document import MAX_CHANGES, ChangeHistory
+from raftq_k8s.state.document import MAX_CHANGE_BYTES, MAX_CHANGES, ChangeHistory
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
 from tests.support.waiting import until
 
@@ -53,6 +53,15 @@ class EventClient:
 async def open_stream(api: HttpApi, path: str, headers: Mapping[str, str] | None = None) -> AsyncIterator[EventClient]:
     async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}{path}", headers=headers) as response:
         yield EventClient(response)
+
+
+async def open_stopped_stream(stack: AsyncExitStack, api: HttpApi, prefix: str) -> EventClient:
+    """Open a stream whose client does not read, and for which the kernel buffers little."""
+    client = await stack.enter_async_context(open_stream(api, f"/v1/events?prefix={prefix}"))
+    client.response.connection.transport.pause_reading()
+    for connection in api.connections._open:
+        connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 14)
+    return client
 
 
 @pytest.mark.usefixtures("any_aiohttp")
@@ -173,10 +182,10 @@ async def test_new_events_are_batched_only_by_size_and_between_revisions(
     sent_at = []
     send = events.EventStream.send
 
-    def record(stream: events.EventStream, data: bytes, *limit: int) -> None:
+    def record(stream: events.EventStream, data: bytes) -> None:
         if b"event: change" in data:
             sent_at.append(stream.position)
-        send(stream, data, *limit)
+        send(stream, data)
 
     monkeypatch.setattr(events.EventStream, "send", record)
     async with open_stream(api, "/v1/events"):
@@ -316,17 +325,161 @@ async def test_extra_position_does_not_disconnect_a_client_that_is_reading_a_lar
     api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(events, "MAX_UNREAD_BYTES", 4 << 20)
-    async with open_stream(api, "/v1/events?prefix=a") as slow, AsyncExitStack() as stack:
-        slow.response.connection.transport.pause_reading()
-        [connection] = api.connections._open
-        connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
-        others = [await stack.enter_async_context(open_stream(api, "/v1/events?prefix=c")) for _ in range(7)]
+    monkeypatch.setattr(events, "CHECK_S", 0.01)
+    async with AsyncExitStack() as stack:
+        for _ in range(2):
+            await open_stopped_stream(stack, api, "a")
+        other = await stack.enter_async_context(open_stream(api, "/v1/events?prefix=c"))
         raftq.apply(PutKey("a", b'"%s"' % (b"x" * 4_000_000)))
         raftq.apply(PutKey("b", b"1"))
-        while await others[-1].block() != {"id": "2"}:
+        while await other.block() != {"id": "2"}:
             pass
-        assert connection.transport.get_write_buffer_size() > events.MAX_UNREAD_BYTES / 8
-        assert len(api._events) == 8
+        unread = [stream.unread_bytes() for stream in api._events._changes._streams if stream.prefix == "a"]
+        assert [size > events.MAX_UNREAD_BYTES / 2 for size in unread] == [True, True]
+
+
+async def write_and_wait(raftq: FakeRaftq, witness: EventClient, key: str, count: int, size: int = 300_000) -> None:
+    """Write `count` values, and wait until they are sent. `witness` must watch the prefix `witness`."""
+    for _ in range(count):
+        raftq.apply(PutKey(key, b"1" * size))
+    raftq.apply(PutKey("witness", b"1"))
+    await witness.event()
+
+
+def watched_prefixes(api: HttpApi) -> set[str]:
+    return {stream.prefix for stream in api._events._changes._streams}
+
+
+async def test_idle_watches_take_no_share_of_the_buffer(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(events, "MAX_UNREAD_BYTES", 4 << 20)
+    async with AsyncExitStack() as stack:
+        idle = [await stack.enter_async_context(open_stream(api, "/v1/events?prefix=witness")) for _ in range(7)]
+        await open_stopped_stream(stack, api, "a")
+        await write_and_wait(raftq, idle[0], "a", 12)
+        assert "a" in watched_prefixes(api)
+        await write_and_wait(raftq, idle[0], "a", 6)
+        assert "a" not in watched_prefixes(api)
+
+
+@pytest.mark.parametrize(("count", "last_size", "is_kept"), [(11, 300_000, False), (1, 3_300_000, True)])
+async def test_client_keeps_only_its_share_and_one_batch_when_another_becomes_slow(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, count: int, last_size: int, is_kept: bool
+) -> None:
+    monkeypatch.setattr(events, "MAX_UNREAD_BYTES", 4 << 20)
+    async with open_stream(api, "/v1/events?prefix=witness") as witness, AsyncExitStack() as stack:
+        for prefix in "ab":
+            await open_stopped_stream(stack, api, prefix)
+        await write_and_wait(raftq, witness, "a", count)
+        await write_and_wait(raftq, witness, "a", 1, last_size)
+        assert "a" in watched_prefixes(api)
+        await write_and_wait(raftq, witness, "b", 4)
+        assert watched_prefixes(api) == {"witness", "b"} | ({"a"} if is_kept else set())
+
+
+async def test_quiet_watches_outlast_other_writes_in_every_turn_of_the_event_loop(
+    api: HttpApi, raftq: FakeRaftq
+) -> None:
+    value = b"1" * (MAX_CHANGE_BYTES // 8)
+    async with AsyncExitStack() as stack:
+        quiet = [await stack.enter_async_context(open_stream(api, f"/v1/events?prefix={n}/")) for n in range(24)]
+        for _ in range(100):
+            raftq.apply(PutKey("other", value))
+            await asyncio.sleep(0)
+        raftq.apply(Transaction((), tuple(PutKey(f"{n}/a", b"1") for n in range(24))))
+        assert [(await client.event())["id"] for client in quiet] == ["101"] * 24
+
+
+@pytest.mark.parametrize(("more_writes", "postponed"), [(False, [False] * 3), (True, [False, True, False])])
+async def test_sender_postpones_its_sleep_between_batches_only_while_more_writes_arrive(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, more_writes: bool, postponed: list[bool]
+) -> None:
+    calls = []
+
+    async def record(*_: object, postpone_sleep: bool) -> None:
+        calls.append(postpone_sleep)
+        if more_writes and len(calls) == 1:
+            raftq.apply(PutKey("a", b"1"))
+
+    monkeypatch.setattr(api._events._changes, "send", record)
+    async with open_stream(api, "/v1/events"):
+        for _ in range(3):
+            raftq.apply(PutKey("a", b"1" * events.BATCH_BYTES))
+        await until(lambda: len(calls) >= 3)
+        assert calls[:3] == postponed
+
+
+async def test_batch_is_offered_only_to_the_watches_that_it_concerns(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    offered = []
+    take_events = events.EventStream.take_events
+
+    def record(stream: events.EventStream, encoded: events.EncodedEvents, position: int) -> bytes:
+        offered.append((position, stream.prefix))
+        return take_events(stream, encoded, position)
+
+    monkeypatch.setattr(events.EventStream, "take_events", record)
+    async with AsyncExitStack() as stack:
+        for prefix in "a", "ab", "abc", "b", "c":
+            await stack.enter_async_context(open_stream(api, f"/v1/events?prefix={prefix}"))
+        for key in "ab", "unwatched", "b":
+            raftq.apply(PutKey(key, b"1" * events.BATCH_BYTES))
+        await until(lambda: (3, "b") in offered)
+        assert sorted(offered) == [(1, "a"), (1, "ab"), (3, "b")]
+
+
+async def test_stream_that_ends_between_batches_resumes_before_its_unsent_change(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send = events.Broadcast.send
+
+    async def hang_at_the_second_batch(broadcast: events.Broadcast, *arguments, **options) -> None:
+        if broadcast.position:
+            broadcast.end()
+            await asyncio.Event().wait()
+        await send(broadcast, *arguments, **options)
+
+    monkeypatch.setattr(events.Broadcast, "send", hang_at_the_second_batch)
+    async with open_stream(api, "/v1/events?prefix=a"), open_stream(api, "/v1/events?prefix=b") as client:
+        for key in "ab":
+            raftq.apply(PutKey(key, b"1" * events.BATCH_BYTES))
+        assert (await client.read_to_end()).endswith(b"id: 0\n\n:\nid: 1\n\n")
+
+
+async def test_stream_that_joins_between_batches_gets_changes_that_nobody_was_watching(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send = events.Broadcast.send
+    sending, joined = asyncio.Event(), asyncio.Event()
+
+    async def wait_for_the_client(broadcast: events.Broadcast, *arguments, **options) -> None:
+        sending.set()
+        await joined.wait()
+        await send(broadcast, *arguments, **options)
+
+    monkeypatch.setattr(events.Broadcast, "send", wait_for_the_client)
+    async with open_stream(api, "/v1/events?prefix=a"):
+        for key in "a", "b", "ab":
+            raftq.apply(PutKey(key, b"1"))
+        await sending.wait()
+        async with open_stream(api, "/v1/events?after=0") as client:
+            await until(lambda: len(api._events) == 2)
+            joined.set()
+            raftq.apply(PutKey("b", b"2"))
+            assert [(await client.event())["id"] for _ in range(4)] == ["1", "2", "3", "4"]
+
+
+async def test_watch_outlasts_others_with_the_same_prefix_or_one_of_the_same_length(
+    api: HttpApi, raftq: FakeRaftq
+) -> None:
+    async with open_stream(api, "/v1/events?prefix=a") as client:
+        async with open_stream(api, "/v1/events?prefix=a"), open_stream(api, "/v1/events?prefix=b"):
+            await until(lambda: len(api._events) == 3)
+        await until(lambda: len(api._events) == 1)
+        raftq.apply(PutKey("a1", b"1"))
+        assert (await client.event())["id"] == "1"
 
 
 async def test_prefix_filters_events(api: HttpApi, raftq: FakeRaftq) -> None:
