@@ -63,6 +63,8 @@ READ_TIMEOUT_S = 2.0
 """Seconds to wait for the leader's latest revision, if a client asks for a revision that this agent has not reached."""
 CLIENTS_PER_TURN = 8
 """Number of clients to write to before yielding to the event loop."""
+HURRIED_TURNS = 4
+"""Number of such turns to take at once while the sender falls behind. Writers can add several batches in a turn."""
 BATCH_BYTES = 256 << 10
 """Size at which a batch of events ends. A client that resumes or uses TLS has its own copy of each batch in memory."""
 CATCH_UP_EVENTS = 64
@@ -243,6 +245,7 @@ class Broadcast:
         self._backlogs: dict[EventStream, int] = {}
         """Unread bytes of each slow client, at most as many as it had before the last batch that it was sent."""
         self._worked_s = 0.0
+        self._turns = 0
         self._tasks: tuple[asyncio.Task[None], ...] = ()
 
     def __len__(self) -> int:
@@ -274,13 +277,13 @@ class Broadcast:
         streams: Sequence[EventStream] | None = None,
         *,
         spare_slow_clients: bool = False,
-        postpone_sleep: bool = False,
+        hurry: bool = False,
     ) -> None:
         """Send each of `streams` (by default, all) the bytes that `events_for` returns for it, unless they are empty.
 
         A client that has more unread data than its share of `MAX_UNREAD_BYTES` is disconnected instead. With
-        `spare_slow_clients`, it may exceed its share. Use that only for a few bytes. With `postpone_sleep`, a later
-        call sleeps for the time that this one has worked.
+        `spare_slow_clients`, it may exceed its share. Use that only for a few bytes. With `hurry`, yield to the
+        event loop less often, and leave it to a later call to sleep for the time that this one has worked.
         """
         loop = asyncio.get_running_loop()
         streams = tuple(self._streams) if streams is None else streams
@@ -300,8 +303,10 @@ class Broadcast:
                         continue
                 stream.send(data)
             self._worked_s += loop.time() - started
-            await asyncio.sleep(0)
-        if not postpone_sleep:
+            self._turns += 1
+            if not hurry or self._turns % HURRIED_TURNS == 0:
+                await asyncio.sleep(0)
+        if not hurry:
             worked_s, self._worked_s = self._worked_s, 0.0
             await asyncio.sleep(worked_s)
 
@@ -529,9 +534,8 @@ class EventApi:
                 watched = [change for change in changes if by_prefix.prefixes_of(change.key)]
                 for batch in ChangeBatch(watched, position).split(BATCH_BYTES):
                     streams = by_prefix.watching({change.key for change in batch.changes})
-                    # While writes keep arriving, a sleep after each batch would make the feed fall out of the history.
                     is_falling_behind = batch.position < position < self._raftq.state.document.applied_index
-                    await self._changes.send(_new_events(batch), streams, postpone_sleep=is_falling_behind)
+                    await self._changes.send(_new_events(batch), streams, hurry=is_falling_behind)
                     self._changes.position = sent_index = batch.position
 
     # --------------------------------------------------------------------------------------------------------- leaders

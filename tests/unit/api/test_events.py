@@ -391,14 +391,14 @@ async def test_quiet_watches_outlast_other_writes_in_every_turn_of_the_event_loo
         assert [(await client.event())["id"] for client in quiet] == ["101"] * 24
 
 
-@pytest.mark.parametrize(("more_writes", "postponed"), [(False, [False] * 3), (True, [False, True, False])])
-async def test_sender_postpones_its_sleep_between_batches_only_while_more_writes_arrive(
-    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, more_writes: bool, postponed: list[bool]
+@pytest.mark.parametrize(("more_writes", "hurried"), [(False, [False] * 3), (True, [False, True, False])])
+async def test_sender_hurries_between_batches_only_while_more_writes_arrive(
+    api: HttpApi, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, more_writes: bool, hurried: list[bool]
 ) -> None:
     calls = []
 
-    async def record(*_: object, postpone_sleep: bool) -> None:
-        calls.append(postpone_sleep)
+    async def record(*_: object, hurry: bool) -> None:
+        calls.append(hurry)
         if more_writes and len(calls) == 1:
             raftq.apply(PutKey("a", b"1"))
 
@@ -407,7 +407,7 @@ async def test_sender_postpones_its_sleep_between_batches_only_while_more_writes
         for _ in range(3):
             raftq.apply(PutKey("a", b"1" * events.BATCH_BYTES))
         await until(lambda: len(calls) >= 3)
-        assert calls[:3] == postponed
+        assert calls[:3] == hurried
 
 
 async def test_batch_is_offered_only_to_the_watches_that_it_concerns(
