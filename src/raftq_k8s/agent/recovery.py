@@ -139,7 +139,8 @@ class LocalAgentOperations:
         def empty_volume() -> None:
             self._check_objection()
             restrict_join(self._data, new)  # this comes first, because an empty volume joins any cluster that it finds
-            folder = archive_volume(self._data, f"{status.cluster or 'no-cluster'}-left")
+            kind = "rolled-back" if status.fenced == "rolled-back" else "left"  # `archive_watch.py` reports the former
+            folder = archive_volume(self._data, f"{status.cluster or 'no-cluster'}-{kind}")
             log.warning("joining cluster %s with an empty volume; the old volume was archived in %s", new, folder)
 
         self._restart(empty_volume)

@@ -158,8 +158,9 @@ def describe_fencing(rejection: Rejection) -> str:
         )
     if rejection.kind == "rolled-back":
         return (
-            f"{excluded}: {rejection.reason} (see docs/recovery.md). With the Python library, move this member's state "
-            "away before you restart it"
+            f"{excluded}: {rejection.reason}. An agent archives the volume itself in order to rejoin, and raftq status "
+            "shows what it waits for (see docs/recovery.md). With the Python library, move this member's state away "
+            "before you restart it"
         )
     return f"{excluded}: {rejection.reason}"
 

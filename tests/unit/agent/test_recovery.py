@@ -120,6 +120,14 @@ async def test_recovery_deletes_the_fencing_record(tmp_path: Path) -> None:
     assert not (tmp_path / "raftq.fenced").exists()
 
 
+@pytest.mark.parametrize(("fenced", "name"), [(None, "7f3c-left"), ("rolled-back", "7f3c-rolled-back")])
+async def test_archive_of_a_joining_member_is_named_rolled_back_if_its_volume_is(tmp_path: Path, fenced, name) -> None:
+    member = Member(replace(LEADERLESS, fenced=fenced), tmp_path)
+    await member.operations.join(NEW)
+    member.work[0]()
+    assert [each.name for each in files(tmp_path / "archive")] == [name]
+
+
 async def test_blank_node_can_be_told_at_once_which_cluster_to_join() -> None:
     member = Member(replace(LEADERLESS, cluster=None, leaderless_ms=0.0))
     await member.operations.join(NEW)

@@ -57,8 +57,9 @@ def test_good_member_is_recovered_beside_an_old_copy_and_an_empty_volume():
     assert re.findall(r"raftq recover on ([^,]+)", advice(view)) == ["raftq-1"]
 
 
-def test_stopped_majority_is_led_to_the_restore_procedure():
-    view = isolated_view([(0, {}), (1, {"fenced": "rolled-back"}), (2, {"fenced": "rolled-back"})])
+@pytest.mark.parametrize(("responding", "copies"), [((0, 1, 2), (1, 2)), ((0,), (0,))])
+def test_stopped_majority_or_only_survivor_is_led_to_the_restore_procedure(responding, copies):
+    view = isolated_view((n, {"fenced": "rolled-back"} if n in copies else {}) for n in responding)
     assert "docs/restore-volumes.md" in next(check_members(view, {})).advice
 
 

@@ -17,8 +17,8 @@ def check_archives(cluster: ClusterView, place: KubeContext) -> Iterator[Finding
     for member in cluster.members:
         for archive in member.rolled_back_archives:
             found = (
-                f"{member.name} has archived a rolled-back volume in {archive}. Unless that volume was itself restored "
-                "from an old copy, it may hold acknowledged writes that the cluster lacks"
+                f"{member.name} has archived a rolled-back volume in {archive}, which may hold acknowledged writes "
+                "that the cluster lacks"
             )
             yield Finding.warning("archives", found, _advise(member.name, archive, place, in_pod=cluster.runs_in_pods))
 

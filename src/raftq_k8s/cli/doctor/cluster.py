@@ -339,21 +339,20 @@ def _find_way_out(cluster: ClusterView, missing: Sequence[MemberId], running: Se
     survivors = [each.name for each in running if each.problem is None]
     if not copies:
         return
-    if 2 * len(copies) > cluster.voters or not (survivors or missing):
-        yield (
-            "the stopped members may have the newest writes, so keep all volumes, and follow "
-            "docs/restore-volumes.md#if-the-members-have-run-on-the-copies"
-        )
-        return
     if missing:
         yield f"start the voters that do not respond ({', '.join(missing)})"
-    else:
-        yield "check that the other voters have their original volumes"
-    if survivors and cluster.leaderless_s >= _QUORUM_LOST_AFTER_S:
+    if 2 * len(copies) > cluster.voters or not survivors:
         yield (
-            f"if their volumes are permanently lost, run raftq recover on {' or '.join(survivors)}, and never on "
-            f"{' or '.join(copies)} (see docs/recovery.md#the-quorum-is-lost)"
+            "if no leader is elected, keep all volumes, because the stopped members may have the newest writes, and "
+            "follow docs/restore-volumes.md#if-the-members-have-run-on-the-copies"
         )
+    elif cluster.leaderless_s >= _QUORUM_LOST_AFTER_S:
+        yield (
+            f"if no further voter can return with its volume, run raftq recover on {' or '.join(survivors)}, not on "
+            f"{' or '.join(copies)}, and keep the archives (see docs/recovery.md#the-quorum-is-lost)"
+        )
+    else:
+        yield "keep all volumes, because the stopped members may have the newest writes"
 
 
 def _advise_running_majority(
