@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.shared.agents import cpu_s, peak_rss_mib, pss_mib, rss_mib, running_agents
+from benchmarks.shared.agents import running_agents
 from benchmarks.shared.load import load
 from raftq_k8s.agent.features import OPERATIONS
 from raftq_k8s.cli.bench import KEYS, VALUE, BenchRequest, Server, put_requests
@@ -22,6 +22,7 @@ from raftq_k8s.raft.persistence import HardState, Write
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
 from raftq_k8s.state.commands import PutKey, encode
 from raftq_k8s.storage.sqlite import SqliteVolume
+from tests.support.agents.agent_usage import cpu_s, peak_rss_mib, pss_mib, rss_mib
 
 SETTLE_S = 3.0
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.shared.agents import cpu_s, peak_rss_mib
 from benchmarks.shared.progress import say
 from benchmarks.state.workload import PATIENCE_S, ticket_pieces
 from benchmarks.state.writes import ComparedFigure
@@ -20,6 +19,7 @@ from raftq_k8s.node.offline_recovery import BackupHeader, start_from_backup
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
+from tests.support.agents.agent_usage import cpu_s, peak_rss_mib
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import run_by
 

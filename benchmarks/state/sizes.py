@@ -9,7 +9,6 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.shared.agents import peak_rss_mib, rss_mib
 from benchmarks.shared.progress import say
 from benchmarks.state.workload import NARROW_PREFIX, PATIENCE_S, agents_of, take_longest_stall_ms, ticket_pieces
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent, LocalCluster
@@ -17,6 +16,7 @@ from raftq_k8s.client import Client
 from raftq_k8s.client.http import UPLOAD_PATH, HttpRequest
 from raftq_k8s.client.uploads import PIECE_KEYS
 from raftq_k8s.node.status import NodeStatus
+from tests.support.agents.agent_usage import peak_rss_mib, rss_mib
 
 _PADDING = b'"%b"' % (b"x" * 200_000)
 _PADDING_WRITES = 64

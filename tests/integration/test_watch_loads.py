@@ -16,10 +16,10 @@ from urllib.parse import quote
 import aiohttp
 import pytest
 
-from benchmarks.shared.agents import peak_rss_mib
 from raftq_k8s.cli.demo.local_cluster import HOST
 from raftq_k8s.client import Client, ClientError, RequestOutcomeUnknown
 from tests.support import processes, timeouts
+from tests.support.agents.agent_usage import peak_rss_mib
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.stalled_disks import StalledDisks
