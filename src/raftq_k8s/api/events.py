@@ -31,7 +31,7 @@ All clients are then disconnected, and get 410 if they resume on the same node.
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias
@@ -44,6 +44,7 @@ from raftq_k8s.api.change_events import ChangeBatch, EncodedEvents, encode_event
 from raftq_k8s.api.cluster import encode_leader
 from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import RESPONSE_GRACE_S, SERVER, route
+from raftq_k8s.api.prefix_index import PrefixIndex
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up
 from raftq_k8s.node.errors import NoLeader, NotStarted
 from raftq_k8s.node.raftq import Raftq
@@ -65,6 +66,8 @@ CLIENTS_PER_TURN = 8
 """Number of clients to write to before yielding to the event loop."""
 HURRIED_TURNS = 4
 """Number of such turns to take at once while the sender falls behind. Writers can add several batches in a turn."""
+LONG_TURN_S = 0.01
+"""Duration in seconds of a turn after which the sender yields even if it falls behind."""
 BATCH_BYTES = 256 << 10
 """Size at which a batch of events ends. A client that resumes or uses TLS has its own copy of each batch in memory."""
 CATCH_UP_EVENTS = 64
@@ -187,35 +190,6 @@ class EventStream:
         await self._ended
 
 
-class StreamsByPrefix:
-    """Finds the streams that a change concerns, without looking at the others."""
-
-    def __init__(self) -> None:
-        self._streams: dict[str, list[EventStream]] = {}
-        self._lengths: set[int] = set()
-
-    def add(self, stream: EventStream) -> None:
-        self._streams.setdefault(stream.prefix, []).append(stream)
-        self._lengths.add(len(stream.prefix))
-
-    def remove(self, stream: EventStream) -> None:
-        self._streams[stream.prefix].remove(stream)
-        if not self._streams[stream.prefix]:
-            del self._streams[stream.prefix]
-            self._lengths = set(map(len, self._streams))
-
-    def prefixes_of(self, key: str | None) -> Collection[str]:
-        """Return the watched prefixes that match `key`. All match `None`, which stands for the whole document."""
-        if key is None:
-            return self._streams.keys()
-        return self._streams.keys() & {key[:length] for length in self._lengths}
-
-    def watching(self, keys: Iterable[str | None]) -> list[EventStream]:
-        """Return the streams whose prefix matches any of `keys`."""
-        prefixes = {prefix for key in keys for prefix in self.prefixes_of(key)}
-        return [stream for prefix in prefixes for stream in self._streams[prefix]]
-
-
 Feed: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
@@ -237,7 +211,7 @@ class Broadcast:
         """
         self.position = 0
         """Revision up to which the feed has sent all events. A stream adopts it when its own position is needed."""
-        self.by_prefix = StreamsByPrefix()
+        self.by_prefix = PrefixIndex[EventStream]()
         self._is_outdated = is_outdated
         self._start_feed = start_feed
         self._keep_alive = keep_alive
@@ -253,9 +227,10 @@ class Broadcast:
 
     def add(self, stream: EventStream) -> None:
         self._streams[stream] = None
-        self.by_prefix.add(stream)
+        self.by_prefix.add(stream.prefix, stream)
         if not self._tasks:
             self.position = 0
+            self._worked_s = 0.0
             feeds = {
                 "events": self._start_feed(),
                 "event keep-alive": self._send_keep_alive,
@@ -266,7 +241,7 @@ class Broadcast:
     def remove(self, stream: EventStream) -> None:
         stream.position = max(stream.position, self.position)
         del self._streams[stream]
-        self.by_prefix.remove(stream)
+        self.by_prefix.remove(stream.prefix, stream)
         self._backlogs.pop(stream, None)
         if not self._streams:
             self._cancel_tasks()
@@ -302,9 +277,10 @@ class Broadcast:
                         stream.disconnect()
                         continue
                 stream.send(data)
-            self._worked_s += loop.time() - started
+            turn_s = loop.time() - started
+            self._worked_s += turn_s
             self._turns += 1
-            if not hurry or self._turns % HURRIED_TURNS == 0:
+            if not hurry or self._turns % HURRIED_TURNS == 0 or turn_s > LONG_TURN_S:
                 await asyncio.sleep(0)
         if not hurry:
             worked_s, self._worked_s = self._worked_s, 0.0
