@@ -27,7 +27,7 @@ RESTORE_PAGE, RECOVERY_PAGE = "docs/restore-volumes.md", "docs/recovery.md"
 START, RECOVER, CLEAR_RECORD = commands_under(RESTORE_PAGE, "5. Start a new cluster")
 START_EMPTY, LOAD = commands_under(RESTORE_PAGE, "If no volume is valid")
 START_OLD, FORGET_RECOVERY = commands_under(RECOVERY_PAGE, "Abandon a recovery")
-[MOVE_BACK] = commands_under(RECOVERY_PAGE, "Get data back from an archive")
+_, MOVE_BACK = commands_under(RECOVERY_PAGE, "Get data back from an archive")
 EXPORT = commands_with("snapshot show /data --document")
 
 WATERMARK, DATABASE = "raftq.watermark", "raftq.sqlite raftq.sqlite-wal"
