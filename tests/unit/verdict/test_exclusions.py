@@ -48,13 +48,13 @@ def test_quorum_that_lacks_an_old_copy_is_restored_by_the_missing_member_or_the_
     view = isolated_view([(copy, {"fenced": "rolled-back"}), (good, {})])
     leader = next(check_members(view, {}))
     assert "(raftq-2)" in leader.advice
-    assert re.findall(r"raftq recover on ([^,]+)", advice(view)) == [NAMES[good]]
+    assert re.findall(r"recover the quorum from ([^,]+)", advice(view)) == [NAMES[good]]
     assert "raftq recover" not in advice(replace(view, leaderless_s=30.0))
 
 
 def test_good_member_is_recovered_beside_an_old_copy_and_an_empty_volume():
     view = isolated_view([(0, {"fenced": "rolled-back"}), (1, {}), (2, {"term": 0, "waiting_for": "REASON"})])
-    assert re.findall(r"raftq recover on ([^,]+)", advice(view)) == ["raftq-1"]
+    assert re.findall(r"recover the quorum from ([^,]+)", advice(view)) == ["raftq-1"]
 
 
 @pytest.mark.parametrize(("responding", "copies"), [((0, 1, 2), (1, 2)), ((0,), (0,))])

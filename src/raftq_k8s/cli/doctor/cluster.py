@@ -348,9 +348,9 @@ def _find_way_out(cluster: ClusterView, missing: Sequence[MemberId], running: Se
         )
     elif cluster.leaderless_s >= _QUORUM_LOST_AFTER_S:
         yield (
-            f"if no further voter can return with its volume, run raftq recover on {' or '.join(survivors)}, not on "
-            f"{' or '.join(copies)}; then run raftq recover --join on {' and '.join(copies)}, which keeps the old data "
-            "in an archive (see docs/recovery.md#the-quorum-is-lost)"
+            f"if no further voter can return with its volume, recover the quorum from {' or '.join(survivors)}, not "
+            f"from {' or '.join(copies)}; then let {' and '.join(copies)} join the new cluster, which keeps the old "
+            "data in an archive (see docs/recovery.md#the-quorum-is-lost and raftq recover --help)"
         )
     else:
         yield "keep all volumes, because the stopped members may have the newest writes"
