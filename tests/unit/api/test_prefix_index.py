@@ -13,6 +13,7 @@ def test_index_finds_each_remaining_watch_that_matches_once(watches, keys):
     index = PrefixIndex()
     for number, (prefix, _) in enumerate(watches):
         index.add(prefix, number)
+        assert number in index.watching([prefix])
     expected = []
     for number, (prefix, has_ended) in enumerate(watches):
         if has_ended:
