@@ -11,6 +11,7 @@ to the new cluster.
 
 import io
 import re
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -21,7 +22,7 @@ import msgspec
 from raftq_k8s.raft import bootstrap
 from raftq_k8s.raft.bootstrap import VolumeNotRecoverable
 from raftq_k8s.raft.membership import Member
-from raftq_k8s.raft.messages import EntryKind
+from raftq_k8s.raft.messages import Entry, EntryKind
 from raftq_k8s.raft.persistence import ReceivedChunk, Restored, Write
 from raftq_k8s.raft.types import NO_INDEX, ClusterId, Index, Term
 from raftq_k8s.release import release
@@ -175,19 +176,23 @@ def read_state(volume: Volume, restored: Restored) -> StateMachine:
 
     Uncommitted entries are applied too, because a single volume does not show which entries are committed.
     """
-    state = StateMachine()
+    after = NO_INDEX if restored.snapshot is None else restored.snapshot.index
     try:
-        _restore_snapshot(volume, restored, state)
-        _apply_log(volume, restored, state)
+        state = read_snapshot(volume, restored)
+        for entry in read_entries(volume, restored, after=after):
+            if entry.kind == EntryKind.COMMAND:
+                state.apply(entry.index, entry.command)
     except (SnapshotDamaged, UnreadableCommand) as error:
         raise VolumeNotRecoverable(f"the volume of {restored.member} cannot be read: {error}") from error
     return state
 
 
-def _restore_snapshot(volume: Volume, restored: Restored, state: StateMachine) -> None:
+def read_snapshot(volume: Volume, restored: Restored) -> StateMachine:
+    """Return the state in the snapshot of an open volume, or an empty state. Raises `SnapshotDamaged`."""
+    state = StateMachine()
     snapshot = restored.snapshot
     if snapshot is None:
-        return
+        return state
     restore = state.start_restore()
     offset = 0
     while offset < snapshot.size:
@@ -197,16 +202,16 @@ def _restore_snapshot(volume: Volume, restored: Restored, state: StateMachine) -
         restore.feed(data)
         offset += len(data)
     state.install(restore)
+    return state
 
 
-def _apply_log(volume: Volume, restored: Restored, state: StateMachine) -> None:
-    index = restored.snapshot.index if restored.snapshot is not None else NO_INDEX
+def read_entries(volume: Volume, restored: Restored, *, after: Index) -> Iterator[Entry]:
+    """Yield the log entries of an open volume that follow the index `after`."""
+    index = after
     last = restored.entries[-1].index if restored.entries else restored.base
     while index < last:
         entries = volume.load(Index(index + 1), last, _READ_BYTES).result()
-        for entry in entries:
-            if entry.kind == EntryKind.COMMAND:
-                state.apply(entry.index, entry.command)
+        yield from entries
         index = entries[-1].index
 
 
