@@ -6,8 +6,8 @@ raises a `KubeError` on failure, whose message is written for the user.
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Self, TypeVar
@@ -32,7 +32,11 @@ _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}
 Without keepalives, many load balancers drop idle connections. The values are the same as in kubectl.
 """
 _CHANNEL_PROTOCOL = "v4.channel.k8s.io"
+_STANDARD_INPUT = b"\0"
 _STANDARD_OUTPUT = b"\1"
+_STANDARD_ERROR = b"\2"
+_EXIT_STATUS = b"\3"
+_KEPT_ERROR_BYTES = 4096
 
 _Decoded = TypeVar("_Decoded")
 
@@ -48,6 +52,8 @@ class RemoteClient(KubeApi):
         access = read_kubeconfig(options)
         super().__init__(access.namespace)
         self._server = _server_url(access.cluster)
+        self.context = f"{access.context or 'none'} ({self._server.with_user(None)})"
+        """The kubeconfig context and its API server, as a prompt shows them."""
         self._tls_server_name = access.cluster.tls_server_name or None
         self._proxy = _choose_proxy(access.cluster, self._server)
         self._connector: Callable[[], aiohttp.TCPConnector] = partial(
@@ -155,6 +161,39 @@ class RemoteClient(KubeApi):
                     if message.type is aiohttp.WSMsgType.BINARY and message.data[:1] == _STANDARD_OUTPUT:
                         printed += message.data[1:]
         return printed
+
+    async def stream_command(
+        self, pod: str, container: str, command: Sequence[str], feed: Iterable[bytes], silence_s: float
+    ) -> AsyncGenerator[bytes, None]:
+        """Run a command in a container, send it `feed`, and yield its standard output as it arrives.
+
+        Standard input ends only when the caller closes the generator. Raises `KubeError` if the command fails, or if
+        no byte moves for `silence_s` seconds.
+        """
+        query = {"container": container, "stdin": "true", "stdout": "true", "stderr": "true", "command": command}
+        errors = status = b""
+        async with self._channels(PODS.path(self.namespace, pod, "exec"), query) as channels:
+            try:
+                with suppress(ConnectionError):  # the command has exited, and its output says why
+                    for chunk in feed:
+                        await asyncio.wait_for(channels.send_bytes(_STANDARD_INPUT + chunk), silence_s)
+                while (message := await channels.receive(silence_s)).type is aiohttp.WSMsgType.BINARY:
+                    channel, data = message.data[:1], message.data[1:]
+                    if channel == _STANDARD_OUTPUT:
+                        yield data
+                    elif channel == _STANDARD_ERROR:
+                        errors = (errors + data)[-_KEPT_ERROR_BYTES:]
+                    elif channel == _EXIT_STATUS:
+                        status += data
+            except TimeoutError:
+                raise KubeUnreachable(f"the pod {pod} has not responded for {silence_s:g} s") from None
+        try:
+            outcome = msgspec.json.decode(status, type=dict[str, Any])
+        except msgspec.DecodeError:
+            raise KubeUnreachable(f"the connection to the pod {pod} was closed early") from None
+        if outcome.get("status") != "Success":
+            last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
+            raise KubeError(f"a command in the pod {pod} has failed: {last_line or outcome.get('message')}")
 
     @asynccontextmanager
     async def _channels(

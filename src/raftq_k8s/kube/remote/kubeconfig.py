@@ -130,6 +130,8 @@ class ClusterAccess(msgspec.Struct, frozen=True):
     namespace: str
     entry: UserEntry | None = None
     """Where `user` is stored. It is `None` for a service account, and if the context names no user."""
+    context: str = ""
+    """Name of the kubeconfig context, if one is in use."""
 
 
 def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
@@ -152,6 +154,7 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
         _impersonate(_choose("user", user, users) if user else User(), options),
         options.namespace or context.namespace or "default",
         next((UserEntry(user, path) for path, file in files.items() for each in file.users if each.name == user), None),
+        name,
     )
 
 
