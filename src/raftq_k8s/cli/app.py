@@ -45,6 +45,7 @@ _COMMANDS = {
     "doctor.command": ["doctor"],
     "history": ["history"],
     "cluster": ["members", "transfer", "drain", "pause", "resume", "recover"],
+    "rebuild.command": ["salvage", "rebuild"],
     "demo.command": ["demo"],
     "sidecar.command": ["sidecar"],
     "proxy.command": ["proxy"],
@@ -72,10 +73,10 @@ _IGNORE_CLUSTER = ("raftq bench", "raftq snapshot show", "raftq snapshot restore
 on local files.
 """
 
-_FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
+_FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt", "raftq salvage", "raftq rebuild")
 """Commands that use the kubeconfig, but for which the CLI does not look up the agents and their token.
 
-`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace.
+`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace. The other two stop the agents.
 """
 
 _WITHOUT_PODS = ("doctor", "report")

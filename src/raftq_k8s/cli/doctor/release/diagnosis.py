@@ -39,6 +39,7 @@ from raftq_k8s.cli.doctor.release.placement import (
     check_volume_supply,
 )
 from raftq_k8s.cli.doctor.release.proxy import find_limited_proxy, values_without_cpu_limit
+from raftq_k8s.cli.doctor.release.restore import check_restore
 from raftq_k8s.cli.doctor.release.rollout import excuse_symptom, find_replaced_pods
 from raftq_k8s.cli.doctor.release.separate_nodes import check_separate_nodes
 from raftq_k8s.cli.doctor.release.snapshot import AGENT, ReleaseObjects, ReleaseSnapshot, runs_agent
@@ -69,8 +70,11 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
 
     `seen` holds the objects that were read from Kubernetes. `release` is the value of `--release`.
     """
-    of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
-    findings = [each.finding for each in of_pods]
+    restores = {each.name: restore for each in seen.releases if (restore := check_restore(each, place)) is not None}
+    stopped = {name for name, found in restores.items() if found.state is Severity.ERROR}
+    unready = [each for each in seen.releases if not each.is_ready and each.name not in stopped]
+    of_pods = tuple(found for each in unready for found in _check_release(each, place))
+    findings = [*restores.values(), *(each.finding for each in of_pods)]
     is_running = bool(seen.releases) and not findings
     findings[:0] = (found for each in seen.releases for found in _check_policies(each))
     findings[:0] = _check_services(seen, place)

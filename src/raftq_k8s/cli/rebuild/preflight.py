@@ -1,0 +1,149 @@
+"""Finds the installation, checks it, and asks the user, before any agent is stopped. Nothing is changed here."""
+
+import re
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import redirect_stdout, suppress
+from typing import Any, Final, NamedTuple
+
+from raftq_k8s.cli.common.output import confirm
+from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agents
+from raftq_k8s.cli.rebuild.installation import AGENT, CannotContinue, Installation
+from raftq_k8s.cli.rebuild.progress import say
+from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod
+from raftq_k8s.controllers.object_names import bootstrap_record
+from raftq_k8s.kube.errors import KubeConflict, KubeRejected
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.resources import CONFIG_MAPS, PODS, STATEFUL_SETS, VOLUME_CLAIMS, Resource
+from raftq_k8s.release import version_order
+
+_OLDEST_VERSION: Final = "0.13.0"
+_VERSION_TAG: Final = re.compile(r":v?(0\.\d+\.\d+)(?:@.*)?$")
+
+
+class Permission(NamedTuple):
+    verb: str
+    resource: Resource[Any]
+    name: str = ""
+    subresource: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.verb} {self.resource.plural}{f'/{self.subresource}' if self.subresource else ''}"
+
+
+class Situation(NamedTuple):
+    installation: Installation
+    replicas: int
+    """The number of pods that run when the agents are started again."""
+    claims: tuple[str, ...]
+    """The names of the namespace's PVCs, except those that are being deleted."""
+
+
+async def find_installation(api: RemoteClient, release: str | None) -> Situation:
+    """Find the agents' StatefulSet, and check the user's permissions. Raises `CannotContinue` or `KubeError`."""
+    await require_permissions(api, [Permission("list", STATEFUL_SETS)])
+    found = [each for each in map(Installation, await api.list(STATEFUL_SETS.raw)) if each.has_agent]
+    chosen = [each for each in found if release in (None, each.release)]
+    if not found:
+        raise CannotContinue(
+            f"the namespace {api.namespace} has no StatefulSet with raftq agents; check --namespace and --context, or "
+            "install raftq first (see docs/install.md)"
+        )
+    if len(chosen) != 1:
+        releases = ", ".join(sorted(each.release for each in found))
+        raise CannotContinue(f"use --release to select an installation in the namespace {api.namespace}: {releases}")
+    [installation] = chosen
+    await require_permissions(
+        api,
+        [
+            *(Permission(verb, STATEFUL_SETS, installation.name) for verb in ("get", "patch")),
+            *(Permission(verb, PODS) for verb in ("list", "create", "delete")),
+            *(Permission(verb, PODS, subresource="exec") for verb in ("get", "create")),
+            Permission("list", VOLUME_CLAIMS),
+            Permission("get", CONFIG_MAPS, bootstrap_record(installation.name)),
+        ],
+    )
+    claims = tuple(each.name for each in await api.list(VOLUME_CLAIMS.metadata) if each.deletion_timestamp is None)
+    return Situation(installation, installation.usual_replicas(claims), claims)
+
+
+async def require_permissions(api: RemoteClient, permissions: Iterable[Permission]) -> None:
+    """Raise `CannotContinue` with all the permissions that the user lacks."""
+    lacking = [
+        str(each)
+        for each in permissions
+        if not await api.is_allowed(each.verb, each.resource, each.name, subresource=each.subresource)
+    ]
+    if lacking:
+        raise CannotContinue(
+            f"your account is not allowed to {', '.join(lacking)} in the namespace {api.namespace}; the ClusterRole "
+            "edit has all the permissions that this command needs"
+        )
+
+
+def require_version(version: str, image: str) -> None:
+    """Raise `CannotContinue` if the agents' image is too old for `volume_program.py`."""
+    if version_order(version) < version_order(_OLDEST_VERSION):
+        raise CannotContinue(
+            f"the agents' image {image} has raftq {version}, but this command needs {_OLDEST_VERSION} or later. Give "
+            "the StatefulSet a newer image first, without waiting for its pods (see docs/upgrade.md)"
+        )
+
+
+async def confirm_stop(api: RemoteClient, situation: Situation, consequence: str, *, is_confirmed: bool) -> int | None:
+    """Check that the agents can be stopped safely, and ask the user. Return `None` to proceed, or the exit code.
+
+    Raises `CannotContinue` or `KubeError`.
+    """
+    installation = situation.installation
+    if installation.deletes_volumes_when_scaled:
+        retain = '{"spec":{"persistentVolumeClaimRetentionPolicy":{"whenScaled":"Retain"}}}'
+        patch = selected().kubectl(f"patch statefulset {installation.name} --type merge --patch '{retain}'")
+        raise CannotContinue(
+            f"the StatefulSet {installation.name} has the retention policy whenScaled: Delete, so stopping its pods "
+            f"would delete their volumes. Change the policy first, with {patch}"
+        )
+    await _check_admission(api, installation)
+    pods = [each for each in await api.list(PODS) if installation.ordinal_of(each.metadata.name) is not None]
+    answers = await ask_agents(api, (each.metadata.name for each in pods if each.container(AGENT).state.running))
+    if (version := _find_version(installation, pods, answers)) is not None:
+        require_version(version, installation.agent["image"])
+    facts = {
+        "context": api.context,
+        "StatefulSet": f"{installation.name} in the namespace {api.namespace}, with {situation.replicas} pods",
+        "will stop": f"every container of those pods: {', '.join(each['name'] for each in installation.containers)}",
+        "leader": _describe_leaders(answers),
+    }
+    lines = [f"{name:<12} {value}" for name, value in facts.items()]
+    if is_confirmed:
+        say("\n".join(f" {each}" for each in lines) + "\n")
+    with redirect_stdout(sys.stderr):
+        return confirm(lines, consequence, is_confirmed=is_confirmed)
+
+
+async def _check_admission(api: RemoteClient, installation: Installation) -> None:
+    """Try to create a temporary pod, without storing it. A quota has room for it only once the agents are stopped."""
+    try:
+        with suppress(KubeConflict):  # Kubernetes checks the name last
+            await api.create(PODS.raw, temporary_pod(installation, installation.members(1)[0]), dry_run=True)
+    except KubeRejected as error:
+        if "exceeded quota" not in str(error):  # Kubernetes gives this error no reason of its own
+            raise CannotContinue(f"Kubernetes refuses the temporary pods that this command needs: {error}") from error
+
+
+def _find_version(installation: Installation, pods: list[Pod], answers: Mapping[str, SeenCluster]) -> str | None:
+    """Return the version of raftq in the image of the pod template, or `None` if only a temporary pod can tell."""
+    image = installation.agent["image"]
+    for pod in pods:
+        has_image = any(each.name == AGENT and each.image == image for each in pod.spec.containers)
+        if has_image and (answer := answers.get(pod.metadata.name)) is not None and answer.version:
+            return answer.version
+    tag = _VERSION_TAG.search(image)
+    return None if tag is None else tag[1]
+
+
+def _describe_leaders(answers: Mapping[str, SeenCluster]) -> str:
+    leaders = sorted({f"{each.leader} IS SERVING cluster {each.cluster}" for each in answers.values() if each.leader})
+    return ", and ".join(leaders) or ("none" if answers else "none; no agent responds")

@@ -1,0 +1,219 @@
+"""The steps of `raftq rebuild`: stop the agents, archive their volumes, and start a new cluster from a backup.
+
+The order keeps every intermediate state safe:
+
+ 1. The new cluster's files are written beside the first member's old ones, so that a failed write changes nothing.
+ 2. The other volumes are archived, and may then join only the new cluster. To the old cluster, they are lost volumes.
+ 3. The first member's volume comes last. So the new cluster exists only once no member's volume has an old one.
+"""
+
+import asyncio
+import hashlib
+import io
+import secrets
+import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.common.output import format_bytes, print_result, warn
+from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.cli.rebuild import stopped_agents
+from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agent
+from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
+from raftq_k8s.cli.rebuild.note import ANNOTATION, Note, Phase
+from raftq_k8s.cli.rebuild.preflight import Permission, Situation, confirm_stop, require_permissions
+from raftq_k8s.cli.rebuild.progress import Waiting, say
+from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume, VolumeFailed
+from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
+from raftq_k8s.cli.rebuild.survey import Survey
+from raftq_k8s.kube.resources import VOLUME_CLAIMS
+from raftq_k8s.node.offline_recovery import BackupHeader, read_backup_header, read_backup_state
+from raftq_k8s.raft.types import ClusterId, Index, Term
+from raftq_k8s.storage.offline import VolumeReport
+
+_SPARE_BYTES: Final = 20 << 20
+"""Free space that a volume needs for the agent's reserve and its first log entries, in addition to two snapshots."""
+_GUIDE: Final = "docs/recovery.md#if-a-command-fails"
+
+
+class Backup(NamedTuple):
+    path: Path
+    header: BackupHeader
+    snapshot: bytes
+    """The contents of the file after its first line."""
+    keys: int | None
+
+    @property
+    def summary(self) -> str:
+        keys = {None: "a document that is not a JSON object", 0: "an EMPTY document", 1: "1 key"}
+        return f"{keys.get(self.keys) or f'{self.keys:,} keys'} of cluster {self.header.cluster}"
+
+
+def load_backup(path: Path) -> Backup:
+    """Read and verify a backup file. Raises `OSError` or `SnapshotDamaged`."""
+    with path.open("rb") as file:
+        header = read_backup_header(file)
+        snapshot = file.read()
+    return Backup(path.absolute(), header, snapshot, count_keys(read_backup_state(io.BytesIO(snapshot)).document))
+
+
+async def rebuild(
+    agents: StoppedAgents, situation: Situation, backup: Backup, first: str | None, *, is_confirmed: bool, as_json: bool
+) -> int:
+    """Carry out the command, and return its exit code. Raises `CannotContinue`, `KubeError` or `OSError`."""
+    installation = situation.installation
+    arguments = ("rebuild", str(backup.path), *(() if first is None else ("--first", first)))
+    first = _choose_first(installation, agents.members, first)
+    plan = f"{hashlib.sha256(backup.snapshot).hexdigest()[:16]} {first}"
+    earlier = agents.note if agents.note is not None and agents.note.plan == plan else None
+    is_resumed = earlier is not None and earlier.phase is Phase.STARTED
+    if is_resumed:
+        say("an interrupted run has already restored this backup, so this run only waits for the members")
+    else:
+        if installation.claim_of(first) not in situation.claims:
+            await require_permissions(agents.api, [Permission("create", VOLUME_CLAIMS)])
+        consequence = (
+            f"A new cluster will start on {first}, with {backup.summary}.\n"
+            " The data on the volumes is moved to archives. Writes that the file lacks are no longer served."
+        )
+        if (refused := await confirm_stop(agents.api, situation, consequence, is_confirmed=is_confirmed)) is not None:
+            return refused
+        phase = Phase.ARCHIVING if agents.is_half_restored else Phase.STOPPED
+        note = Note(phase, situation.replicas, arguments, plan, None if earlier is None else earlier.cluster)
+        await _replace_volumes(agents, note, backup, first)
+    assert agents.note is not None
+    assert agents.note.cluster is not None
+    cluster = agents.note.cluster
+    say(f"starting {len(agents.members)} pods")
+    await agents.start()
+    seen = await _wait_for_members(agents, cluster, first)
+    await agents.record(None)
+    result = {
+        "cluster": cluster,
+        "leader": seen.leader,
+        "term": seen.term,
+        "voters": seen.voters,
+        "keys": backup.keys,
+        "backup": {"cluster": backup.header.cluster, "revision": backup.header.index},
+        "resumed": is_resumed,
+    }
+    text = (
+        f"The new cluster {cluster} started with {backup.summary}. It has {seen.voters} "
+        f"voter{'' if seen.voters == 1 else 's'}, and {seen.leader} leads in term {seen.term}.\n"
+        "The earlier data stays in archives until you delete them (see docs/recovery.md#after-a-recovery)."
+    )
+    print_result(as_json, result, text)
+    return 0
+
+
+def _choose_first(installation: Installation, members: list[str], wanted: str | None) -> str:
+    """Return the member that gets the data. It is the only voter at first, so it must be allowed to lead."""
+    candidates = [each for each in members if installation.may_lead(each)]
+    if not candidates:
+        raise CannotContinue("every member has nofailover, so none could lead; change that Helm value first")
+    if wanted is not None and wanted not in candidates:
+        problem = "has nofailover, so it cannot lead" if wanted in members else "is not a member"
+        raise CannotContinue(f"--first names {wanted}, which {problem}; choose one of {', '.join(candidates)}")
+    return wanted or candidates[0]
+
+
+async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, first: str) -> None:
+    """Stop the agents, give their volumes to a new cluster, and record the phase `started`."""
+    survey = Survey(agents.installation, await agents.stop(note, needs_volume=first))
+    await survey.describe_volumes()
+    _require_members(agents, survey)
+    with TemporaryDirectory(prefix="raftq-rebuild-") as scratch:
+        reports = {each.name: each.report async for each in survey.download_copies(Path(scratch))}
+    for name, problem in survey.unread.items():
+        warn(f"{name} cannot be read, so the new cluster may repeat its terms and revisions: {problem}")
+    is_switched = first in reports and reports[first].sound and reports[first].cluster == note.cluster
+    if note.cluster is None or not is_switched:  # otherwise, an interrupted run has done everything but this record
+        _require_space(agents, survey, backup)
+        note = replace(note, phase=Phase.ARCHIVING, cluster=ClusterId(secrets.token_hex(8)))
+        await _switch_volumes(agents, note, backup, list(survey.volumes), first, list(reports.values()))
+    if await agents.is_scaled_up():
+        warn(f"{agents.describe_scale_up()}, before the next restore. The temporary pods have kept the agents stopped")
+    await agents.record(replace(note, phase=Phase.STARTED), replicas=0)
+
+
+def _require_members(agents: StoppedAgents, survey: Survey) -> None:
+    """Raise `CannotContinue` if a member's volume cannot be archived, because its old cluster could return."""
+    blocking = []
+    for member, problem in survey.unreachable.items():
+        if member in agents.members:
+            blocking.append(f"{member}: {problem.rstrip('.')}.")
+        else:
+            claim = agents.installation.claim_of(member)
+            warn(f"the PVC {claim} of a former member is not archived, so delete it before you scale up: {problem}")
+    if blocking:
+        raise CannotContinue(
+            f"cannot reach the volume of {' '.join(blocking)} Repair the cause, or delete the PVC if its data is lost, "
+            f"and repeat the command (see {_GUIDE})"
+        )
+
+
+def _require_space(agents: StoppedAgents, survey: Survey, backup: Backup) -> None:
+    needed = 2 * len(backup.snapshot) + _SPARE_BYTES
+    full = [
+        f"{agents.installation.claim_of(volume.member)} has {format_bytes(facts.free_bytes)}"
+        for volume, facts in survey.volumes.items()
+        if volume.member in agents.members and facts.free_bytes < needed
+    ]
+    if full:
+        raise CannotContinue(
+            f"a volume is too full: each needs {format_bytes(needed)} of free space beside its old data, but the PVC "
+            f"{', and '.join(full)}. Enlarge the volume or delete its archives, and repeat the command (see {_GUIDE})"
+        )
+
+
+async def _switch_volumes(
+    agents: StoppedAgents, note: Note, backup: Backup, volumes: list[RemoteVolume], first: str, seen: list[VolumeReport]
+) -> None:
+    assert note.cluster is not None
+    bootstrap = await agents.read_bootstrap_record()
+    header = backup.header
+    recorded = header.cluster if bootstrap is None or bootstrap.record is None else bootstrap.record.cluster
+    # The new cluster starts far above this position, like any cluster that is restored from a backup.
+    term = max(header.term, 0 if bootstrap is None else bootstrap.term, *(each.term or 0 for each in seen))
+    index = max([header.index, *(each.last_index for each in seen)])
+    ordered = sorted(volumes, key=lambda each: each.member == first)
+    volume = ordered[-1]
+    try:
+        say(f"writing the backup to the volume of {first}")
+        await volume.stage(note.cluster, BackupHeader(recorded, Index(index), Term(term)).encode() + backup.snapshot)
+        await agents.record(note)
+        for volume in ordered:
+            archive = await volume.switch(note.cluster, replaces=recorded, is_first=volume.member == first)
+            say(f"{volume.member} was empty" if archive is None else f"archived {volume.member} in archive/{archive}")
+    except VolumeFailed as error:
+        raise CannotContinue(f"cannot write to the volume of {volume.member}: {error} (see {_GUIDE})") from error
+
+
+async def _wait_for_members(agents: StoppedAgents, cluster: ClusterId, first: str) -> SeenCluster:
+    """Wait until the new cluster has a leader and all its members. Raises `CannotContinue` after the timeout."""
+    voters = min(len(agents.members), agents.installation.max_voters)
+    deadline = time.monotonic() + agents.timeout_s
+    waiting = Waiting()
+    while True:
+        seen = await ask_agent(agents.api, first)
+        if seen is None or seen.cluster != cluster or seen.leader is None:
+            reason = f"{first} does not lead the new cluster {cluster} yet"
+        elif absent := set(agents.members) - {each.name for each in seen.members if each.role != "away"}:
+            reason = f"the new cluster has a leader, but lacks {', '.join(sorted(absent))}"
+        elif seen.voters < voters:
+            reason = f"the new cluster has {seen.voters} of {voters} voters"
+        else:
+            return seen
+        if time.monotonic() > deadline:
+            forget = selected().kubectl(f"annotate statefulset {agents.installation.name} {ANNOTATION}-")
+            raise CannotContinue(
+                f"the backup is restored and the pods are started, but after {agents.timeout_s:g} s, {reason}. To find "
+                f"the cause, run {selected().raftq('doctor')}. Repeating this command only waits again. To make it "
+                f"start over, first run {forget}"
+            )
+        waiting.say(reason)
+        await asyncio.sleep(2 * stopped_agents.POLL_INTERVAL_S)

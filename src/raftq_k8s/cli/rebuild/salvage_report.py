@@ -1,0 +1,199 @@
+"""The result of `raftq salvage`, as JSON and as text: all copies, the saved files, and the next command."""
+
+import json
+import shlex
+from collections.abc import Iterator
+from itertools import groupby
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from rich.console import Group, RenderableType
+from rich.padding import Padding
+from rich.table import Table
+from rich.text import Text
+
+from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.node.offline_recovery import read_backup
+
+_EXAMPLES: Final = 3
+_EXAMPLE_LENGTH: Final = 40
+
+
+class CopyRow(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    cluster: str
+    last_term: int
+    last_index: int
+    revision: int
+    keys: int | None
+    """`None` if the document is not a JSON object."""
+    lacks_last_writes: bool
+    contained_in: str | None
+    """Name of the saved copy that has all writes of this one, or `None` if this copy was saved."""
+    compared: bool
+
+
+class KeyGroup(msgspec.Struct, frozen=True):
+    count: int
+    examples: list[str]
+
+
+class KeyDifference(msgspec.Struct, frozen=True):
+    """How a document differs from another one."""
+
+    added: KeyGroup
+    missing: KeyGroup
+    changed: KeyGroup
+
+
+class SavedFile(msgspec.Struct, frozen=True, kw_only=True):
+    file: str
+    copy: str
+    cluster: str
+    keys: int | None
+    lacks_writes: dict[str, int]
+    """How many writes this file lacks of each other saved copy of its cluster, by that copy's name."""
+    compared_with_first: KeyDifference | None
+    rebuild: str
+    """The command that starts a new cluster from this file."""
+
+
+class SalvageReport(msgspec.Struct, frozen=True, kw_only=True):
+    recorded_cluster: str | None
+    """The cluster that the bootstrap ConfigMap records."""
+    copies: list[CopyRow]
+    empty: list[str]
+    """The members whose volumes have no data, except perhaps in archives."""
+    unread: dict[str, str]
+    """Why a volume or an archive could not be read, by its name."""
+    files: list[SavedFile]
+    start_unchanged: str | None
+    """The command that starts the agents on their volumes as they are, or `None` if that is not possible."""
+
+
+def rebuild_command(file: Path) -> str:
+    return selected().raftq(f"rebuild {shlex.quote(str(file))}")
+
+
+def compare_documents(first: Path, other: Path) -> KeyDifference:
+    """Return how the document in the backup `other` differs from that in the backup `first`."""
+    before, after = _hash_values(first), _hash_values(other)
+    return KeyDifference(
+        added=_group([key for key in after if key not in before]),
+        missing=_group([key for key in before if key not in after]),
+        changed=_group([key for key, value in after.items() if before.get(key, value) != value]),
+    )
+
+
+def _hash_values(backup: Path) -> dict[str, int]:
+    """Return the hash of each value. A document that is not an object counts as the value of an empty key."""
+    document = read_backup(backup)[1].document
+    if count_keys(document) is None:
+        return {"": hash(document.whole()[0])}
+    return {key: hash(value) for key, (value, _) in document.items()}
+
+
+def _group(keys: list[str]) -> KeyGroup:
+    return KeyGroup(len(keys), keys[:_EXAMPLES])
+
+
+def draw_report(report: SalvageReport) -> RenderableType:
+    return Group(*_draw_copies(report), *_draw_files(report), *_draw_ending(report))
+
+
+def _draw_copies(report: SalvageReport) -> Iterator[RenderableType]:
+    numbers = {each.copy: number for number, each in enumerate(report.files, start=1)}
+    for cluster, rows in groupby(report.copies, key=lambda each: each.cluster):
+        is_recorded = cluster == report.recorded_cluster
+        yield Text(f"\nCluster {cluster}{', which the bootstrap ConfigMap records' if is_recorded else ''}", "bold")
+        table = Table(box=None, padding=(0, 0, 0, 2), header_style="dim")
+        table.add_column("copy", overflow="fold")
+        for heading in ("last term", "revision", "keys"):
+            table.add_column(heading, justify="right", no_wrap=True)
+        table.add_column("result")
+        for row in rows:
+            cells = (row.name, str(row.last_term), str(row.revision), "-" if row.keys is None else f"{row.keys:,}")
+            style = "green" if row.contained_in is None else ""
+            table.add_row(*map(Text, cells), _describe_result(row, numbers), style=style)
+        yield table
+    if any(not each.compared for each in report.copies):
+        yield Text(
+            "\nA copy that was not compared is older than the saved copy's log. It has other writes only if the "
+            "members have run on restored copies."
+        )
+    if report.empty:
+        yield Text(f"\nEmpty volumes: {', '.join(report.empty)}")
+    for name, problem in report.unread.items():
+        yield Text(
+            f"\n✗ {name} was NOT READ, and may have newer writes: {problem}", "red", overflow="ignore", no_wrap=True
+        )
+
+
+def _describe_result(row: CopyRow, numbers: dict[str, int]) -> str:
+    if row.contained_in is None:
+        result = f"saved as file {numbers[row.name]}"
+    else:
+        result = f"contained in file {numbers[row.contained_in]}" if row.compared else "not compared"
+    return f"{result} (ends early)" if row.lacks_last_writes else result
+
+
+def _draw_files(report: SalvageReport) -> Iterator[RenderableType]:
+    if not report.files:
+        yield Text("\nNothing was saved, because no copy could be read (see docs/recovery.md#you-have-nothing).")
+    elif len(report.files) == 1:
+        yield Text("\nSaved one backup file. To start a new cluster from it, run:\n")
+        yield _command(report.files[0].rebuild)
+    else:
+        yield Text(f"\nSaved {len(report.files)} backup files. Choose one, and run its command.")
+        numbers = {each.copy: number for number, each in enumerate(report.files, start=1)}
+        for number, file in enumerate(report.files, start=1):
+            yield Text(f"\nFile {number} is from {file.copy}, of cluster {file.cluster}.", "bold")
+            for line in _describe_differences(file, numbers):
+                yield Padding(Text(line), (0, 0, 0, 2), expand=False)
+            yield _command(file.rebuild)
+        yield Text(f"\n{_advise_choice(report.files)}")
+
+
+def _describe_differences(file: SavedFile, numbers: dict[str, int]) -> Iterator[str]:
+    for name, count in file.lacks_writes.items():
+        yield f"It lacks {_count(count, 'write')} of file {numbers[name]}."
+    if (difference := file.compared_with_first) is None:
+        return
+    sentences = (
+        (difference.added, "It has {} that file 1 lacks"),
+        (difference.missing, "It lacks {} of file 1"),
+        (difference.changed, "It has other values than file 1 for {}"),
+    )
+    for group, sentence in sentences:
+        if group.count:
+            examples = [json.dumps(key[:_EXAMPLE_LENGTH]) for key in group.examples]
+            more = ["…"] if group.count > len(examples) else []
+            yield f"{sentence.format(_count(group.count, 'key'))}: {', '.join([*examples, *more])}"
+    if not any(group.count for group, _ in sentences):
+        yield "It has the same keys and values as file 1."
+
+
+def _advise_choice(files: list[SavedFile]) -> str:
+    advice = ["File 1 is the usual choice."]
+    if files[0].lacks_writes:
+        advice.append("It has every write that its cluster acknowledged before the earliest copy was taken.")
+    if any(each.cluster != files[0].cluster for each in files):
+        advice.append("To undo a recovery or a rebuild, choose a file of the earlier cluster.")
+    return " ".join(advice)
+
+
+def _draw_ending(report: SalvageReport) -> Iterator[RenderableType]:
+    if report.start_unchanged is not None:
+        yield Text("\nThe agents are stopped. To start them on their unchanged volumes instead, run:\n")
+        yield _command(report.start_unchanged)
+
+
+def _command(text: str) -> Text:
+    """Draw a command on one line, however narrow the terminal is, so that it can be copied."""
+    return Text(f"  {text}", "cyan", overflow="ignore", no_wrap=True)
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

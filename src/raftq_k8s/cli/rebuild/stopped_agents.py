@@ -1,0 +1,226 @@
+"""Stops the agents, puts temporary pods in their place, and starts the agents again.
+
+Every step can be repeated. The StatefulSet's annotation (see `note.py`) and its number of replicas change in one write.
+"""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.cli.rebuild.installation import AGENT, CannotContinue
+from raftq_k8s.cli.rebuild.note import ANNOTATION, TEMPORARY_LABEL, Note, Phase
+from raftq_k8s.cli.rebuild.preflight import Situation
+from raftq_k8s.cli.rebuild.progress import Waiting, say
+from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume
+from raftq_k8s.cli.rebuild.temporary_pod import CONTAINER, temporary_pod
+from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, parse_config_map
+from raftq_k8s.controllers.object_names import bootstrap_record
+from raftq_k8s.kube.errors import KubeConflict, KubeForbidden, KubeNotFound, KubeRejected
+from raftq_k8s.kube.objects import PersistentVolumeClaim, Pod
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.resources import CONFIG_MAPS, EVENTS, PODS, STATEFUL_SETS, VOLUME_CLAIMS
+
+POLL_INTERVAL_S = 0.5
+_QUIET_S: Final = 15.0
+"""Seconds for which a step may take before the progress shows why. Earlier, most causes go away by themselves."""
+
+
+class Mounted(NamedTuple):
+    volumes: list[RemoteVolume]
+    problems: dict[str, str]
+    """Why a volume could not be mounted, by the name of its member."""
+
+
+class StoppedAgents:
+    """The methods raise `KubeError`."""
+
+    def __init__(self, api: RemoteClient, situation: Situation, timeout_s: float) -> None:
+        self.api = api
+        self.installation = situation.installation
+        self.members = self.installation.members(situation.replicas)
+        self.note = self.installation.note
+        self.has_stopped = False
+        """Whether this run may have stopped the agents, and has not started them again."""
+        self.timeout_s = timeout_s
+
+    @property
+    def is_half_restored(self) -> bool:
+        return self.note is not None and self.note.phase is Phase.ARCHIVING
+
+    @property
+    def scale_command(self) -> str:
+        return selected().kubectl(f"scale statefulset {self.installation.name} --replicas={len(self.members)}")
+
+    def describe_state(self) -> str:
+        """Tell the user what a command that has ended early leaves behind."""
+        if self.note is not None and self.note.phase in (Phase.ARCHIVING, Phase.STARTED):
+            return "Some volumes may be archived already, and no agent runs. To finish, repeat raftq rebuild."
+        return (
+            "No volume was changed. Repeat the command, or start the agents on their volumes as they are with:\n"
+            f"  {self.scale_command}"
+        )
+
+    async def record(self, note: Note | None, *, replicas: int | None = None) -> None:
+        """Replace the StatefulSet's note. If `replicas` is given, also scale the StatefulSet."""
+        annotations = {ANNOTATION: None if note is None else msgspec.json.encode(note).decode()}
+        spec = {} if replicas is None else {"replicas": replicas}
+        self.note = note  # this comes first, because a write can take effect although its response is lost
+        patch = {"metadata": {"annotations": annotations}, "spec": spec}
+        await self.api.patch(STATEFUL_SETS, self.installation.name, patch)
+
+    async def stop(self, note: Note, *, needs_volume: str | None = None) -> Mounted:
+        """Stop the agents, and mount each volume in a temporary pod. Also raises `CannotContinue`.
+
+        If the member `needs_volume` has no PVC, it gets a new one.
+        """
+        say(f"stopping the pods of {self.installation.name}, and mounting their volumes in temporary pods")
+        self.has_stopped = True
+        await self.record(note, replicas=0)
+        began = time.monotonic()
+        deadline = began + self.timeout_s + self.installation.pod_spec.get("terminationGracePeriodSeconds", 30)
+        waiting = Waiting()
+        while True:
+            if await self.is_scaled_up():
+                raise CannotContinue(f"{self.describe_scale_up()}, and repeat the command")
+            mounted = await self._reconcile(needs_volume)
+            if not mounted.problems or time.monotonic() > deadline:
+                return mounted
+            if time.monotonic() > began + _QUIET_S:
+                for member, problem in mounted.problems.items():
+                    waiting.say(f"waiting for {member}: {problem}")
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def is_scaled_up(self) -> bool:
+        return bool((await self.api.get(STATEFUL_SETS, self.installation.name)).spec.replicas)
+
+    def describe_scale_up(self) -> str:
+        return (
+            f"something has scaled the StatefulSet {self.installation.name} up again. Suspend the tool that manages "
+            "it, such as Argo CD, Flux or an autoscaler"
+        )
+
+    async def _reconcile(self, needs_volume: str | None) -> Mounted:
+        """Take the next step for each member, and return what is mounted so far."""
+        installation = self.installation
+        pods = await self._list_pods()
+        claims = {each.metadata.name: each for each in await self.api.list(VOLUME_CLAIMS)}
+        usable = [name for name, each in claims.items() if each.metadata.deletion_timestamp is None]
+        owners = installation.owners_of(usable)
+        problems: dict[str, str] = {}
+        for name, pod in pods.items():
+            is_finished = pod.status.phase in ("Failed", "Succeeded")
+            # With the policy OrderedReady, the StatefulSet itself removes no pod while another one is unready.
+            if not _is_temporary(pod) or is_finished or name not in owners or pod.metadata.deletion_timestamp:
+                await self._delete(pod)
+                problems[name] = _describe_termination(pod)
+        if needs_volume is not None and needs_volume not in owners and needs_volume not in problems:
+            problems[needs_volume] = await self._create_claim(needs_volume, claims)
+        for name in owners:
+            if name not in pods:
+                # A volume that a scale-down has left must not take a member's share of a quota.
+                is_next = name in self.members or not self._lacks_a_member(pods, owners)
+                problems[name] = await self._create_pod(name, claims) if is_next else "the members' pods come first"
+            elif name not in problems and not pods[name].container(CONTAINER).state.running:
+                problems[name] = await self._explain(pods[name], claims[installation.claim_of(name)])
+        volumes = [RemoteVolume(self.api, name, installation.data) for name in owners if name not in problems]
+        return Mounted(volumes, problems)
+
+    def _lacks_a_member(self, pods: Mapping[str, Pod], owners: list[str]) -> bool:
+        return any(name not in pods or not _is_temporary(pods[name]) for name in self.members if name in owners)
+
+    async def _list_pods(self) -> dict[str, Pod]:
+        """Return the temporary pods and the agents' pods, including those that have lost the StatefulSet's labels."""
+        named = [
+            each for each in await self.api.list(PODS) if self.installation.ordinal_of(each.metadata.name) is not None
+        ]
+        return {each.metadata.name: each for each in named if _is_temporary(each) or AGENT in each.programs}
+
+    async def _delete(self, pod: Pod) -> None:
+        if pod.metadata.deletion_timestamp is None:
+            with suppress(KubeNotFound, KubeConflict):
+                await self.api.delete(PODS, pod.metadata.name, pod.metadata.uid)
+
+    async def _create_claim(self, member: str, claims: Mapping[str, PersistentVolumeClaim]) -> str:
+        """Create a member's PVC from the StatefulSet's template. Return what the member now waits for."""
+        name = self.installation.claim_of(member)
+        if name in claims:
+            return f"the PVC {name} is still being deleted"
+        try:
+            await self.api.create(VOLUME_CLAIMS, self.installation.new_claim(member))
+        except (KubeRejected, KubeConflict) as error:
+            return f"the PVC {name} cannot be created: {error}"
+        return f"the PVC {name} is new"
+
+    async def _create_pod(self, member: str, claims: Mapping[str, PersistentVolumeClaim]) -> str:
+        """Create the temporary pod of a member. Return what the member now waits for."""
+        own = (f"{template}-{member}" for template in self.installation.claim_templates)
+        bound = [name for name in own if name in claims and _is_bound(claims[name])]
+        has_place = self.installation.claim_of(member) in bound
+        pod = temporary_pod(
+            self.installation, member, is_member=member in self.members, bound_claims=() if has_place else bound
+        )
+        try:
+            await self.api.create(PODS, pod)
+        except (KubeRejected, KubeConflict) as error:  # a quota frees the share of a deleted pod only later
+            return f"its temporary pod cannot be created: {error}"
+        return "its temporary pod is starting"
+
+    async def _explain(self, pod: Pod, claim: PersistentVolumeClaim) -> str:
+        """Return why a temporary pod does not run yet."""
+        with suppress(KubeForbidden):
+            for uid in (pod.metadata.uid,) if _is_bound(claim) else (claim.metadata.uid, pod.metadata.uid):
+                if warnings := await self.api.list(EVENTS, fields=f"type=Warning,involvedObject.uid={uid}"):
+                    latest = max(warnings, key=lambda each: each.last_seen_at)
+                    return f"no pod can use the PVC {claim.metadata.name} yet: {latest.message}"
+        state = "its temporary pod is starting" if pod.spec.node_name else "its temporary pod is not scheduled"
+        return state if _is_bound(claim) else f"the PVC {claim.metadata.name} is {claim.status.phase or 'Pending'}"
+
+    async def remove_temporary_pods(self) -> None:
+        """Delete the temporary pods, and wait a bounded time until they are gone.
+
+        While the volumes are half restored, the running ones stay, because they keep the agents from starting.
+        """
+        deadline = time.monotonic() + min(self.timeout_s, 30)
+        while True:
+            pods = await self.api.list(PODS, labels=f"{TEMPORARY_LABEL}={self.installation.name}")
+            unwanted = [
+                each for each in pods if not (self.is_half_restored and each.container(CONTAINER).state.running)
+            ]
+            for pod in unwanted:
+                await self._delete(pod)
+            if not unwanted or time.monotonic() > deadline:
+                return
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def start(self) -> None:
+        """Remove the temporary pods, and start the agents."""
+        await self.remove_temporary_pods()
+        await self.record(self.note, replicas=len(self.members))
+        self.has_stopped = False
+
+    async def read_bootstrap_record(self) -> BootstrapConfigMap | None:
+        with suppress(KubeNotFound):
+            name = bootstrap_record(self.installation.name)
+            return parse_config_map(await self.api.get(CONFIG_MAPS, name))
+        return None
+
+
+def _is_temporary(pod: Pod) -> bool:
+    return TEMPORARY_LABEL in pod.metadata.labels
+
+
+def _is_bound(claim: PersistentVolumeClaim) -> bool:
+    return claim.status.phase == "Bound" and claim.metadata.deletion_timestamp is None
+
+
+def _describe_termination(pod: Pod) -> str:
+    force = selected().kubectl(f"delete pod {pod.metadata.name} --force")
+    return (
+        f"its pod is still terminating. If the node {pod.spec.node_name} is lost, make sure that it stays off, and run "
+        f"{force}"
+    )

@@ -1,0 +1,103 @@
+"""Builds the temporary pod that mounts a member's volume while its agent is stopped.
+
+The pod takes its member's name, so that the StatefulSet cannot start that agent, even if something scales it up. It
+lacks the members' labels and never becomes Ready, so no Service selects it and the StatefulSet does not adopt it.
+
+The pod may be the first to use a PVC, and so decide on which node the volume is created. So it obeys the members' rules
+of placement.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftq_k8s.cli.label_selectors import selects
+from raftq_k8s.cli.rebuild.installation import Installation, Manifest
+from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL
+
+CONTAINER: Final = "volume"
+
+_POD_FIELDS: Final = (
+    "hostUsers",
+    "imagePullSecrets",
+    "nodeSelector",
+    "priorityClassName",
+    "runtimeClassName",
+    "schedulerName",
+    "serviceAccountName",
+    "tolerations",
+)
+_CONTAINER_FIELDS: Final = ("image", "imagePullPolicy", "resources", "securityContext")
+_REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"
+_PREFERRED: Final = "preferredDuringSchedulingIgnoredDuringExecution"
+_YEAR_S: Final = 365 * 86400
+
+
+def temporary_pod(
+    installation: Installation, member: str, *, is_member: bool = True, bound_claims: Iterable[str] = ()
+) -> Manifest:
+    """Return the pod for the volume of `member`.
+
+    `is_member` is false for a volume that a scale-down has left. Its pod ignores where the other pods are.
+    `bound_claims` are the application's PVCs. They are not mounted, but keep the pod on a node that can mount them.
+    """
+    template = installation.pod_spec
+    mount = installation.data_mount
+    container = {name: installation.agent[name] for name in _CONTAINER_FIELDS if name in installation.agent} | {
+        "name": CONTAINER,
+        "command": ["python3", "-c", "import signal; signal.signal(signal.SIGTERM, lambda *_: None); signal.pause()"],
+        "readinessProbe": {"tcpSocket": {"port": 1}, "initialDelaySeconds": _YEAR_S},
+        "volumeMounts": [mount],
+    }
+    claims = {mount["name"]: installation.claim_of(member)}
+    claims |= {f"unmounted-{number}": name for number, name in enumerate(bound_claims)}
+    spec = {name: template[name] for name in _POD_FIELDS if name in template} | {
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "terminationGracePeriodSeconds": 1,
+        # By default, Kubernetes would apply fsGroup to every file on the volume, including the application's.
+        "securityContext": template.get("securityContext", {}) | {"fsGroupChangePolicy": "OnRootMismatch"},
+        "affinity": _affinity(installation) if is_member else _node_affinity(installation),
+        "topologySpreadConstraints": _spread(installation) if is_member else [],
+        "containers": [container],
+        "volumes": [{"name": name, "persistentVolumeClaim": {"claimName": claim}} for name, claim in claims.items()],
+    }
+    # The owner is not the controller. The reference only makes Kubernetes delete the pod with the StatefulSet.
+    owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": installation.name}
+    metadata = {
+        "name": member,
+        "labels": {TEMPORARY_LABEL: installation.name},
+        "ownerReferences": [owner | {"uid": installation.metadata["uid"]}],
+    }
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+
+
+def _node_affinity(installation: Installation) -> Manifest:
+    return {name: rules for name, rules in installation.pod_spec.get("affinity", {}).items() if name == "nodeAffinity"}
+
+
+def _spread(installation: Installation) -> list[Manifest]:
+    return [_redirect(each, installation) for each in installation.pod_spec.get("topologySpreadConstraints", ())]
+
+
+def _affinity(installation: Installation) -> Manifest:
+    affinity = _node_affinity(installation)
+    for kind in ("podAffinity", "podAntiAffinity"):
+        rules = installation.pod_spec.get("affinity", {}).get(kind, {})
+        required = [_redirect(each, installation) for each in rules.get(_REQUIRED, ())]
+        if kind == "podAntiAffinity":  # a rule that selects the members may select other pods too
+            required += [each for each in rules.get(_REQUIRED, ()) if each not in required]
+        preferred = [
+            each | {"podAffinityTerm": _redirect(each["podAffinityTerm"], installation)}
+            for each in rules.get(_PREFERRED, ())
+        ]
+        if required or preferred:
+            affinity[kind] = {_REQUIRED: required, _PREFERRED: preferred}
+    return affinity
+
+
+def _redirect(rule: Manifest, installation: Installation) -> Manifest:
+    """Return a rule of placement that selects the temporary pods, if `rule` selects the members' pods."""
+    if "labelSelector" not in rule or not selects(rule["labelSelector"], installation.pod_labels):
+        return rule
+    kept = {name: value for name, value in rule.items() if name not in ("matchLabelKeys", "mismatchLabelKeys")}
+    return kept | {"labelSelector": {"matchLabels": {TEMPORARY_LABEL: installation.name}}}
