@@ -107,6 +107,7 @@ async def confirm_stop(api: RemoteClient, situation: Situation, consequence: str
         )
     await _check_admission(api, installation)
     pods = [each for each in await api.list(PODS) if installation.ordinal_of(each.metadata.name) is not None]
+    await _check_claims(api, installation, pods)
     answers = await ask_agents(api, (each.metadata.name for each in pods if each.container(AGENT).state.running))
     if (version := _find_version(installation, pods, answers)) is not None:
         require_version(version, installation.agent["image"])
@@ -121,6 +122,18 @@ async def confirm_stop(api: RemoteClient, situation: Situation, consequence: str
         say("\n".join(f" {each}" for each in lines) + "\n")
     with redirect_stdout(sys.stderr):
         return confirm(lines, consequence, is_confirmed=is_confirmed)
+
+
+async def _check_claims(api: RemoteClient, installation: Installation, pods: list[Pod]) -> None:
+    """Refuse to stop a pod whose PVC is being deleted. Kubernetes keeps such a PVC only for as long as the pod."""
+    deleted = {each.name for each in await api.list(VOLUME_CLAIMS.metadata) if each.deletion_timestamp is not None}
+    for pod in (each.metadata for each in pods if AGENT in each.programs and not each.metadata.deletion_timestamp):
+        if claims := sorted(deleted & {f"{template}-{pod.name}" for template in installation.claim_templates}):
+            raise CannotContinue(
+                f"the PVC {claims[0]} is being deleted, so stopping the pod {pod.name} would destroy its data. If you "
+                f"need the data, first run {selected().raftq('snapshot save FILE')}. Then delete that pod, and repeat "
+                "this command"
+            )
 
 
 async def _check_admission(api: RemoteClient, installation: Installation) -> None:

@@ -106,6 +106,8 @@ async def rebuild(
         f"voter{'' if seen.voters == 1 else 's'}, and {seen.leader} leads in term {seen.term}.\n"
         "The earlier data stays in archives until you delete them (see docs/recovery.md#after-a-recovery)."
     )
+    if is_resumed:
+        text += "\nThis run has kept the writes since the interrupted one. To restore the file anew, run it again."
     print_result(as_json, result, text)
     return 0
 
