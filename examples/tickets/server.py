@@ -33,21 +33,26 @@ async def sell(data: StateData, order: str) -> int:
     return ticket
 
 
-async def forget(data: StateData, last_ticket: int) -> bool:
-    """Delete the oldest orders whose tickets are not above `last_ticket`, and return whether there were any."""
-    orders = await data.keys("order/", limit=64)  # a call can use 64 keys
-    old = [key for key, ticket in orders.items() if ticket <= last_ticket]
-    for key in old:
-        data.delete(key)
-    return bool(old)
+async def forget(data: StateData, orders: dict[str, int]) -> None:
+    """Delete these orders, except those that have got another ticket meanwhile."""
+    for key, ticket in orders.items():
+        if await data.get(key) == ticket:
+            data.delete(key)
 
 
 async def expire_orders(raftq: Client, state: State) -> None:
-    """Wait for `KEEP_ORDERS_S`, and then delete the orders that were placed before the wait."""
-    counter = await raftq.get("last-ticket")
+    """Wait for `KEEP_ORDERS_S`, and then delete the orders that were placed before the wait.
+
+    An order's revision shows its age. Its ticket does not, because a restore can take the tickets back.
+    """
+    before = await raftq.keys("order/", limit=1)  # has the revision of the whole document
     await asyncio.sleep(KEEP_ORDERS_S)
-    while counter is not None and await state.run(forget, counter.value):
-        pass
+    while True:
+        oldest = await raftq.keys("order/", limit=64)  # a call can use 64 keys
+        old = {key: found.value for key, found in oldest.keys.items() if found.revision <= before.revision}
+        if not old:
+            return
+        await state.run(forget, old)
 
 
 async def keep_expiring(raftq: Client, state: State) -> None:
@@ -73,8 +78,10 @@ def create_app(raftq: Client) -> web.Application:
         try:
             ticket = await state.run(sell, order)
         except (ClientError, CounterMissing) as error:
-            print(f"order {order} failed: {error}", flush=True)
-            response = web.json_response({"error": str(error)}, status=503, headers={"Retry-After": "1"})
+            if not isinstance(error, NotLeaderInTerm):  # a follower refuses every order
+                print(f"order {order} failed: {error}", flush=True)
+            body = {"error": "the order is not confirmed: repeat it"}
+            response = web.json_response(body, status=503, headers={"Retry-After": "1"})
             response.force_close()  # a new connection reaches the current leader
             return response
         return web.json_response({"order": order, "ticket": ticket, "pod": pod})

@@ -1,18 +1,21 @@
 """Writes that name a term, and the ticket sellers in Python and Go, with real agents.
 
 The tests with the fixture `command` treat a seller as a black box, which follows examples/tickets/README.md. They also
-run against the command in the variable TICKET_SELLER, if that is set. `-k custom` selects only those runs.
+run against the command in the variable TICKET_SELLER, if that is set. `-k custom` selects only those runs. The tests
+with the fixture `edited` run changed copies of the two sellers.
 """
 
 import asyncio
 import os
 import random
 import shlex
+import shutil
 import signal
 import sys
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from types import SimpleNamespace
 
+import aiohttp
 import pytest
 import pytest_asyncio
 from aiohttp.test_utils import TestClient, TestServer
@@ -23,9 +26,9 @@ from tests.support import go_seller
 from tests.support.agents.agent_relay import relay_to
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS, repaired
-from tests.support.prerequisites import GO
+from tests.support.prerequisites import C_COMPILER, GO
 from tests.support.seller_process import running_seller
-from tests.support.ticket_sales import EXAMPLE, Audit, audit, buying, server_source
+from tests.support.ticket_sales import EXAMPLE, Audit, audit, buying, replace_once, server_source
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("tickets"), pytest.mark.slow]
@@ -60,6 +63,20 @@ def command(request):
     if request.param == "go":
         return request.getfixturevalue("go_program")
     return CUSTOM_SELLER if request.param == "custom" else [sys.executable, EXAMPLE / "server.py"]
+
+
+@pytest.fixture(params=["python", pytest.param("go", marks=GO.mark)])
+def edited(request, tmp_path):
+    """A function that applies the replacements for the seller's language, and returns the command that starts it."""
+
+    def edit(*, python, go):
+        if request.param == "go":
+            return go_seller.build(tmp_path, go)
+        shutil.copy(EXAMPLE / "server.py", tmp_path)
+        replace_once([tmp_path / "server.py"], python)
+        return [sys.executable, tmp_path / "server.py"]
+
+    return edit
 
 
 def client_of(agent):
@@ -230,6 +247,56 @@ async def test_simultaneous_orders_do_not_conflict(cluster, command):
     assert set(relay.transaction_statuses) == {200}
 
 
+async def test_function_reads_its_own_writes(cluster, edited):
+    sells_twice = edited(
+        python={
+            "def create_app(": "async def sell_twice(data, order):\n"
+            "    return [await sell(data, name) for name in (order, 'friend', order)][-1]\n"
+            "def create_app(",
+            "state.run(sell,": "state.run(sell_twice,",
+        },
+        go={"ticket = sell(tx, order)": 'sell(tx, order); sell(tx, "friend"); ticket = sell(tx, order)'},
+    )
+    async with running_seller(sells_twice, (await cluster.leader()).url, TOKEN) as one:
+        assert await order(one.http, "ann") == 1
+    assert await document(cluster) == {"last-ticket": 2, "order/ann": 1, "order/friend": 2}
+
+
+async def test_overloaded_seller_combines_the_waiting_orders_and_confirms_each_of_them(cluster, edited):
+    names = [f"o{number}" for number in range(300)]  # more than the queue of the Go seller holds
+    sent = set()
+
+    async def record(session, context, request):
+        sent.add(request.url)
+
+    async def buy(http, name):
+        while (ticket := await order(http, name)) is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        return ticket
+
+    tracing = aiohttp.TraceConfig()
+    tracing.on_request_headers_sent.append(record)
+    async with (
+        relay_to((await cluster.leader()).url) as relay,
+        running_seller(edited(python={}, go={}), relay.url, TOKEN) as one,
+        aiohttp.ClientSession(one.url, connector=aiohttp.TCPConnector(limit=0), trace_configs=[tracing]) as http,
+    ):
+        relay.before_next_transaction = lambda: until(lambda: len(sent) == len(names), "all orders to be sent")
+        tickets = await asyncio.gather(*(buy(http, name) for name in names))
+    assert sorted(tickets) == list(range(1, len(names) + 1))
+    stored = {f"order/{name}": ticket for name, ticket in zip(names, tickets, strict=True)}
+    assert await document(cluster) == stored | {"last-ticket": len(names)}
+    assert len(relay.transaction_statuses) < len(names)
+
+
+async def test_buyer_does_not_see_the_errors_of_the_agent(cluster, command):
+    leader = await cluster.leader()
+    await client_of(leader).replace([])  # a document without keys makes every order fail
+    async with running_seller(command, leader.url, TOKEN) as one, one.http.put("/orders/ann") as response:
+        assert response.status == 503
+        assert "object" not in await response.text()
+
+
 async def test_order_whose_outcome_was_unknown_keeps_its_ticket(cluster, command):
     async with seller_behind_relay(command, await cluster.leader()) as (http, relay):
         relay.hides_next_outcome = True
@@ -301,7 +368,7 @@ async def test_term_alone_protects_the_tickets_through_transfers(cluster):
 
 @GO.mark
 async def test_go_seller_without_its_term_sells_in_a_former_leader(cluster, tmp_path):
-    mutant = go_seller.build(tmp_path, {'"term": leader.Term, ': ""})
+    mutant = go_seller.build(tmp_path, {'"term": a.term, ': ""})
     with pytest.raises(AssertionError):
         await test_delayed_transaction_of_a_former_leader_changes_nothing(cluster, mutant)
     assert await document(cluster) == {"last-ticket": 1, "order/ann": 1}
@@ -309,28 +376,63 @@ async def test_go_seller_without_its_term_sells_in_a_former_leader(cluster, tmp_
 
 @GO.mark
 async def test_go_seller_without_its_conditions_sells_a_ticket_twice(cluster, tmp_path):
-    mutant = go_seller.build(tmp_path, {'"if": tx.conditions, ': ""})
+    mutant = go_seller.build(tmp_path, {'"if": conditions, ': ""})
     with pytest.raises(AssertionError):
         await test_delayed_transaction_does_not_overwrite_the_sale_of_another_worker(cluster, mutant)
     assert audit([], await document(cluster)).sold_twice == 1
 
 
 @GO.mark
-async def test_go_seller_expires_only_the_orders_from_before_its_wait(cluster, tmp_path):
-    waits_for_a_signal = "woken := make(chan os.Signal, 1); signal.Notify(woken, syscall.SIGUSR1); "
-    waits_for_a_signal += 'agent.Fetch(ctx, "/v1/data/waiting", nil); <-woken'
-    program = go_seller.build(tmp_path, {"time.Sleep(keepOrders)": waits_for_a_signal})
+async def test_go_seller_answers_a_permanent_error_with_status_400(cluster, tmp_path):
+    writes_too_much = """
+        if order == "long-key" { tx.Put(fmt.Sprintf("%0600d", 0), 1) }
+        if order == "large-value" { tx.Put("a", make([]byte, 1<<20)) }"""
+    program = go_seller.build(tmp_path, {"ticket = sell(tx, order)": f"ticket = sell(tx, order){writes_too_much}"})
+    async with running_seller(program, (await cluster.leader()).url, TOKEN) as one:
+        responses = await asyncio.gather(*(one.http.put(f"/orders/{n}") for n in ("long-key", "large-value", "ann")))
+        assert [response.status for response in responses] == [400, 400, 200]
+    assert await document(cluster) == {"last-ticket": 1, "order/ann": 1}
+
+
+async def test_seller_expires_only_the_orders_from_before_its_wait_even_after_a_restore(cluster, edited):
+    waits_for_a_signal = edited(
+        python={
+            "await asyncio.sleep(KEEP_ORDERS_S)": "woken = asyncio.Event(); "
+            f"asyncio.get_running_loop().add_signal_handler({signal.SIGUSR1:d}, woken.set); "
+            "await raftq.get('waiting'); await woken.wait()"
+        },
+        go={
+            "time.Sleep(keepOrders)": "woken := make(chan os.Signal, 1); signal.Notify(woken, syscall.SIGUSR1); "
+            'agent.Fetch(ctx, "/v1/data/waiting", nil); <-woken'
+        },
+    )
     leader = await cluster.leader()
     await client_of(leader).replace({"last-ticket": 100} | {f"order/{number}": number for number in range(1, 101)})
-    async with relay_to(leader.url) as relay, running_seller(program, relay.url, TOKEN) as one:
-        await until(lambda: relay.paths.count("/v1/data/waiting") == 1, "the first wait")
+    async with relay_to(leader.url) as relay, running_seller(waits_for_a_signal, relay.url, TOKEN) as one:
+
+        async def wait_begins(number):
+            await until(lambda: relay.paths.count("/v1/data/waiting") >= number, f"wait number {number}")
+
+        await wait_begins(1)
         assert await order(one.http, "ann") == 101
         one.process.send_signal(signal.SIGUSR1)
-        await until(lambda: relay.paths.count("/v1/data/waiting") == 2, "the second wait")
-    assert await document(cluster) == {"last-ticket": 101, "order/ann": 101}
+        await wait_begins(2)
+        assert await document(cluster) == {"last-ticket": 101, "order/ann": 101}
+
+        await client_of(leader).replace({"last-ticket": 10})  # as `raftq data restore` does with an older backup
+        assert await order(one.http, "bob") == 11
+        one.process.send_signal(signal.SIGUSR1)
+        await wait_begins(3)
+        assert await order(one.http, "bob") == 11
 
 
 @GO.mark
 async def test_go_seller_passes_gofmt_and_go_vet():
     assert go_seller.run("gofmt", "-d", ".") == ""
     go_seller.run("go", "vet", ".")
+
+
+@GO.mark
+@C_COMPILER.mark
+async def test_go_tests_pass_with_the_race_detector():
+    assert "--- PASS" in go_seller.run("go", "test", "-race", "-vet=off", "-count=1", "-v", ".")

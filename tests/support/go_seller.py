@@ -8,17 +8,16 @@ from pathlib import Path
 
 from tests.support import processes
 from tests.support.paths import REPOSITORY
+from tests.support.ticket_sales import replace_once
 
 GO_EXAMPLE = REPOSITORY / "examples" / "tickets_go"
 
-_VARIABLES = {
-    "CGO_ENABLED": "0",
-    "GOTOOLCHAIN": "local",
-    "GOROOT": "",
-    # The first build compiles much of the standard library, which is faster without optimizations.
-    "GOFLAGS": "-buildvcs=false '-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w'",
-    "GOGC": "400",
-}
+# The first build compiles much of the standard library, which is faster without optimizations.
+_FLAGS = "-buildvcs=false -tags=netgo '-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w'"
+_VARIABLES = {"GOTOOLCHAIN": "local", "GOROOT": "", "GOGC": "400", "CGO_ENABLED": "0", "GOFLAGS": _FLAGS}
+if shutil.which("cc"):
+    # `go test -race` needs cgo. If all builds use the race detector, the standard library is compiled only once.
+    _VARIABLES |= {"CGO_ENABLED": "1", "CC": "cc", "GOFLAGS": f"{_FLAGS} -race"}
 
 
 def run(*command: str, folder: Path = GO_EXAMPLE) -> str:
@@ -32,11 +31,7 @@ def run(*command: str, folder: Path = GO_EXAMPLE) -> str:
 
 def build(folder: Path, replacements: Mapping[str, str] | None = None) -> list[str]:
     """Build the seller in `folder`, with these changes to its source. Return the command that starts it."""
-    source = (GO_EXAMPLE / "main.go").read_text()
-    for old, new in (replacements or {}).items():
-        assert source.count(old) == 1, f"main.go must contain {old!r} once"
-        source = source.replace(old, new)
-    (folder / "main.go").write_text(source)
-    shutil.copy(GO_EXAMPLE / "go.mod", folder)
+    shutil.copytree(GO_EXAMPLE, folder, dirs_exist_ok=True)
+    replace_once([folder / "agent.go", folder / "main.go"], replacements or {})
     run("go", "build", "-o", "seller", ".", folder=folder)
     return [str(folder / "seller")]

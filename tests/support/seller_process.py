@@ -49,6 +49,7 @@ async def running_seller(command: Sequence[str | Path], agent_url: str, token: s
     """Start a seller, wait until it is ready, and kill it at the end. pytest shows its output if the test fails."""
     [port] = free_ports(1)
     variables = {"AGENT_URL": agent_url, "TOKEN": token, "LISTEN_HOST": HOST, "LISTEN_PORT": str(port)}
+    variables["GORACE"] = "halt_on_error=1 atexit_sleep_ms=0"  # a data race in the Go seller fails the test
     process = await processes.create_subprocess_exec(*command, env=os.environ | variables, stdin=subprocess.DEVNULL)
     try:
         timeout = aiohttp.ClientTimeout(timeouts.CONDITION_S)

@@ -3,9 +3,10 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import count
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -36,6 +37,14 @@ def server_source(*, term: bool = True, conditions: bool = True) -> str:
     guards = ", ".join(guard for is_kept, guard in ((conditions, "conditions"), (term, "term=term")) if is_kept)
     definitions, main, start = source.partition("if __name__")
     return definitions + _WEAKENED_STATE.format(guards=guards) + main + start
+
+
+def replace_once(files: Sequence[Path], replacements: Mapping[str, str]) -> None:
+    """Edit a copy of a seller's source. Each text to replace must occur exactly once in these files."""
+    for old, new in replacements.items():
+        assert sum(file.read_text().count(old) for file in files) == 1, f"the seller must contain {old!r} once"
+        for file in files:
+            file.write_text(file.read_text().replace(old, new))
 
 
 class Sale(NamedTuple):
