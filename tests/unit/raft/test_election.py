@@ -70,12 +70,9 @@ def test_03_start_as_follower() -> None:
     assert cluster["a"].state.leadership == LeadershipState("follower", Term(1), None, False)
 
 
-@pytest.mark.parametrize("size", range(1, 10))
-@pytest.mark.parametrize("granted", range(9))
+@pytest.mark.parametrize(("size", "granted"), [(size, granted) for size in range(1, 10) for granted in range(size)])
 def test_04_election_in_one_round(size: int, granted: int) -> None:
     """With `granted` votes from others, and refusals or silence from the rest, the election is won, lost or pending."""
-    if granted >= size:
-        return
     names = "abcdefghi"[:size]
     majority = size // 2 + 1
     for others_refuse in (False, True):
