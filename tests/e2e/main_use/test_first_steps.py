@@ -37,6 +37,8 @@ from tests.support.waiting import eventually
 GUIDE = "docs/route-to-leader.md"
 CHANGES = "docs/change-your-application.md"
 EXPOSE = "docs/expose.md"
+MONITORING = "docs/monitoring.md"
+UPGRADE = "docs/upgrade.md"
 APPLY_WITHOUT_WAITING = APPLY.replace(" --wait", "")
 REGISTRY = "registry.example.org"
 NOT_RUN = re.compile(r"^make test|^make demo$|^kind create")
@@ -246,13 +248,13 @@ def test_commands_of_the_readme_work(terminal: Terminal) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
-    *steps, apply_monitoring, uninstall, delete, remove_file = commands_of("docs/quick-start.md", without=BY_HAND)
-    [monitoring] = [block.text for block in values_blocks() if block.page == "docs/quick-start.md"]
+    *steps, uninstall, delete, remove_file = commands_of("docs/quick-start.md", without=BY_HAND)
+    [monitoring] = [block.text for block in values_blocks() if block.page == MONITORING]
     with operator_kinds():
         outputs = follow(steps, terminal)
         values = terminal.values_file.read_text() + monitoring
         terminal.values_file.write_text(values)
-        terminal.run(apply_monitoring)
+        terminal.run(command_of(MONITORING, "helm upgrade"))
         labels = {terminal.release.get(kind, "raftq")["metadata"]["labels"].get("release") for kind in SPECS}
         terminal.press_ctrl_c()
         follow([uninstall, delete, remove_file], terminal)
@@ -276,8 +278,9 @@ def test_helm_install_of_the_quick_start_and_routing_guide_work_for_an_unchanged
     values = web_server(pod_spec(release)["containers"][0]["image"])
     terminal.edit_values(values)
     release.kubectl("apply", "--filename=-", feed=yaml.safe_dump(documented_file("web-service.yaml")))
-    changes = commands_of(CHANGES)
-    *test_rollout, delete_client = changes[changes.index(command_of(CHANGES, "AGENT_IMAGE=")) :]
+    upgrade = commands_of(UPGRADE)
+    delete_client = command_of(UPGRADE, "delete pod client")
+    test_rollout = upgrade[upgrade.index(command_of(UPGRADE, "AGENT_IMAGE=")) : upgrade.index(delete_client)]
     create_ingress, delete_ingress = commands_of(EXPOSE, without="get service")
     follow([command_of(GUIDE, "helm upgrade"), *test_rollout, create_ingress], terminal)
 
