@@ -5,6 +5,7 @@ The agent creates such an archive only before it starts its controllers, so it p
 
 import asyncio
 import logging
+import os
 import time
 from pathlib import Path
 
@@ -38,9 +39,12 @@ class ArchiveWatch:
         await asyncio.Event().wait()
 
     def _find(self) -> tuple[str, ...]:
-        """Return the archives. A folder whose database has been moved back does not count."""
+        """Return the archives. A folder whose database has been moved back does not count.
+
+        JSON cannot carry a name that is not UTF-8, so its invalid bytes are replaced.
+        """
         databases = self._data.glob(f"{ARCHIVE_FOLDER}/*-rolled-back*/{DATABASE_FILE}")
-        return tuple(sorted(str(each.parent) for each in databases))
+        return tuple(sorted(os.fsencode(each.parent).decode(errors="replace") for each in databases))
 
     async def _create_event(self, kubernetes: Context) -> None:
         pod = ObjectReference("Pod", kubernetes.settings.member, kubernetes.settings.pod_uid or "")

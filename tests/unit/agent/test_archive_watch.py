@@ -2,9 +2,12 @@
 
 import asyncio
 import contextlib
+import os
 import shutil
+import sys
 import threading
 
+import msgspec
 import pytest
 
 from raftq_k8s.agent.archive_watch import ArchiveWatch
@@ -38,6 +41,14 @@ async def test_only_archives_of_rolled_back_volumes_are_reported(tmp_path):
         archive(tmp_path, name)
     async with watching(tmp_path) as watch:
         assert watch.archives == tuple(map(str, rolled_back))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems reject such a name")
+async def test_name_that_is_not_utf8_can_be_sent_as_json(tmp_path):
+    folder = archive(tmp_path, "x-rolled-back")
+    folder.rename(folder.with_name(os.fsdecode(b"x-rolled-back-pr\xfcfen")))
+    async with watching(tmp_path) as watch:
+        assert b"x-rolled-back-pr" in msgspec.json.encode(watch.archives)
 
 
 @pytest.mark.parametrize("remove", [shutil.rmtree, lambda folder: (folder / DATABASE_FILE).unlink()])
