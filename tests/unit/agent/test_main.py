@@ -63,7 +63,7 @@ async def run(monkeypatch):
     def run(close_timeout_s=60.0, auth_secret=""):
         agent = FakeAgent()
         monkeypatch.setattr(main, "Agent", lambda resolved: agent)
-        config = SimpleNamespace(log_format="plain", log_level="info", auth_secret=auth_secret)
+        config = SimpleNamespace(log_format="plain", log_level="info", namespace="", auth_secret=auth_secret)
         resolved = SimpleNamespace(name="raftq-0", config=config, warnings=())
         return agent, asyncio.create_task(main._run(resolved, close_timeout_s))
 

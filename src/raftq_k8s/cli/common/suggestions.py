@@ -74,6 +74,10 @@ class KubeContext(msgspec.Struct, frozen=True):
     def raftq(self, command: str) -> str:
         return f"raftq{_join([*self._options(), ('--release', self.release)])} {command}{_join(self.connection)}"
 
+    def on_kubernetes(self, command: str) -> str:
+        """Return a raftq command that needs `--namespace`, and that accepts no connection options."""
+        return self.fill_in(ANY_CLUSTER.raftq(command))
+
     def in_agent(self, command: str) -> str:
         """Return a kubectl command that runs a raftq command in an agent's pod. The user must replace POD."""
         return self.kubectl(f"exec POD --container agent -- raftq {command}")
@@ -83,6 +87,9 @@ class KubeContext(msgspec.Struct, frozen=True):
         if pod:
             text = text.replace(" exec POD ", f" exec {pod} ")
         place = msgspec.structs.replace(self, namespace=self.namespace or _PLACEHOLDER, connection=())
+        # A line from an agent's log already has the namespace, but still lacks the other options.
+        logged = rf"\b(kubectl|raftq) --namespace {re.escape(place.namespace)} (?!--release )"
+        text = re.sub(logged, rf"\1 --namespace {_PLACEHOLDER} ", text)
         text = text.replace(ANY_CLUSTER.kubectl(""), place.kubectl("")).replace(ANY_CLUSTER.raftq(""), place.raftq(""))
         return text.replace(_PLACEHOLDER, place.namespace)
 

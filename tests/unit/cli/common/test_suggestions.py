@@ -104,6 +104,18 @@ def test_command_in_a_message_of_the_agents_is_completed(monkeypatch):
     assert "raftq --context live --namespace a elections release shop/jobs" in shown
 
 
+def test_command_in_a_line_of_the_log_is_completed_once():
+    place = KubeContext("a", release="mail")
+    assert place.fill_in(place.fill_in("run raftq --namespace a resume")) == f"run {place.raftq('resume')}"
+    assert KubeContext("a", "live").fill_in("kubectl --namespace a get") == "kubectl --context live --namespace a get"
+    assert KubeContext("a", "live").fill_in("kubectl --namespace ab get") == "kubectl --namespace ab get"
+
+
+def test_command_for_kubernetes_has_a_namespace_and_no_server():
+    place = KubeContext.from_options([("--server", "http://a:7480")])
+    assert place.on_kubernetes("salvage DIR") == "raftq --namespace AGENTS_NAMESPACE salvage DIR"
+
+
 def test_suggested_command_repeats_the_server_and_works(raftq, node):
     options = ["--server", node.guarded_url, "--token-file", str(node.token_file)]
     _, shown, _ = raftq("pause", *options)
