@@ -198,7 +198,7 @@ class BootstrapController:
             holders = None
             if found.record is None:
                 highest_term = await self._highest_pod_term()
-            elif self._new_cluster_if_empty and self._node.bootstrap_proposal is not None:
+            elif self._may_be_lost(found.record):
                 highest_term, holders = await self._survey(found)
             # Use the node's current proposal. During the requests above, a member may have left, or may have returned
             # with the volume of an existing cluster.
@@ -211,6 +211,10 @@ class BootstrapController:
                     self._replacement = write if found.record is not None else None
                     await self._write(write)
         return RecordUnavailable(f"cannot write ConfigMap {self._name} because other writers keep changing it")
+
+    def _may_be_lost(self, recorded: BootstrapRecord) -> bool:
+        """Return whether this node is the proposer, and has met only empty volumes that cannot adopt `recorded`."""
+        return self._node.bootstrap_proposal is not None and self._node.blank_nodes.isdisjoint(recorded.members)
 
     async def _survey(self, found: BootstrapConfigMap) -> tuple[Term, frozenset[MemberId] | None]:
         """Return the highest term on the pods, and the pods that may hold state, or `None` if a request fails.

@@ -23,6 +23,7 @@ Rules:
  6. *Only proof replaces a lost cluster.* With the setting `new_cluster_if_empty`, the proposer replaces the record if
     every pod that may hold state (`possible_holders`) is connected to it and has an empty volume. A silent pod proves
     nothing. None of these volumes may be listed in the record, because its node could still adopt that record.
+    Without the setting, the same proof is needed before the status offers the command that removes the record.
  7. *A replaced cluster leaves the traffic to its replacement.* If the old cluster has a leader after all, the two
     leaders would outbid each other's terms and take turns with the label. So the old leader routes nothing, and adopts
     no term from a route, for as long as it keeps meeting the recorded cluster (`decide_replaced`).
@@ -58,6 +59,12 @@ _MEMBERS: Final = "members"
 
 _EARLIER_KEYS: Final = {_CLUSTER: "cluster", _RECORD: "birth", _TERM: "term", _RECOVERED_FROM: "former"}
 """Maps each key of the bootstrap ConfigMap to the corresponding key in the legacy ConfigMap `NAME-birth`."""
+
+_SALVAGE: Final = "raftq --namespace AGENTS_NAMESPACE salvage DIR"
+_RESTORE: Final = (
+    f"To search all volumes and archives for the data, run {_SALVAGE}. To start from a backup file, run raftq "
+    "--namespace AGENTS_NAMESPACE rebuild FILE"
+)
 
 
 class RecoveryRecord(msgspec.Struct, frozen=True):
@@ -168,8 +175,8 @@ class Replaced(msgspec.Struct, frozen=True):
         return (
             f"a recovery has replaced this cluster ({self.old}) with cluster {self.new}, so this cluster leaves the "
             "leader label and the routes to the new one. Both can accept writes, so stop the clients and choose the "
-            f"cluster to keep (see docs/recovery.md#two-clusters-exist). If cluster {self.old} should serve instead, "
-            f"stop these pods: {', '.join(self.pods)}"
+            f"cluster to keep. To save the data of both, run {_SALVAGE} (see docs/recovery.md#two-clusters-exist). If "
+            f"cluster {self.old} should serve instead, stop these pods: {', '.join(self.pods)}"
         )
 
 
@@ -189,19 +196,19 @@ def _decide_replacement(
 ) -> InformNode | RecordWrite:
     """Apply rule 6. The margin covers terms that the lost cluster reached while it could not write the ConfigMap."""
     empty = node.empty
-    if not node.new_cluster_if_empty or highest + TERM_MARGIN >= MAX_TERM_JUMP:
-        return InformNode(RecordFound(recorded, _empty_volumes(found, recorded, empty.blank)))
     if node.proposal is None:
-        waiting_for = "the first pod to confirm that all volumes are empty"
+        waiting_for = "the first pod to confirm that all volumes are empty (its status has the details)"
     elif not empty.blank.isdisjoint(recorded.members):
         waiting_for = "the initial members of that cluster to start it"
     elif empty.holders is None:
         waiting_for = "the Kubernetes API to show the StatefulSet and its pods (run raftq doctor if this lasts)"
     elif silent := empty.holders - {member.name for member in empty.blank}:
         waiting_for = f"{', '.join(sorted(silent))} to connect, because their volumes may still hold its data"
-    else:
+    elif node.new_cluster_if_empty and highest + TERM_MARGIN < MAX_TERM_JUMP:
         return _new_cluster(found, node.proposal, Term(highest + TERM_MARGIN))
-    return InformNode(RecordFound(recorded, _unconfirmed_loss(found, recorded, waiting_for)))
+    else:
+        return InformNode(RecordFound(recorded, _confirmed_loss(found, recorded, empty.blank)))
+    return InformNode(RecordFound(recorded, _unconfirmed_loss(found, recorded, empty.blank, waiting_for)))
 
 
 def _new_cluster(found: BootstrapConfigMap, proposal: BootstrapRecord, lowest_term: Term) -> RecordWrite:
@@ -361,20 +368,26 @@ def _parse_term(data: Mapping[str, str]) -> Term:
 def _empty_volumes(found: BootstrapConfigMap, record: BootstrapRecord, blank: Iterable[Member]) -> str:
     pods = ", ".join(sorted(member.name for member in blank))
     return (
-        f"ConfigMap {found.name} records the existing cluster {record.cluster}, so the agents refuse to create a new "
-        f"cluster. These pods have empty volumes: {pods}. If there are other volumes, first start the pod of each one, "
-        "because they may hold the data: list the PVCs, and raise the number of replicas. If no volume has the data, "
-        "restore the volumes or a backup (see docs/recovery.md#all-volumes-are-lost). The setting "
-        "new_cluster_if_empty lets the agents start an empty cluster whenever this happens. Only if no other volume "
-        f"exists, you can start an empty cluster this time with: {_remove_cluster(found)}"
+        f"ConfigMap {found.name} records the existing cluster {record.cluster}, but these pods have empty volumes: "
+        f"{pods}"
     )
 
 
-def _unconfirmed_loss(found: BootstrapConfigMap, record: BootstrapRecord, waiting_for: str) -> str:
+def _confirmed_loss(found: BootstrapConfigMap, record: BootstrapRecord, blank: Iterable[Member]) -> str:
     return (
-        f"ConfigMap {found.name} records the existing cluster {record.cluster}, and new_cluster_if_empty replaces it "
-        f"only if all volumes are empty: waiting for {waiting_for}. If you are sure that the data is gone, "
-        f"run: {_remove_cluster(found)}"
+        f"{_empty_volumes(found, record, blank)}. The agents refuse to create a new cluster, because archives or the "
+        f"PVCs of a scale-down may still hold the data. {_RESTORE}. If you never keep data, see the setting "
+        "new_cluster_if_empty. Only if no data is left (see docs/recovery.md#you-have-nothing), start an empty cluster "
+        f"with: {_remove_cluster(found)}"
+    )
+
+
+def _unconfirmed_loss(
+    found: BootstrapConfigMap, record: BootstrapRecord, blank: Iterable[Member], waiting_for: str
+) -> str:
+    return (
+        f"{_empty_volumes(found, record, blank)}. This agent is waiting for {waiting_for}. {_RESTORE}. If you are sure "
+        "that no data is left, see docs/recovery.md#you-have-nothing"
     )
 
 

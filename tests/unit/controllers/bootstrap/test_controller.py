@@ -143,6 +143,7 @@ Create = Callable[..., Controlled]
 async def api() -> AsyncIterator[FakeKubeApi]:
     async with FakeKubeApi() as fake:
         fake.create_config_map(CONFIG_MAP)
+        fake.scale(len(NAMES))
         yield fake
 
 
@@ -432,12 +433,38 @@ async def test_pods_that_must_not_be_read_count_as_without_term(api: FakeKubeApi
     assert data(api)["term"] == "13"
 
 
+async def test_empty_cluster_is_offered_only_once_every_pod_is_empty(api: FakeKubeApi, create: Create) -> None:
+    api.create_config_map(CONFIG_MAP, cluster="lost", record='{"members":{"raftq-0":"old"},"firstTerm":1}')
+    api.scale(5)
+    lowest = create("raftq-0", meets=(*OTHERS, "raftq-3"))
+    lowest.start()
+    await api.until(lambda: lowest.node.lookups)
+    assert "raftq-4 to connect" in lowest.node.bootstrap.waiting_for
+    assert REMOVE_CLUSTER not in lowest.node.bootstrap.waiting_for
+    lowest.node.meet("raftq-4")
+    await api.until(lowest.reports(RecordFound, REMOVE_CLUSTER))
+
+
+async def test_member_that_waits_to_join_reads_only_the_record(api: FakeKubeApi, create: Create) -> None:
+    api.create_config_map(CONFIG_MAP, cluster="running", record='{"members":{"raftq-0":"old"},"firstTerm":1}')
+    create("raftq-0").start()
+    await api.until(further_reads(api, 3))
+    assert {name for _, name, _ in api.requests} == {CONFIG_MAP}
+
+
+async def test_first_bootstrap_does_not_read_the_statefulset(api: FakeKubeApi, create: Create) -> None:
+    lowest = create("raftq-0", meets=OTHERS)
+    lowest.start()
+    await api.until(lambda: lowest.node.bootstrap_record)
+    assert "raftq" not in {name for _, name, _ in api.requests}
+
+
 @pytest.mark.parametrize("name", NAMES)
 async def test_after_the_loss_of_all_volumes_a_person_decides(api: FakeKubeApi, create: Create, name: str) -> None:
     api.create_config_map(CONFIG_MAP, cluster="lost", record='{"members":{"raftq-0":"old"},"firstTerm":1}', term="30")
     member = create(name, meets=tuple(other for other in NAMES if other != name))
     member.start()
-    await api.until(member.reports(RecordFound, REMOVE_CLUSTER))
+    await api.until(member.reports(RecordFound, REMOVE_CLUSTER if name == "raftq-0" else "the first pod"))
     assert "lost" in member.node.bootstrap.waiting_for
     await api.until(further_reads(api))
     assert member.node.bootstrap_record is None

@@ -156,13 +156,14 @@ def test_first_term_is_above_terms_that_only_the_proposer_has_seen() -> None:
 
 def test_blank_node_is_told_about_the_recorded_cluster(snapshot: Callable[..., None]) -> None:
     for proposal in (None, record(NEW)):
-        step = decide_bootstrap(recorded(MINE), BlankNode(proposal, empty=EmptyVolumes(new_volumes(0, 1))))
+        step = decide_bootstrap(recorded(MINE), BlankNode(proposal, empty=EmptyVolumes(new_volumes(0, 1), names(0, 1))))
         assert isinstance(step, InformNode)
         assert isinstance(step.lookup, RecordFound)
         assert step.lookup.record == record()
-        for word in ("raftq-bootstrap", "mine", "raftq-0, raftq-1", """--patch '{"data":{"cluster":null}}'"""):
+        for word in ("raftq-bootstrap", "mine", "raftq-0, raftq-1"):
             assert word in step.lookup.advice
-    snapshot(step.lookup.advice)
+        assert ("""--patch '{"data":{"cluster":null}}'""" in step.lookup.advice) == (proposal is not None)
+        snapshot(step.lookup.advice)
 
 
 # -------------------------------------------------------------------------------------------------- a node is a member
@@ -323,6 +324,18 @@ def test_cluster_is_not_replaced_without_proof_of_its_loss(node: BlankNode, name
     assert isinstance(step, InformNode)
     assert isinstance(step.lookup, RecordFound)
     assert (step.lookup.record, named in step.lookup.advice) == (record(OLD), True)
+
+
+@pytest.mark.parametrize("new_cluster_if_empty", [False, True])
+@pytest.mark.parametrize("holders", [None, names(0, 1, 2, 3)], ids=["unknown", "silent"])
+def test_empty_cluster_is_not_offered_while_a_volume_may_hold_data(
+    holders: frozenset[MemberId] | None, new_cluster_if_empty: bool
+) -> None:
+    node = BlankNode(PROPOSAL, empty=EmptyVolumes(ALL_EMPTY.blank, holders), new_cluster_if_empty=new_cluster_if_empty)
+    step = decide_bootstrap(recorded(OLD), node)
+    assert isinstance(step, InformNode)
+    assert isinstance(step.lookup, RecordFound)
+    assert ("kubectl" in step.lookup.advice, "salvage DIR" in step.lookup.advice) == (False, True)
 
 
 def test_invalid_record_is_not_replaced_even_if_all_volumes_are_empty() -> None:

@@ -119,8 +119,10 @@ async def test_after_the_loss_of_all_volumes_a_person_decides_and_terms_continue
     lost = data(api)["cluster"]
     data(api)["term"] = "500"
 
+    api.scale(len(NAMES))
     await nodes.start(*NAMES)
-    await api.until(lambda: nodes.all_report(lost) and nodes.all_report('{"cluster":null}'), TIMEOUT_S)
+    first = nodes.running[NAMES[0]]
+    await api.until(lambda: nodes.all_report(lost) and '{"cluster":null}' in first.status().waiting_for, TIMEOUT_S)
     assert nodes.clusters() == {None}
 
     del data(api)["cluster"]
