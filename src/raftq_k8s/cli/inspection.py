@@ -16,10 +16,12 @@ from rich.markup import escape
 from raftq_k8s.cli import backups
 from raftq_k8s.cli.common.client_options import AsJson
 from raftq_k8s.cli.common.output import Exit, fail, format_bytes, warn
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.raft.bootstrap import VolumeNotRecoverable
 from raftq_k8s.raft.types import Index
+from raftq_k8s.state.document import Document, NoKeysError
 from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
 from raftq_k8s.storage.integrity import create_watermark
 from raftq_k8s.storage.offline import ARCHIVE_FOLDER, VolumeReport, copied_volume, inspect_volume
@@ -45,16 +47,21 @@ def show(
     ],
     document: Annotated[bool, typer.Option("--document", help="Print only the document, as JSON.")] = False,
     json: AsJson = False,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="KEY", help="Print only the value of this key, exactly as stored.")
+    ] = None,
 ) -> None:
     """Verify a snapshot file or the volume of a stopped agent, and summarize its contents.
 
     Nothing is changed. The exit code is 1 if the snapshot or volume is damaged,
-    or if the volume is empty or in use by an agent.
+    if the volume is empty or in use by an agent, or if KEY does not exist.
 
     A copy of a running agent's files usually lacks the last writes, and no agent
-    starts on it. If it has no other damage, the command still prints the summary
-    or the document, with a warning and the exit code 1.
+    starts on it. If it has no other damage, the command still prints the summary,
+    the document or the value, with a warning and the exit code 1.
     """
+    if key is not None and document:
+        raise typer.BadParameter("specify either --key or --document, not both", param_hint="'--key'")
     try:
         contents = _read_volume(path) if path.is_dir() else _Contents(*backups.read_input(path))
     except OSError as error:
@@ -63,7 +70,10 @@ def show(
         raise typer.Exit(fail(f"{culprit}: {error.strerror or error}", Exit.USAGE)) from None
     except DAMAGED as error:
         raise typer.Exit(fail(f"{backups.input_name(path)}: {error}", Exit.FAILURE)) from None
-    if document:
+    code = 0
+    if key is not None:
+        code = _print_value(backups.input_name(path), contents.state.document, key)
+    elif document:
         if backups.count_keys(contents.state.document) == 0:
             warn(f"this document of cluster {contents.heading.cluster} is empty")
         sys.stdout.buffer.write(contents.state.document.whole()[0] + b"\n")
@@ -76,7 +86,22 @@ def show(
             f"the last writes are missing from this document, and no agent can start on {path}, because "
             f"{contents.volume.problems[0]}"
         )
-        raise typer.Exit(Exit.FAILURE)
+        code = Exit.FAILURE
+    if code:
+        raise typer.Exit(code)
+
+
+def _print_value(source: str, document: Document, key: str) -> int:
+    """Print the value of a key as it is stored, followed by a line break. Return the exit code."""
+    try:
+        found = document.get(key)
+    except NoKeysError as error:
+        return fail(f"{source}: {error}; to print the document, use --document", Exit.FAILURE)
+    if found is None:
+        return fail(f"{source} has no key {key!r}; to print all keys and values, use --document", Exit.FAILURE)
+    value, _ = found
+    sys.stdout.buffer.write(value + b"\n")
+    return 0
 
 
 def _read_volume(directory: Path) -> _Contents:
@@ -150,10 +175,12 @@ def _print_contents(path: Path, contents: _Contents) -> None:
 
 def _advise_export(directory: Path) -> str:
     return (
-        "\n If no member has a valid volume, choose the volume with the highest last term, and among equals the\n"
-        " highest last index. Export its document, and load that into a new cluster:\n\n"
-        f"   raftq snapshot show {shlex.quote(str(directory))} --document > document.json\n\n"
-        " See docs/backup.md#export-the-document-without-a-quorum."
+        "\n This copy may still have newer writes than a valid volume. If the other members have no quorum, keep all\n"
+        " volumes. On Kubernetes, this command stops the agents, compares their volumes, and saves the newest data\n"
+        " (see docs/recovery.md#you-have-only-volumes-or-archives):\n\n"
+        f"   {selected().on_kubernetes('salvage DIR')}\n\n"
+        " Elsewhere, export the document (see docs/optional/without-kubernetes.md#recover-without-kubernetes):\n\n"
+        f"   raftq snapshot show {shlex.quote(str(directory))} --document > document.json"
     )
 
 
@@ -173,7 +200,8 @@ def check(
     """Verify every record on a volume, and print a summary. The volume is not changed.
 
     The check copies the volume, so it needs enough free space in the temporary
-    directory (TMPDIR).
+    directory (TMPDIR). If there is none, as in an agent's pod, the copy is made
+    inside DIR, and removed afterwards.
 
     The exit code is 1 if the volume is damaged. It is 2 if the volume cannot be
     checked, for example because it does not exist or an agent is using it.

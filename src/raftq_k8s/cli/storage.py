@@ -32,6 +32,7 @@ snapshot.command(epilog="For example:  [bold]raftq snapshot backup /backups --ke
 snapshot.command(
     epilog="Summarize a backup:   [bold]raftq snapshot show backup.raftq[/]\n\n"
     "Export its document:  [bold]raftq snapshot show backup.raftq --document > document.json[/]\n\n"
+    "Put one key back:     [bold]raftq snapshot show backup.raftq --key colour | raftq data put colour -[/]\n\n"
     "Summarize a volume:   [bold]raftq snapshot show /data[/]"
 )(show)
 storage.command(epilog="For example:  [bold]raftq storage check /data[/]")(check)
@@ -59,6 +60,7 @@ def restore(
     new revisions start about 16 million higher.
 
     To restore only the document into a running cluster, use raftq data restore.
+    On Kubernetes, raftq rebuild prepares all volumes and starts the members.
     """
     if sys.platform == "win32":
         raise typer.Exit(fail("restoring a volume requires Linux or macOS", Exit.USAGE))

@@ -15,9 +15,9 @@ import os
 import shutil
 import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory, gettempdir
+from tempfile import TemporaryDirectory
 
 import msgspec
 
@@ -38,6 +38,7 @@ from raftq_k8s.storage.volume import TAIL_BYTES, VolumeUnusable
 ARCHIVE_FOLDER = "archive"
 
 _FILES = (DATABASE_FILE, DATABASE_FILE + "-wal", WATERMARK_FILE, EARLIER_WATERMARK_FILE)
+_COPY_PREFIX = "raftq-copy-"
 _JOURNAL = "raftq.archiving"
 """Name of the marker file that exists while a volume is being archived.
 
@@ -129,14 +130,34 @@ def copied_volume(directory: Path) -> Iterator[Path]:
     """
     with ExitStack() as stack:
         try:
-            with _locked(directory / DATABASE_FILE):  # first, because an agent's own pod has no temporary directory
-                folder = stack.enter_context(TemporaryDirectory(prefix="raftq-copy-"))
+            with _locked(directory / DATABASE_FILE):  # first, so that nothing is created on a volume that is in use
+                folder = stack.enter_context(_folder_for_copy(directory))
                 # Copy the database last: closing any descriptor of a file releases the process's locks on that file.
                 for name in sorted(_existing_files(directory), key=lambda name: name == DATABASE_FILE):
                     shutil.copyfile(directory / name, Path(folder) / name)
         except PermissionError as error:
             raise denial(Path(error.filename), only_reading=True) from None
         yield Path(folder)
+
+
+def _folder_for_copy(directory: Path) -> TemporaryDirectory[str]:
+    """Create a temporary folder for a copy of a volume. Raises `OSError`.
+
+    An agent's pod has no temporary directory, so the folder is then inside `directory`. The copy of an archive shares
+    the disk with a running agent, and therefore may take at most half of the free space.
+    """
+    with suppress(FileNotFoundError):
+        return TemporaryDirectory(prefix=_COPY_PREFIX)
+    size = sum((directory / file).stat().st_size for file in _existing_files(directory))
+    try:
+        if 2 * size > disk_space.free_bytes(directory):
+            raise OSError(errno.ENOSPC, "too little free space")
+        return TemporaryDirectory(prefix=_COPY_PREFIX, dir=directory)
+    except OSError as error:
+        raise OSError(
+            f"there is no temporary directory for a copy of the volume, and {directory} cannot hold the copy "
+            f"({error.strerror}); set TMPDIR to a writable directory, or copy the files to another machine"
+        ) from error
 
 
 @contextmanager
@@ -285,8 +306,8 @@ def _describe_damage(error: Exception) -> str:
     """
     if not schema.is_damage(error):
         raise VolumeUnusable(
-            f"cannot inspect the volume: its temporary copy in {gettempdir()} cannot be read ({error}); check that "
-            "directory's free space and permissions, or set TMPDIR to another directory"
+            f"cannot inspect the volume: its temporary copy cannot be read ({error}); check the free space and "
+            "permissions of the temporary directory, or set TMPDIR to another directory"
         )
     return f"{DATABASE_FILE} cannot be read ({error})"
 

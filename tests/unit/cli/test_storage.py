@@ -9,10 +9,11 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -28,7 +29,7 @@ from raftq_k8s.raft.persistence import Write
 from raftq_k8s.raft.types import ClusterId, Index, MemberId, Term
 from raftq_k8s.state.commands import ReplaceDocument, encode
 from raftq_k8s.state.machine import StateMachine
-from raftq_k8s.storage import integrity, schema
+from raftq_k8s.storage import disk_space, integrity, schema
 from raftq_k8s.storage.offline import archive_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
@@ -70,6 +71,46 @@ def test_snapshot_is_read_from_standard_input(saved: Path, monkeypatch: pytest.M
     for content, code in ((saved.read_bytes()[:-1], 1), (saved.read_bytes(), 0)):
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
         assert run(["snapshot", *command.split()]) == code
+
+
+def backup_of(document: bytes, folder: Path) -> str:
+    machine = StateMachine()
+    machine.apply(HEADING.index, encode(ReplaceDocument(document)))
+    (folder / "backup").write_bytes(HEADING.encode() + b"".join(machine.freeze().chunks(1000)))
+    return str(folder / "backup")
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("price", "1.10"),
+        ("-n", "-1E+2"),
+        ("a/../b c?d#e%2F", "1234567890123456789012345678901234567890"),
+        ("..", "null"),
+        ("-", '""'),
+        ('größe "\N{SNOWMAN}"\n', r'"ü \u00fc \/ \u0000"'),
+        ("--document", '{ "b" : 1.0,\r\n\t"a": [0e0], "b": null }'),
+    ],
+)
+def test_value_is_put_back_unchanged(raftq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, key, value) -> None:
+    file = backup_of(f'{{"other":1,{json.dumps(key)}:{value}}}'.encode(), tmp_path)
+    code, printed, _ = raftq("snapshot", "show", file, "--key", key)
+    assert (code, printed) == (0, f"{value}\n")
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(printed.encode())))
+    assert raftq("data", "put", *(["--"] if key.startswith("-") else []), key, "-")[0] == 0
+    assert raftq("data", "get")[1] == f"{{{json.dumps(key, ensure_ascii=False)}:{value}}}\n"
+
+
+@pytest.mark.parametrize(
+    ("document", "options", "code"),
+    [(b'{"a":1}', ["b"], 1), (b'{"a":1}', [""], 1), (b"[1]", ["a"], 1), (b'{"a":1}', ["a", "--document"], 2)],
+    ids=["missing", "empty", "array", "with document"],
+)
+def test_no_value_is_printed_for_a_wrong_key(raftq, tmp_path: Path, snapshot, document, options, code) -> None:
+    file = backup_of(document, tmp_path)
+    ended, printed, error = raftq("snapshot", "show", file, "--key", *options)
+    assert (ended, printed) == (code, "")
+    snapshot(error, {file: "FILE"})
 
 
 def test_compressed_snapshot_is_recognized(saved: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -157,6 +198,7 @@ def test_copies_of_running_members_can_be_compared(
     output = capsys.readouterr().out
     assert f"last term {summary['last_term']}" in output
     assert f"{live_copy} --document" in output
+    assert "salvage DIR" in output
 
 
 @pytest.mark.parametrize("damage", ["UPDATE snapshot_chunks SET data = x'00'", "UPDATE entries SET batch = batch + 1"])
@@ -194,6 +236,31 @@ def test_full_temporary_directory_is_not_blamed_on_the_volume(
     error = capsys.readouterr().err
     assert "raftq-copy-" in error
     assert str(data) not in error
+
+
+@pytest.fixture
+def archive_in_pod(saved: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An archive on a machine that has no writable temporary directory."""
+    assert run(["snapshot", "restore", str(saved), "--data", str(tmp_path / "data"), "--name", "raftq-0"]) == 0
+    monkeypatch.setattr(tempfile, "gettempdir", Mock(side_effect=FileNotFoundError(errno.ENOENT, "none is usable")))
+    return archive_volume(tmp_path / "data", "replaced")
+
+
+@pytest.mark.parametrize("command", ["snapshot show", "storage check"])
+def test_archive_is_read_without_a_temporary_directory(archive_in_pod: Path, command: str) -> None:
+    before = {each: each.read_bytes() for each in archive_in_pod.iterdir()}
+    assert run([*command.split(), str(archive_in_pod)]) == 0
+    assert {each: each.read_bytes() for each in archive_in_pod.iterdir()} == before
+
+
+@pytest.mark.parametrize("command", ["snapshot show", "storage check"])
+def test_copy_of_an_archive_does_not_fill_the_agents_volume(
+    archive_in_pod: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    size = sum(each.stat().st_size for each in archive_in_pod.iterdir())
+    monkeypatch.setattr(disk_space, "free_bytes", lambda _: size + 1)
+    assert run([*command.split(), str(archive_in_pod)]) == 2
+    assert "TMPDIR" in capsys.readouterr().err
 
 
 def test_restore_needs_a_valid_member_name(
