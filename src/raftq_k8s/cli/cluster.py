@@ -7,9 +7,19 @@ from typing import Annotated, TypeAlias
 import typer
 from rich.table import Table
 
-from raftq_k8s.cli.common.client_options import client_command
-from raftq_k8s.cli.common.output import Exit, Panel, confirm, fail, format_milliseconds, format_seconds, print_result
+from raftq_k8s.cli.common.client_options import CommandClient, client_command
+from raftq_k8s.cli.common.output import (
+    Exit,
+    Panel,
+    confirm,
+    fail,
+    format_milliseconds,
+    format_seconds,
+    print_result,
+    warn,
+)
 from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.cli.recovery_checks import find_refusal, find_warnings
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
@@ -187,7 +197,7 @@ _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and jo
 )
 @client_command(first_server=True)
 async def recover(
-    client: Client,
+    client: CommandClient,
     as_json: bool,
     cluster: Annotated[
         str | None, typer.Argument(metavar="CLUSTER", help="ID of the cluster that has lost its quorum.")
@@ -208,6 +218,10 @@ async def recover(
 
     Select the agent with --server. If you pass several, only the first is used.
     The agent refuses to recover if it has a leader, or had one recently.
+
+    The command refuses a member that has the setting nofailover. It warns, even
+    with --yes, if the member is excluded from its cluster, or if another member
+    that it can reach has a newer log.
     """
     if (cluster is None) == (join is None):
         raise typer.BadParameter(
@@ -217,6 +231,11 @@ async def recover(
     before = await client.status()
     if cluster is not None and before.cluster != cluster:
         return fail(f"cannot recover cluster {cluster}: {_describe_mismatch(before)}", Exit.FAILURE)
+    if cluster is not None and before.leader is None:  # otherwise the agent refuses, and names the leader
+        if (refusal := await find_refusal(client, before)) is not None:
+            return fail(refusal, Exit.FAILURE)
+        for warning in await find_warnings(client, before):
+            warn(warning)
     consequence = _JOIN_CONSEQUENCE if join else _RECOVER_CONSEQUENCE
     if (refused := confirm(_facts(before), consequence, is_confirmed=yes)) is not None:
         return refused

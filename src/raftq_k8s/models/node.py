@@ -119,6 +119,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """Whether this member may not lead, and has won a term only to copy its log to a member that may. It then has a
     quorum, although it reports no leader.
     """
+    last_term: Term | None = None
+    """Term of the last log entry. Of two logs, the one with the higher `last_term` is newer, and among equals the one
+    with the higher `last_index`. `None` before bootstrap, and if an older agent does not report it.
+    """
 
     @property
     def is_disk_stalled(self) -> bool:
