@@ -68,7 +68,7 @@ async def test_command_saves_what_an_agent_has_or_leads_to_the_volume(tmp_path, 
     assert (saved.code, document(folder / "saved"), list(files(folder))) == (0, '{"seat":"sold"}', ["saved"])
     for ended in refused:
         assert (ended.code, ended.output) == (3, "")
-        assert "raftq snapshot show DIR --document" in ended.errors
+        assert "salvage DIR" in ended.errors
     exported = await run_command("snapshot", "show", restarted.data, "--document")
     assert json.loads(exported.output) == {"seat": "sold"}
 

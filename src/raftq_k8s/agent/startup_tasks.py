@@ -45,7 +45,7 @@ _FENCED_FILE = "raftq.fenced"
 _JOIN_FILE = "raftq.joins"
 _RECOVERED_FILE = "raftq.recovered"
 
-_NEWER_WRITES = ". The archive may hold newer writes than the cluster has (see docs/recovery.md)"
+_NEWER_WRITES = ". The archive may hold newer writes than the cluster has (see docs/storage.md#archived-volumes)"
 
 log = logging.getLogger(__name__)
 

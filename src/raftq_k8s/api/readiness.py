@@ -124,9 +124,10 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "separate clusters exist, and their data may differ: stop your clients, and choose the cluster to keep. Restart "
-    "the members of every other cluster with empty volumes, which discards their data (see "
-    "docs/recovery.md#two-clusters-exist)"
+    "separate clusters exist, and their data may differ: stop your clients, and choose the cluster to keep. On "
+    "Kubernetes, raftq salvage saves the data of each cluster, and raftq rebuild starts one cluster from the file that "
+    "you choose. Elsewhere, restart the members of every other cluster with empty volumes, which discards their data "
+    "(see docs/recovery.md#two-clusters-exist)"
 )
 
 

@@ -40,7 +40,9 @@ async def restore_document(client: Client, file: Path, if_revision: int | None, 
     if keys is not None and (key := _oversized_key(document)) is not None:
         return fail(
             f"the key {key!r} and its value exceed the request limit of {format_bytes(MAX_REQUEST_BYTES)}, so nothing "
-            "was changed. To restore this backup, see docs/recovery.md#start-a-new-cluster-from-a-backup",
+            "was changed. To restore this backup, start a new cluster from it. On Kubernetes, run "
+            f"{selected().on_kubernetes('rebuild FILE')} (see docs/recovery.md#you-have-a-backup-file). "
+            "Elsewhere, use raftq snapshot restore",
             Exit.FAILURE,
         )
     print(f"restoring {format_bytes(document.size_bytes)}", file=sys.stderr)

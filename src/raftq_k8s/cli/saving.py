@@ -19,10 +19,6 @@ from raftq_k8s.state.machine import SnapshotDamaged
 
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """File names that `raftq snapshot save` treats as standard output. For these names, it prints no summary line."""
-_READ_THE_VOLUME = (
-    "To export all data on an agent's volume without a leader, stop the agent, mount its volume at DIR, and run "
-    "raftq snapshot show DIR --document (see docs/backup.md#export-the-document-without-a-quorum)"
-)
 
 
 @client_command()
@@ -91,16 +87,24 @@ async def _download(client: CommandClient, file: BinaryIO) -> backups.Download:
     except backups.NothingApplied:
         message = (
             "nothing was saved, because no agent that responded has applied any data since it started. Try again when "
-            f"{selected().raftq('status')} shows a leader. {_READ_THE_VOLUME}"
+            f"{selected().raftq('status')} shows a leader. {_advise_without_leader()}"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE)) from None
     if not saved.is_caught_up:
         warn(
             f"{source.server} could not confirm that it has caught up with a leader, so this snapshot (up "
             f"to revision {saved.header.index:,}) may lack writes or be empty. To find a member with newer data, "
-            f"run {selected().raftq('status')}. {_READ_THE_VOLUME}"
+            f"run {selected().raftq('status')}. {_advise_without_leader()}"
         )
     return saved
+
+
+def _advise_without_leader() -> str:
+    return (
+        "To get all data without a leader, read the volumes. On Kubernetes, stop the agents and save their data with "
+        f"{selected().on_kubernetes('salvage DIR')} (see docs/recovery.md#you-have-only-volumes-or-archives). "
+        "Elsewhere, stop an agent, and run raftq snapshot show VOLUME --document"
+    )
 
 
 def _describe_saved(file: Path, saved: backups.Download) -> str:

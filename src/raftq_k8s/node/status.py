@@ -151,16 +151,15 @@ def describe_fencing(rejection: Rejection) -> str:
     excluded = "this process no longer takes part in the cluster"
     if rejection.kind == "stale-process":  # a peer's reason is cut to 123 bytes
         return (
-            f"{excluded}, because a peer has seen another start on its volume. If all volumes were restored, follow "
-            "docs/restore-volumes.md. You can also restart this agent until it is accepted, but that may lose writes. "
-            "If another process uses the volume, stop this one. If only this volume is an old copy, replace it (see "
-            "docs/recovery.md)"
+            f"{excluded}, because a peer has seen another start on its volume. If all volumes were restored on "
+            "Kubernetes, use raftq salvage and raftq rebuild (see docs/restore-volumes.md). You can also restart this "
+            "agent until it is accepted, but that may lose writes. If another process uses the volume, stop this one. "
+            "If only this volume is an old copy, replace it (see docs/recovery.md#one-volume-is-lost)"
         )
     if rejection.kind == "rolled-back":
         return (
-            f"{excluded}: {rejection.reason}. An agent archives the volume itself in order to rejoin, and raftq status "
-            "shows what it waits for (see docs/recovery.md). With the Python library, move this member's state away "
-            "before you restart it"
+            f"{excluded}: {rejection.reason}. This member can rejoin only with an empty volume. An agent archives the "
+            "volume itself, and raftq status shows what it waits for (see docs/recovery.md)"
         )
     return f"{excluded}: {rejection.reason}"
 

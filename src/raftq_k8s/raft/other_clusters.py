@@ -85,7 +85,7 @@ def open_question(state: RaftState) -> str | None:
                 "one of the two clusters may elect a leader. Choose which one to keep; the data of the other is "
                 f"discarded. To keep the new cluster, restart every member of cluster {theirs} with an empty volume. "
                 f"To keep cluster {theirs}, check that it has a quorum without this member, then restart this member "
-                "with an empty volume"
+                "with an empty volume (see docs/recovery.md#two-clusters-exist)"
             )
         if meets_until is None and _continues_this_cluster(state, hello):
             return (

@@ -392,8 +392,9 @@ class Database:
         raise VolumeUnusable(
             f"{self._path} has lost data: raftq had saved {watermark.batch} database transactions (up to Raft log "
             f"index {watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its "
-            f"-wal file may have been deleted. If a backup tool has restored all volumes, keep them, and follow "
-            f"docs/restore-volumes.md. Otherwise, put the missing files back if you can. {integrity.REJOIN_ADVICE}"
+            f"-wal file may have been deleted. If a backup tool has restored all volumes, keep them; on Kubernetes, "
+            "raftq salvage saves their data (see docs/restore-volumes.md). If only this volume is affected, put the "
+            f"missing files back if you can. {integrity.REJOIN_ADVICE}"
         )
 
 

@@ -9,9 +9,9 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.verdict.facts import ClusterView
 
 _RESTART: Final = (
-    "If all volumes were restored, follow docs/restore-volumes.md. You can also restart each rejected agent until it "
-    "is accepted, but that may lose writes. If another process still uses its volume, stop one of the two. If only its "
-    "volume is an old copy, see docs/recovery.md"
+    "If all volumes were restored on Kubernetes, use raftq salvage and raftq rebuild (see docs/restore-volumes.md). "
+    "You can also restart each rejected agent until it is accepted, but that may lose writes. If another process still "
+    "uses its volume, stop one of the two. If only its volume is an old copy, see docs/recovery.md"
 )
 _ROLLED_BACK: Final = (
     "Such a member archives its volume and rejoins after the others have a leader. If it does not, raftq status shows "

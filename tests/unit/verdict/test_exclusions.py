@@ -11,6 +11,7 @@ from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members
 from raftq_k8s.cli.status import draw
 from raftq_k8s.node.status import MemberStatus
+from raftq_k8s.verdict.facts import LabelReport
 from tests.support.cli.cluster_views import cluster
 
 NAMES = ("raftq-0", "raftq-1", "raftq-2")
@@ -57,10 +58,14 @@ def test_good_member_is_recovered_beside_an_old_copy_and_an_empty_volume():
     assert re.findall(r"recover the quorum from ([^,]+)", advice(view)) == ["raftq-1"]
 
 
-@pytest.mark.parametrize(("responding", "copies"), [((0, 1, 2), (1, 2)), ((0,), (0,))])
-def test_stopped_majority_or_only_survivor_is_led_to_the_restore_procedure(responding, copies):
+@pytest.mark.parametrize("leaderless_s", [30.0, 90.0])
+@pytest.mark.parametrize(("responding", "copies"), [((0, 1, 2), (1, 2)), ((0,), (0,)), ((0, 1), (1,))])
+@pytest.mark.parametrize("label", [LabelReport(), None], ids=["pods", "local"])
+def test_volumes_are_kept_and_compared_if_a_member_is_rolled_back(responding, copies, leaderless_s, label):
     view = isolated_view((n, {"fenced": "rolled-back"} if n in copies else {}) for n in responding)
-    assert "docs/restore-volumes.md" in next(check_members(view, {})).advice
+    leader = next(check_members(replace(view, leaderless_s=leaderless_s, label=label), {}))
+    assert "keep all volumes" in leader.advice
+    assert ("salvage DIR" in leader.advice, "without-kubernetes.md" in leader.advice) == (bool(label), not label)
 
 
 def test_member_that_has_rejected_its_peers_names_the_restart():

@@ -10,7 +10,7 @@ from raftq_k8s.cli.doctor.release.issue import with_commands
 from raftq_k8s.cli.doctor.release.snapshot import AGENT
 from raftq_k8s.verdict.facts import ClusterView
 
-_GUIDE = "docs/recovery.md#get-data-back-from-an-archive"
+_GUIDE = "docs/storage.md#archived-volumes"
 
 
 def check_archives(cluster: ClusterView, place: KubeContext) -> Iterator[Finding]:
@@ -32,4 +32,7 @@ def _advise(member: str, archive: str, place: KubeContext, *, in_pod: bool) -> s
         return f"{compare}; {show} prints the document of the copy; {delete}"
     fetch = place.kubectl(f"cp --container {AGENT} --retries=10 {shlex.quote(f'{member}:{archive}')} {copy}")
     remove = place.kubectl(f"exec {shlex.quote(member)} --container {AGENT} -- rm -r {shlex.quote(archive)}")
-    return "\n".join([with_commands(f"{compare}:", [fetch, show]), with_commands(f"{delete}:", [remove])])
+    restore = (
+        "to replace the cluster's data with that of the archive, see docs/recovery.md#you-have-only-volumes-or-archives"
+    )
+    return "\n".join([with_commands(f"{compare}:", [fetch, show]), with_commands(f"{restore}; {delete}:", [remove])])

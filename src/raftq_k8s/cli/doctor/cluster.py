@@ -53,7 +53,7 @@ _STARTUP_S = 60.0
 _READ_LOGS = "read the agents' logs"
 _LOOK_FOR_ARCHIVE = (
     "an agent may have moved its data to an archive on its volume, so look for one before you delete a PVC or a volume "
-    "(see docs/recovery.md#get-data-back-from-an-archive)"
+    "(see docs/storage.md#archived-volumes)"
 )
 FIX_TLS = "fix the TLS problem that is described above; an invalid certificate also stops traffic through the proxy"
 REPAIR_VOLUME = (
@@ -107,7 +107,8 @@ def require_cluster(cluster: ClusterView | Finding) -> ClusterView | Finding:
     advice = (
         "a new cluster needs all of its members to run and to reach each other, which a firewall or a NetworkPolicy "
         "can prevent; see docs/troubleshooting.md#no-leader-appears; if a cluster existed before, other volumes "
-        f"may still have its data, so start and check their pods, and see docs/recovery.md; {_LOOK_FOR_ARCHIVE}"
+        f"may still have its data, so start and check their pods; {_LOOK_FOR_ARCHIVE}; if the cluster does not return, "
+        f"{_advise_salvage(cluster)}"
     )
     return Finding.error("cluster", found, advice)
 
@@ -341,19 +342,26 @@ def _find_way_out(cluster: ClusterView, missing: Sequence[MemberId], running: Se
         return
     if missing:
         yield f"start the voters that do not respond ({', '.join(missing)})"
-    if 2 * len(copies) > cluster.voters or not survivors:
-        yield (
-            "if no leader is elected, keep all volumes, because the stopped members may have the newest writes, and "
-            "follow docs/restore-volumes.md#if-the-members-have-run-on-the-copies"
-        )
-    elif cluster.leaderless_s >= _QUORUM_LOST_AFTER_S:
-        yield (
-            f"if no further voter can return with its volume, recover the quorum from {' or '.join(survivors)}, not "
-            f"from {' or '.join(copies)}; then let {' and '.join(copies)} join the new cluster, which keeps the old "
-            "data in an archive (see docs/recovery.md#the-quorum-is-lost and raftq recover --help)"
-        )
-    else:
-        yield "keep all volumes, because the stopped members may have the newest writes"
+    yield "keep all volumes, because any of them may have the newest writes"
+    if 2 * len(copies) > cluster.voters or not survivors or cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
+        yield f"if no leader is elected, {_advise_salvage(cluster)}"
+        return
+    yield (
+        f"if no further voter can return with its volume, recover the quorum from {' or '.join(survivors)}, not "
+        f"from {' or '.join(copies)}; then let {' and '.join(copies)} join the new cluster, which keeps the old "
+        "data in an archive (see docs/recovery.md#the-quorum-is-lost and raftq recover --help)"
+    )
+    yield f"if several volumes may be copies, {_advise_salvage(cluster)}"
+
+
+def _advise_salvage(cluster: ClusterView) -> str:
+    """Return how to find the volume or archive that has the newest data."""
+    if not cluster.runs_in_pods:
+        return "see docs/optional/without-kubernetes.md#recover-without-kubernetes"
+    return (
+        f"stop the agents and save the newest data with: {ANY_CLUSTER.raftq('salvage DIR')}; see "
+        "docs/recovery.md#you-have-only-volumes-or-archives"
+    )
 
 
 def _advise_running_majority(

@@ -13,6 +13,10 @@ from raftq_k8s.verdict.facts import ClusterView
 CHECK = "bootstrap"
 _RECORDED_WITHIN_S = 30.0
 """Seconds that a new leader may take to record its cluster."""
+_SAVE_BOTH = (
+    f"To stop the agents and save the data of both clusters, run {ANY_CLUSTER.raftq('salvage DIR')} (see "
+    "docs/recovery.md#two-clusters-exist)"
+)
 
 
 def check_recorded_cluster(found: BootstrapConfigMap, view: ClusterView) -> Finding | None:
@@ -26,15 +30,13 @@ def check_recorded_cluster(found: BootstrapConfigMap, view: ClusterView) -> Find
     if running := [name for name, cluster in view.other_clusters.items() if cluster == recorded]:
         advice = (
             f"do not change the ConfigMap while cluster {recorded} runs in {', '.join(running)}. First choose the "
-            "cluster to keep (see docs/recovery.md#two-clusters-exist)"
+            f"cluster to keep. {_SAVE_BOTH}"
         )
         return Finding.error(CHECK, conflict, advice)
-    guide = "docs/recovery.md#two-clusters-exist"
     if view.cluster in found.recovered_from:
         conflict += ", which a recovery has replaced"
-        guide = "docs/recovery.md#abandon-a-recovery"
     advice = (
-        f"cluster {recorded} may only be stopped, and may have newer data (see {guide}). To keep cluster "
+        f"cluster {recorded} may only be stopped, and may have newer data. {_SAVE_BOTH}. To keep cluster "
         f"{view.cluster}, first make sure that no member of cluster {recorded} can return with its volume. Then let "
         "the leader record its cluster:"
     )

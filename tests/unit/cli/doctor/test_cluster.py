@@ -131,7 +131,7 @@ def test_voter_of_another_cluster_is_not_treated_as_lost():
 def test_archive_is_named_wherever_a_volume_seems_lost():
     empty = checks.require_cluster(cluster(cluster=None, waiting_for="waiting"))
     survivor = next(check_members(cluster(leader=None, leaderless_s=90.0, by_member={1: BLANK, 2: BLANK}), reports()))
-    assert all("#get-data-back-from-an-archive" in each.advice for each in (empty, survivor))
+    assert all("#archived-volumes" in each.advice for each in (empty, survivor))
 
 
 def test_versions_are_listed_oldest_first():
