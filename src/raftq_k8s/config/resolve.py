@@ -19,7 +19,7 @@ from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.kube.objects import EndpointPort, PodReference
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.types import MemberId, Milliseconds
-from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.util.host_port import HostPort
 
 _MAX_MEMBERS = 64
 """Maximum number of members with which a new cluster can be bootstrapped.

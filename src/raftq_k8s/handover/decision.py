@@ -41,13 +41,13 @@ The tests `test_model.py` and `test_promise.py` in `tests/unit/handover/` run th
 
 import math
 from collections.abc import Iterable, Sequence
-from enum import StrEnum
 from typing import Final
 
 import msgspec
 
 from raftq_k8s.handover.health_history import ROLE_CHANGE_S
 from raftq_k8s.handover.transfer_target import READY, UNSELECTED, Peer, PodHealth, choose_successor
+from raftq_k8s.models.stay_reason import StayReason as StayReason
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import backoff
@@ -120,33 +120,6 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     def worked_for_s(self) -> float:
         """Seconds from the election until the pod or the application broke. Negative if it was already broken."""
         return self.leader_for_s - max(self.unready_for_s, self.unhealthy_for_s)
-
-
-class StayReason(StrEnum):
-    """The reason why an unhealthy leader does not hand over its leadership. The values appear in the HTTP API."""
-
-    DISABLED = "disabled"
-    PAUSED = "paused"
-    STARTING = "starting"
-    NO_SUCCESSOR = "no-successor"
-    BACK_OFF = "back-off"
-    API_UNAVAILABLE = "api-unavailable"
-    TRANSFER_FAILED = "transfer-failed"
-
-    @property
-    def description(self) -> str:
-        return _DESCRIPTIONS[self]
-
-
-_DESCRIPTIONS: Final = {
-    StayReason.DISABLED: "followPodReadiness is disabled for these pods",
-    StayReason.PAUSED: "the cluster is paused",
-    StayReason.STARTING: "the agent has only just started",
-    StayReason.NO_SUCCESSOR: "no other pod is healthy and able to take over",
-    StayReason.BACK_OFF: "leadership was handed over recently, and the back-off delay has not passed yet",
-    StayReason.API_UNAVAILABLE: "the Kubernetes API is unavailable",
-    StayReason.TRANSFER_FAILED: "the last attempt to transfer leadership failed",
-}
 
 
 class KeepLeadership(msgspec.Struct, frozen=True):

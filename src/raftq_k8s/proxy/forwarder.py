@@ -21,7 +21,7 @@ from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, MAX_CONNECTIONS, c
 from raftq_k8s.proxy.poller import READABLE, Poller
 from raftq_k8s.proxy.relay import Relay
 from raftq_k8s.proxy.slots import ConnectionSlots
-from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.util.host_port import HostPort
 
 _CONNECT_TIMEOUT_S = 2.0
 _CONNECT_WITHOUT_WAIT_S = 1.0

@@ -24,9 +24,9 @@ from raftq_k8s.proxy.memory import SharedMemory, container_limit_bytes
 from raftq_k8s.proxy.memory_rules import DEFAULT_LIMIT_BYTES, Budget, connection_limit
 from raftq_k8s.proxy.poller import SystemPoller
 from raftq_k8s.proxy.slots import ConnectionSlots
-from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.util import nonblocking_output
 from raftq_k8s.util.agent_address import current_token
+from raftq_k8s.util.host_port import HostPort
 from raftq_k8s.util.open_files import open_file_limit, raise_open_file_limit
 
 _SPARE_FILES = 128

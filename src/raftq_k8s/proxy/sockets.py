@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 
 from raftq_k8s.proxy import buffers
-from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.util.host_port import HostPort
 
 _BACKLOG = 4096
 _DISCARDED_BYTES = 128 << 10

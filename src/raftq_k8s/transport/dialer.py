@@ -16,12 +16,13 @@ import ipaddress
 import random
 import socket
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from aiohttp import AsyncResolver
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raftq_k8s.util.control_loop import backoff
+from raftq_k8s.util.host_port import HostPort as HostPort
 
 RESOLVE_TIMEOUT_S = 3.0
 MAX_ADDRESSES = 4
@@ -36,11 +37,6 @@ These attempts use the addresses that are already known.
 """
 
 T = TypeVar("T")
-
-
-class HostPort(NamedTuple):
-    host: str
-    port: int
 
 
 async def resolve_address(address: HostPort, resolver: AbstractResolver) -> list[HostPort]:

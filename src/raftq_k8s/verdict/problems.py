@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.port_report import PortReport
+from raftq_k8s.models.stay_reason import StayReason
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.verdict.facts import ClusterView, HealthReport, Route, RoutingProblem
 
