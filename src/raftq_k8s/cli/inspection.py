@@ -56,6 +56,9 @@ def show(
     Nothing is changed. The exit code is 1 if the snapshot or volume is damaged,
     if the volume is empty or in use by an agent, or if KEY does not exist.
 
+    To put a value back unchanged, pipe the output of --key into raftq data put,
+    and pass - as its VALUE.
+
     A copy of a running agent's files usually lacks the last writes, and no agent
     starts on it. If it has no other damage, the command still prints the summary,
     the document or the value, with a warning and the exit code 1.

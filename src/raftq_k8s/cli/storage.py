@@ -32,7 +32,7 @@ snapshot.command(epilog="For example:  [bold]raftq snapshot backup /backups --ke
 snapshot.command(
     epilog="Summarize a backup:   [bold]raftq snapshot show backup.raftq[/]\n\n"
     "Export its document:  [bold]raftq snapshot show backup.raftq --document > document.json[/]\n\n"
-    "Put one key back:     [bold]raftq snapshot show backup.raftq --key colour | raftq data put colour -[/]\n\n"
+    "Print one value:      [bold]raftq snapshot show backup.raftq --key colour[/]\n\n"
     "Summarize a volume:   [bold]raftq snapshot show /data[/]"
 )(show)
 storage.command(epilog="For example:  [bold]raftq storage check /data[/]")(check)
