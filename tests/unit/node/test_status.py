@@ -11,13 +11,14 @@ from raftq_k8s.node.status import (
     NO_LEADERSHIP,
     Failover,
     SlowDisk,
+    describe_fencing,
     describe_leadership_change,
     describe_membership,
     merge_failovers,
     role_of,
     time_left,
 )
-from raftq_k8s.raft.membership import Member, Membership, encode_membership
+from raftq_k8s.raft.membership import Member, Membership, Rejection, encode_membership
 from raftq_k8s.raft.messages import Entry, EntryKind
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term
@@ -119,3 +120,7 @@ def test_leader_counts_from_the_first_member_that_saw_it() -> None:
     seen_after_a_restart = Failover(900.0, None, ME, Term(1), "first", 12.0)
     seen_before = Failover(100.0, None, ME, Term(1), "first", 12.0)
     assert merge_failovers({OTHER: [seen_after_a_restart], MemberId("c"): [seen_before]}) == (seen_before,)
+
+
+def test_rolled_back_member_is_told_how_it_rejoins(snapshot):
+    snapshot(describe_fencing(Rejection("rolled-back", "the volume is an old copy")))
