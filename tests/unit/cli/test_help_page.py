@@ -108,6 +108,8 @@ OPERANDS = {
     "raftq adopt": "shop/jobs",
     "raftq bench": "--server ftp://rejected",
     "raftq certs": "pki --days 0",
+    "raftq rebuild": "missing --yes",
+    "raftq salvage": "folder --yes",
     "raftq services create": "web",
     "raftq services move": "shop/web",
     "raftq elections move": "shop/jobs",
@@ -130,6 +132,7 @@ def test_help_shows_exactly_the_kubeconfig_options_that_work(help_of, path, monk
     monkeypatch.setattr(RemoteClient, "__init__", refuse)
     monkeypatch.setattr("raftq_k8s.cli.remote.cluster.RemoteCluster.__init__", refuse)
     monkeypatch.setattr("raftq_k8s.cli.adopt.workflow.run_workflow", adopt_with(refuse))
+    monkeypatch.setattr("raftq_k8s.cli.rebuild.command.Target.__init__", refuse)
     monkeypatch.setenv("RAFTQ_SERVER", "ftp://rejected")
     monkeypatch.chdir(tmp_path)
     names = [name for name in CLUSTER_OPTIONS if name != "-n"]

@@ -18,7 +18,7 @@ from raftq_k8s.kube.errors import KubeError, KubeRejected
 if TYPE_CHECKING:
     from raftq_k8s.cli.rebuild.preflight import Situation
     from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
-    from raftq_k8s.kube.remote.client import RemoteClient
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
 _TIMEOUT_S: Final = 300
 
@@ -31,6 +31,17 @@ Timeout: TypeAlias = Annotated[
 ]
 
 commands = typer.Typer()
+
+
+class Target:
+    """The Kubernetes API and the installation that the user has selected."""
+
+    def __init__(self, options: "ClusterOptions", release: str | None) -> None:
+        """Read the kubeconfig, without connecting yet. Raises `KubeError`."""
+        from raftq_k8s.kube.remote.client import RemoteClient
+
+        self.api = RemoteClient(options)
+        self.release = release
 
 
 @commands.command(
@@ -55,10 +66,10 @@ def salvage(
     The command needs --namespace. If it is interrupted, repeat it. The exit code
     is 1 if a volume or an archive could not be read, or if nothing was saved.
     """
-    api = _connect(context, is_confirmed=yes)
+    target = _connect(context, is_confirmed=yes)
     from raftq_k8s.cli.rebuild import salvage as steps  # imported late because it loads slowly
 
-    _run(context, api, timeout, partial(steps.salvage, folder=folder, is_confirmed=yes, as_json=json))
+    _run(target, timeout, partial(steps.salvage, folder=folder, is_confirmed=yes, as_json=json))
 
 
 @commands.command(
@@ -87,7 +98,7 @@ def rebuild(
     The command needs --namespace. If it is interrupted, repeat it. To restore the
     document without stopping a healthy cluster, use raftq data restore.
     """
-    api = _connect(context, is_confirmed=yes)
+    target = _connect(context, is_confirmed=yes)
     from raftq_k8s.cli.rebuild import rebuild as steps  # imported late because it loads slowly
     from raftq_k8s.state.machine import SnapshotDamaged
 
@@ -101,12 +112,11 @@ def rebuild(
     except SnapshotDamaged as error:
         raise typer.Exit(fail(f"{file}: {error}. Nothing was changed", Exit.FAILURE)) from None
     member = None if first is None else first.strip().lower()
-    _run(context, api, timeout, partial(steps.rebuild, backup=backup, first=member, is_confirmed=yes, as_json=json))
+    _run(target, timeout, partial(steps.rebuild, backup=backup, first=member, is_confirmed=yes, as_json=json))
 
 
-def _connect(context: typer.Context, *, is_confirmed: bool) -> "RemoteClient":
+def _connect(context: typer.Context, *, is_confirmed: bool) -> Target:
     """Check the conditions that need no cluster, and read the kubeconfig."""
-    from raftq_k8s.kube.remote.client import RemoteClient
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
     options = ClusterOptions(**(context.obj or {}))
@@ -117,17 +127,16 @@ def _connect(context: typer.Context, *, is_confirmed: bool) -> "RemoteClient":
     if not is_confirmed and not (sys.stdin and sys.stdin.isatty()):
         raise typer.Exit(fail("cannot ask for confirmation without a terminal; pass --yes to confirm", Exit.USAGE))
     try:
-        return RemoteClient(options)
+        return Target(options, context.find_root().params.get("release"))
     except KubeError as error:
         raise typer.Exit(fail(str(error), Exit.UNAVAILABLE)) from None
 
 
-def _run(context: typer.Context, api: "RemoteClient", timeout_s: float, work: _Work) -> None:
-    release = context.find_root().params.get("release")
-    raise typer.Exit(run_work(api, lambda: _carry_out(api, release, timeout_s, work)))
+def _run(target: Target, timeout_s: float, work: _Work) -> None:
+    raise typer.Exit(run_work(target.api, lambda: _carry_out(target, timeout_s, work)))
 
 
-async def _carry_out(api: "RemoteClient", release: str | None, timeout_s: float, work: _Work) -> int:
+async def _carry_out(target: Target, timeout_s: float, work: _Work) -> int:
     """Run `work`. If it fails or is interrupted, remove the temporary pods, and say in which state the agents are."""
     from raftq_k8s.cli.rebuild.installation import CannotContinue
     from raftq_k8s.cli.rebuild.preflight import find_installation
@@ -135,8 +144,8 @@ async def _carry_out(api: "RemoteClient", release: str | None, timeout_s: float,
 
     agents = None
     try:
-        situation = await find_installation(api, release)
-        agents = StoppedAgents(api, situation, timeout_s)
+        situation = await find_installation(target.api, target.release)
+        agents = StoppedAgents(target.api, situation, timeout_s)
         return await work(agents, situation)
     except (CannotContinue, KubeRejected) as error:
         code = fail(str(error), Exit.FAILURE)

@@ -87,7 +87,7 @@ def require_version(version: str, image: str) -> None:
     """Raise `CannotContinue` if the agents' image is too old for `volume_program.py`."""
     if version_order(version) < version_order(_OLDEST_VERSION):
         raise CannotContinue(
-            f"the agents' image {image} has raftq {version}, but this command needs {_OLDEST_VERSION} or later. Give "
+            f"the agents' image {image} has version {version}, but this command needs {_OLDEST_VERSION} or later. Give "
             "the StatefulSet a newer image first, without waiting for its pods (see docs/upgrade.md)"
         )
 

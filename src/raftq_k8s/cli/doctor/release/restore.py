@@ -27,6 +27,6 @@ def check_restore(release: ReleaseObjects, place: KubeContext) -> Finding | None
             [place.raftq("rebuild FILE"), place.kubectl(f"scale statefulset {name} --replicas={note.replicas}")],
         )
         return Finding.error(CHECK, f"raftq salvage has finished, and has left the pods of {name} stopped", advice)
-    found = f"raftq {' '.join(note.arguments[:1])} is still running for {name}, or was interrupted"
+    found = f"a {' '.join(note.arguments[:1])} of {name} is still running, or was interrupted"
     advice = with_commands("to finish an interrupted run, repeat it:", [place.raftq(shlex.join(note.arguments))])
     return Finding.error(CHECK, found, advice) if is_stopped else Finding.warning(CHECK, found, advice)
