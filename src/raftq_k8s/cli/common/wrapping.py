@@ -11,8 +11,8 @@ from typing import Final
 from rich.cells import cell_len
 
 _RAFTQ_COMMANDS: Final = (
-    "adopt|data|doctor|drain|elections|history|leases|members|pause|recover|report|resume|services|snapshot|status"
-    "|transfer"
+    "adopt|data|doctor|drain|elections|history|leases|members|pause|rebuild|recover|report|resume|salvage|services"
+    "|snapshot|status|transfer"
 )
 _START: Final = (
     rf"(?<![\w./-])(?:kubectl [a-z-]|helm (?:--|install|rollback|uninstall|upgrade)|raftq (?:--|{_RAFTQ_COMMANDS}))"
