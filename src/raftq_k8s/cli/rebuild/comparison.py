@@ -6,8 +6,8 @@ Rules:
  2. A copy is dropped if another copy has all its writes. A *write* is a log entry that changed the document. Raft's
     order (last term, then last index) cannot decide this: members that have run on old copies have the highest term,
     but not the newest writes. Whether a copy is valid, archived or from a removed member makes no difference.
- 3. Among copies that have the same writes, Raft's order decides. It also orders the copies that are kept, so the first
-    one has every write that was acknowledged before the earliest copy was taken.
+ 3. Among copies that have the same writes, Raft's order decides. The newest log in that order has every write that was
+    acknowledged before the earliest copy was taken, so the copies that contain it come first.
  4. A write that a snapshot covers counts as present, unless the terms show otherwise. The verdict says when a copy was
     dropped on this assumption alone.
 
@@ -55,13 +55,16 @@ class Verdict(NamedTuple):
 
 
 def compare_copies(copies: Iterable[Copy]) -> list[Verdict]:
-    """Return a verdict for each copy. The copies of one cluster are adjacent, and the newest log comes first."""
+    """Return a verdict for each copy. The copies of one cluster are adjacent, and in the order of rule 3."""
     ordered = sorted(copies, key=lambda each: (each.cluster, -each.last_term, -each.last_index))
     kept: list[Copy] = []
     # Only a copy with the same or a higher revision can contain another, so no kept copy is dropped later.
     for copy in sorted(ordered, key=lambda each: -each.revision):
         if not any(_contains(other, copy) for other in kept):
             kept.append(copy)
+    # The newest log may be dropped, and the next one in Raft's order may lack its writes (Raft paper, figure 8).
+    newest = {each.cluster: each for each in reversed(ordered)}
+    ordered.sort(key=lambda each: (each.cluster, not _contains(each, newest[each.cluster])))
     return [_judge(copy, kept) for copy in ordered]
 
 
