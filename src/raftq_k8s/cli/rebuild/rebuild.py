@@ -11,6 +11,7 @@ import asyncio
 import hashlib
 import io
 import secrets
+import sys
 import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -30,6 +31,7 @@ from raftq_k8s.cli.rebuild.progress import Waiting, say
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume, VolumeFailed
 from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
 from raftq_k8s.cli.rebuild.survey import Survey
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.resources import VOLUME_CLAIMS
 from raftq_k8s.node.offline_recovery import BackupHeader, read_backup_header, read_backup_state
 from raftq_k8s.raft.types import ClusterId, Index, Term
@@ -91,7 +93,6 @@ async def rebuild(
     say(f"starting {len(agents.members)} pods")
     await agents.start()
     seen = await _wait_for_members(agents, cluster, first)
-    await agents.record(None)
     result = {
         "cluster": cluster,
         "leader": seen.leader,
@@ -109,7 +110,17 @@ async def rebuild(
     if is_resumed:
         text += "\nThis run has kept the writes since the interrupted one. To restore the file anew, run it again."
     print_result(as_json, result, text)
+    # Without the note, a repeat would archive the clients' new writes. So the user must have seen the result by then.
+    sys.stdout.flush()
+    try:
+        await agents.record(None)
+    except KubeError as error:
+        warn(f"the rebuild is complete, but its annotation may remain ({error}); run {_forget_command(agents)}")
     return 0
+
+
+def _forget_command(agents: StoppedAgents) -> str:
+    return selected().kubectl(f"annotate statefulset {agents.installation.name} {ANNOTATION}-")
 
 
 def _choose_first(installation: Installation, members: list[str], wanted: str | None) -> str:
@@ -211,11 +222,10 @@ async def _wait_for_members(agents: StoppedAgents, cluster: ClusterId, first: st
         else:
             return seen
         if time.monotonic() > deadline:
-            forget = selected().kubectl(f"annotate statefulset {agents.installation.name} {ANNOTATION}-")
             raise CannotContinue(
                 f"the backup is restored and the pods are started, but after {agents.timeout_s:g} s, {reason}. To find "
                 f"the cause, run {selected().raftq('doctor')}. Repeating this command only waits again. To make it "
-                f"start over, first run {forget}"
+                f"start over, first run {_forget_command(agents)}"
             )
         waiting.say(reason)
         await asyncio.sleep(2 * stopped_agents.POLL_INTERVAL_S)
