@@ -4,6 +4,7 @@ Like an agent, a member that learns before it has caught up that its volume is r
 rejoins, once the others have a leader.
 """
 
+import io
 import json
 from collections import deque
 from copy import deepcopy
@@ -23,6 +24,13 @@ from tests.support.raft.driver_cluster import DriverNode, empty_volume, record
 REDIAL_MS = 500.0
 SNAPSHOT_ENTRIES = 8
 _JOIN_ONLY = BootstrapRule((), proposer=None)
+
+
+def in_memory(state):
+    """Return a `Volume` that reads and changes the `VolumeState` of a member."""
+    volume = MemoryVolume(state.member)
+    volume._state = state
+    return volume
 
 
 class RestorableMembers:
@@ -47,7 +55,7 @@ class RestorableMembers:
     def start(self, *names):
         for name in names:
             if name not in self.volumes:
-                self.volumes[name] = VolumeState(name, Incarnation(f"volume-{name}-{next(self._numbers)}"))
+                self.volumes[name] = self._blank_volume(name)
             bounds = SnapshotBounds(after_entries=SNAPSHOT_ENTRIES)
             seed = self._rng.getrandbits(48)
             self.running[name] = DriverNode(self.volumes[name], _JOIN_ONLY, seed, self.now, set(), self._config, bounds)
@@ -86,13 +94,21 @@ class RestorableMembers:
     def archive(self, name):
         self.archives.append(self.volumes.pop(name))
 
-    def recover(self, name):
-        """Do what `raftq recover` does."""
-        self.stop(name)
-        volume = MemoryVolume(name)
-        volume._state = self.volumes[name]
-        offline_recovery.recover(volume, self.volumes[name].bootstrap_record.cluster, ClusterId("recovered"))
-        self.start(name)
+    def rebuild(self, first, state):
+        """Do what `raftq rebuild` does with a backup of `state`: archive all volumes, and give `first` the data."""
+        self.stop()
+        for name in list(self.volumes):
+            self.archive(name)
+        index = max(each.last_index for each in self.archives)
+        term = max(each.hard_state.term for each in self.archives)
+        header = offline_recovery.BackupHeader(ClusterId("cluster"), index, term)
+        backup = io.BytesIO(b"".join(state.freeze(for_backup=True).chunks(1 << 16)))
+        self.volumes[first] = self._blank_volume(first)
+        restored = offline_recovery.read_backup_state(backup)
+        offline_recovery.start_from_backup(in_memory(self.volumes[first]), header, restored, ClusterId("rebuilt"))
+
+    def _blank_volume(self, name):
+        return VolumeState(name, Incarnation(f"volume-{name}-{next(self._numbers)}"))
 
     # ---------------------------------------------------------------------------------------------------------- clients
 

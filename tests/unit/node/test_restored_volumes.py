@@ -3,15 +3,17 @@
 Each seed gives another history. `make soak` runs new seeds.
 """
 
+import json
 import secrets
 from random import Random
 
 import pytest
 
+from raftq_k8s.cli.rebuild import comparison
+from raftq_k8s.cli.rebuild.replay import replay
 from raftq_k8s.raft import restored_copies
 from raftq_k8s.raft.messages import AppendEntries
-from raftq_k8s.raft.quorum import restored_configurations
-from tests.support.raft.restored_members import SNAPSHOT_ENTRIES, RestorableMembers
+from tests.support.raft.restored_members import SNAPSHOT_ENTRIES, RestorableMembers, in_memory
 
 pytestmark = pytest.mark.slow
 
@@ -112,26 +114,27 @@ def start_in_any_order(members, names, rng, *, with_clients):
             rng.choice([write, write_until_snapshot])(members, rng)
 
 
-def log_position(volume):
-    return volume.term_at(volume.last_index), volume.last_index
+def salvage(members):
+    """Do what `raftq salvage` does. Return the verdicts, and the state of each copy by the copy's name."""
+    members.stop()
+    volumes = [each for each in (*members.volumes.values(), *members.archives) if each.bootstrap_record is not None]
+    read = [replay(f"{each.member} #{number}", in_memory(each)) for number, each in enumerate(volumes)]
+    return comparison.compare_copies(copy for copy, _ in read), {copy.name: state for copy, state in read}
 
 
-def is_member(volume):
-    if volume.bootstrap_record is None:
-        return False
-    restored = volume.open(1 << 20)
-    return volume.member in restored_configurations(volume.bootstrap_record, restored).latest.incarnations
+def saved(verdicts):
+    return [each.copy.name for each in verdicts if each.contained_in is None]
+
+
+def keys_of(state):
+    return set(json.loads(state.document.whole()[0]))
 
 
 def follow_the_manual(members, names, rng):
-    """Do the steps of docs/restore-volumes.md."""
-    members.stop()
-    chosen = max(filter(is_member, [*members.volumes.values(), *members.archives]), key=log_position)
-    members.volumes = {chosen.member: chosen}
-    names = names if chosen.member in names else [chosen.member, *names[1:]]
+    """Do the steps of docs/restore-volumes.md: `raftq salvage`, and `raftq rebuild` with the first file."""
+    verdicts, states = salvage(members)
+    members.rebuild(names[0], states[saved(verdicts)[0]])
     start_in_any_order(members, names, rng, with_clients=False)
-    members.advance(8000)
-    members.recover(chosen.member)
 
 
 def check_agreement(members, rng, earlier_writes):
@@ -147,18 +150,38 @@ def check_agreement(members, rng, earlier_writes):
         transfer(members, rng)
 
 
-def restore_with_the_procedure(seed):
-    rng = Random(seed)
+def restored_after_any_events(rng):
+    """Return stopped members on copies, their first names, and the writes from before the earliest copy."""
     members = serving(rng.choice([3, 5]), rng)
     names = list(members.running)
     earlier_writes = set(members.acknowledged)
     kinds = [write, write_until_snapshot, transfer, cut_off_leader, restart, scale]
     copy_and_restore(members, rng, rng.choices(kinds, k=rng.randint(1, 6)))
+    return members, names, earlier_writes
+
+
+def restore_with_the_procedure(seed):
+    rng = Random(seed)
+    members, names, earlier_writes = restored_after_any_events(rng)
     if rng.random() < 0.5:  # the restore has started the pods
         start_in_any_order(members, names, rng, with_clients=False)
     members.acknowledged.clear()
     follow_the_manual(members, names, rng)
     check_agreement(members, rng, earlier_writes)
+
+
+def salvage_after_clients_have_written(seed):
+    rng = Random(seed)
+    members, names, earlier_writes = restored_after_any_events(rng)
+    before_the_restore = set(members.acknowledged)
+    start_in_any_order(members, names, rng, with_clients=True)
+    verdicts, states = salvage(members)
+    keys = {name: keys_of(state) for name, state in states.items()}
+    assert keys[saved(verdicts)[0]] >= earlier_writes, "the first file lacks a write from before the earliest copy"
+    # A write from between two copies may be on no volume.
+    acknowledged = members.acknowledged - before_the_restore.difference(*keys.values())
+    reported = [keys[each.copy.name] for each in verdicts if each.contained_in is None or not each.is_compared]
+    assert acknowledged <= set().union(*reported), "an acknowledged write is dropped silently"
 
 
 def restore_without_the_procedure(seed):
@@ -177,18 +200,37 @@ def restore_without_the_procedure(seed):
     check_agreement(members, rng, earlier_writes)
 
 
-RESTORES = pytest.mark.parametrize("restore", [restore_with_the_procedure, restore_without_the_procedure])
+RESTORES = [restore_with_the_procedure, restore_without_the_procedure]
 
 
-@RESTORES
+@pytest.mark.parametrize("restore", RESTORES)
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_members_agree_and_keep_the_writes_from_before_and_after_a_restore(restore, seed):
     restore(seed)
 
 
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_salvage_drops_no_acknowledged_write_silently_after_clients_have_written_on_the_copies(seed):
+    salvage_after_clients_have_written(seed)
+
+
+def test_highest_last_term_and_index_would_drop_acknowledged_writes(monkeypatch):
+    def keep_the_newest_log(copies):
+        best, *others = sorted(copies, key=lambda each: (each.last_term, each.last_index), reverse=True)
+        return [comparison.Verdict(best, None), *(comparison.Verdict(each, best) for each in others)]
+
+    def search():
+        for seed in range(SEEDS):
+            salvage_after_clients_have_written(seed)
+
+    monkeypatch.setattr(comparison, "compare_copies", keep_the_newest_log)
+    with pytest.raises(AssertionError, match="dropped silently"):
+        search()
+
+
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-@RESTORES
+@pytest.mark.parametrize("restore", [*RESTORES, salvage_after_clients_have_written])
 def test_new_seeds(restore):
     first = secrets.randbits(32)
     for seed in range(first, first + NEW_SEEDS):
