@@ -1,0 +1,99 @@
+"""`raftq salvage` reads the volumes of all releases, and `raftq rebuild` writes with the agents' own release."""
+
+import json
+import sys
+from asyncio.subprocess import PIPE
+
+import pytest
+
+from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume
+from raftq_k8s.cli.rebuild.replay import replay_folder
+from raftq_k8s.node.offline_recovery import BackupHeader
+from raftq_k8s.storage.offline import inspect_volume
+from tests.support import processes
+from tests.support.cli.volume_copies import read_files
+from tests.support.releases.released_main import RELEASED, in_clusters, since, variables_of
+from tests.support.releases.stored_data import KEYS, MEMBER, unpack_volume
+
+START = """
+import asyncio, json, sys
+from pathlib import Path
+from raftq_k8s import Raftq, RaftqOptions
+from raftq_k8s.agent.startup_tasks import read_join_restriction, read_recovery_record, run_startup_tasks
+from raftq_k8s.storage.sqlite import SqliteVolume
+
+async def main(data, member):
+    await run_startup_tasks(data, None)
+    node = Raftq(RaftqOptions(), volume=SqliteVolume(data, member, reserve_bytes=0))
+    await node.dispatch("serviceStarted", {"node": {"id": member, "time": 1}})
+    await node.read(60)
+    clusters = [node.status().cluster, read_join_restriction(data), read_recovery_record(data).recovered_from]
+    print(json.dumps({"document": node.get_data(), "clusters": clusters, "term": node.status().term}))
+    await node.destroy()
+
+asyncio.run(main(Path(sys.argv[1]), sys.argv[2]))
+"""
+
+
+class TemporaryPod:
+    """Runs the commands of a `RemoteVolume` in real processes, with the package of a release."""
+
+    def __init__(self, main):
+        self._variables = variables_of(main)
+
+    async def stream_command(self, pod, container, command, feed, silence_s):
+        assert command[0] == "python3"
+        process = await processes.create_subprocess_exec(
+            sys.executable, *command[1:], env=self._variables, stdin=PIPE, stdout=PIPE
+        )
+        try:
+            process.stdin.writelines(feed)
+            while chunk := await process.stdout.read(1 << 16):
+                yield chunk
+        finally:
+            process.stdin.close()
+            assert await process.wait() == 0
+
+
+def replayed(folder):
+    return replay_folder("copy", folder, inspect_volume(folder))
+
+
+@pytest.mark.parametrize("main", RELEASED)
+def test_volume_of_released_main_is_salvaged_whole(main, tmp_path):
+    copy, state = replayed(unpack_volume(main, tmp_path))
+    assert json.loads(state.document.whole()[0]) == KEYS
+    assert len(copy.writes) == len(KEYS)
+
+
+@pytest.mark.parametrize("main", [RELEASED[0], RELEASED[-1]], ids=["format 1", "format 2"])
+@pytest.mark.parametrize(
+    "harm", [lambda file: file.unlink(), lambda file: file.write_text("x")], ids=["lost", "damaged"]
+)
+def test_volume_of_released_main_is_salvaged_without_its_watermark(main, harm, tmp_path):
+    [watermark] = unpack_volume(main, tmp_path).glob("raftq.*mark")
+    harm(watermark)
+    assert json.loads(replayed(tmp_path)[1].document.whole()[0]) == KEYS
+
+
+@pytest.mark.parametrize("main", in_clusters(since("3bf96830")))
+async def test_released_main_runs_the_volume_program_and_starts_on_its_result(main, tmp_path):
+    data, downloaded = unpack_volume(main, tmp_path / "data"), tmp_path / "downloaded"
+    files = read_files(data)
+    volume = RemoteVolume(TemporaryPod(main), MEMBER, str(data))
+    facts = await volume.describe()
+    assert facts.folders == ["."]
+    assert main != "3bf96830" or facts.version == "0.13.0"
+    downloaded.mkdir()
+    await volume.download(".", downloaded)
+    copy, state = replayed(downloaded)
+
+    header = BackupHeader(copy.cluster, copy.last_index, 1 << 30)
+    await volume.stage("new", header.encode() + b"".join(state.freeze(for_backup=True).chunks(1000)))
+    archive = await volume.switch("new", replaces=copy.cluster, is_first=True)
+    assert read_files(data / "archive" / archive) == files
+
+    command = [sys.executable, "-c", START, data, MEMBER]
+    started = json.loads(processes.run(command, env=variables_of(main), stdout=PIPE, check=True).stdout)
+    assert (started["document"], started["clusters"]) == (KEYS, ["new", "new", copy.cluster])
+    assert started["term"] > header.term

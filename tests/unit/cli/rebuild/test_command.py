@@ -1,0 +1,242 @@
+"""What both commands check and ask before they stop anything."""
+
+import io
+import sys
+
+import pytest
+
+from raftq_k8s.cli.common.output import Exit
+from raftq_k8s.kube.errors import KubeUnreachable
+from tests.support.cli.volume_world import VolumeWorld, plain_statefulset, sidecar_statefulset
+
+SALVAGE = "salvage saved"
+REBUILD = "rebuild backup.raftq"
+BOTH = pytest.mark.parametrize("command", [SALVAGE, REBUILD])
+
+
+@pytest.fixture
+def refused(raftq, world):
+    """Return a function that runs a command, checks that it fails without a change, and returns its last line."""
+
+    def run_command(line, code=Exit.FAILURE, **options):
+        outcome = raftq(world, line, **options)
+        assert (outcome.code, outcome.out, world.steps) == (code, "", []), outcome.err
+        return outcome.err.splitlines()[-1]
+
+    return run_command
+
+
+@pytest.fixture
+def typed(monkeypatch):
+    """Return a function that types a text on a terminal."""
+
+    def type_text(text):
+        terminal = io.StringIO(text)
+        terminal.isatty = lambda: True
+        monkeypatch.setattr(sys, "stdin", terminal)
+
+    return type_text
+
+
+def agent_of(world):
+    return world.statefulset["spec"]["template"]["spec"]["containers"][0]
+
+
+@BOTH
+def test_namespace_of_the_kubeconfig_is_not_enough(refused, command):
+    assert "--namespace" in refused(f"{command} --yes", Exit.USAGE, options="")
+
+
+@BOTH
+@pytest.mark.parametrize("stdin", [io.StringIO("yes\n"), None], ids=["pipe", "closed"])
+def test_without_a_terminal_yes_is_required(refused, command, stdin, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", stdin)
+    assert "--yes" in refused(command, Exit.USAGE)
+
+
+def test_windows_is_refused(refused, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.cli.rebuild.command.sys", type("Windows", (), {"platform": "win32"}))
+    assert "Linux" in refused(f"{SALVAGE} --yes", Exit.USAGE)
+
+
+def test_unknown_context_is_named(refused):
+    assert "absent" in refused(f"{SALVAGE} --yes", Exit.UNAVAILABLE, options="--namespace shop --context absent")
+
+
+def test_unreachable_kubernetes_api_is_a_failure_that_can_be_retried(refused, world):
+    async def call(*_):
+        raise KubeUnreachable("no route")
+
+    world.call = call
+    assert "no route" in refused(f"{SALVAGE} --yes", Exit.UNAVAILABLE)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [lambda content: content[:-1], lambda content: content.replace(b"sold", b"sale"), lambda _: b"", lambda _: b"{}\n"],
+    ids=["truncated", "changed", "empty", "other file"],
+)
+def test_damaged_backup_is_refused(refused, world, damage):
+    file = world.machine / "backup.raftq"
+    file.write_bytes(damage(file.read_bytes()))
+    assert "backup.raftq" in refused(f"{REBUILD} --yes")
+
+
+@pytest.mark.parametrize("file", ["absent.raftq", "."])
+def test_backup_must_be_an_existing_file(refused, file):
+    assert file in refused(f"rebuild {file} --yes", Exit.USAGE)
+
+
+def test_folder_that_cannot_be_created_is_refused(refused):
+    assert "backup.raftq" in refused("salvage backup.raftq/saved --yes")
+
+
+@pytest.mark.parametrize(
+    "permission",
+    [
+        *("list statefulsets", "get statefulsets", "patch statefulsets", "list pods", "create pods", "delete pods"),
+        *("get pods/exec", "create pods/exec", "list persistentvolumeclaims", "get configmaps"),
+    ],
+)
+def test_missing_permission_is_named(refused, world, permission):
+    world.denied = {permission}
+    assert f"to {permission} in" in refused(f"{REBUILD} --yes")
+
+
+def test_all_missing_permissions_are_named_at_once(refused, world):
+    world.denied = {"create pods", "delete pods"}
+    assert "create pods, delete pods" in refused(f"{SALVAGE} --yes")
+
+
+def test_rebuild_needs_to_create_a_pvc_only_if_the_first_member_has_none(refused, raftq, world):
+    world.denied = {"create persistentvolumeclaims"}
+    world.scale(0)
+    world.lose_volume("raftq-0")
+    assert "create persistentvolumeclaims" in refused(f"{REBUILD} --yes")
+    assert raftq(world, f"{REBUILD} --yes --first raftq-1").code == 0
+
+
+@BOTH
+def test_statefulset_that_would_delete_its_volumes_is_refused(refused, world, command):
+    world.statefulset["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] = "Delete"
+    assert "kubectl --namespace shop patch statefulset raftq" in refused(f"{command} --yes")
+
+
+@BOTH
+def test_pod_whose_pvc_is_being_deleted_is_not_stopped(refused, world, command):
+    world.claims["data-raftq-1"]["metadata"]["deletionTimestamp"] = "2026-01-05T09:00:00Z"
+    assert "data-raftq-1" in refused(f"{command} --yes")
+
+
+@BOTH
+def test_old_version_that_the_agents_report_is_refused(refused, world, command):
+    world.version = "0.12.3"
+    assert "0.12.3" in refused(f"{command} --yes")
+
+
+@pytest.mark.parametrize("image", ["raftq:0.9.0", "example.org:5000/raftq:v0.9.0@sha256:5eed"])
+def test_old_version_in_the_tag_is_refused_if_no_agent_runs_that_image(refused, world, image):
+    agent_of(world)["image"] = image
+    assert "0.13.0" in refused(f"{SALVAGE} --yes")
+
+
+def test_old_pods_are_no_obstacle_once_the_statefulset_has_a_new_image(raftq, world):
+    world.version = "0.12.3"
+    agent_of(world)["image"] = "raftq:0.13.0"
+    assert raftq(world, f"{SALVAGE} --yes").code == 0
+
+
+def test_old_version_that_only_a_temporary_pod_shows_changes_no_volume(raftq, world, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.release.VERSION", "0.12.3")
+    agent_of(world)["image"] = "raftq:latest"
+    files = world.files()
+    outcome = raftq(world, f"{REBUILD} --yes")
+    assert (outcome.code, world.files(), world.pods) == (Exit.FAILURE, files, {})
+    assert "0.12.3" in outcome.err
+
+
+@BOTH
+def test_admission_policy_that_refuses_the_temporary_pods_is_quoted(refused, world, command):
+    world.refused_pods = "the policy require-team denied the request"
+    assert world.refused_pods in refused(f"{command} --yes")
+
+
+@pytest.mark.parametrize(("first", "cause"), [("raftq-3", "not a member"), ("raftq-1", "nofailover")])
+def test_first_must_name_a_member_that_may_lead(refused, world, first, cause):
+    world.statefulset["spec"]["template"]["metadata"]["annotations"]["raftq.io/nofailover"] = "1"
+    message = refused(f"{REBUILD} --yes --first {first}")
+    assert cause in message
+    assert "raftq-0, raftq-2" in message
+
+
+def test_cluster_in_which_nobody_may_lead_is_refused(refused, world):
+    world.statefulset["spec"]["template"]["metadata"]["annotations"]["raftq.io/nofailover"] = "0,1,2"
+    assert "nofailover" in refused(f"{REBUILD} --yes")
+
+
+@BOTH
+def test_agents_without_a_claim_template_are_refused(refused, world, command):
+    del world.statefulset["spec"]["volumeClaimTemplates"]
+    assert "volumeClaimTemplates" in refused(f"{command} --yes")
+
+
+def test_salvage_without_any_pvc_is_refused(refused, world):
+    world.claims.clear()
+    assert "no PVCs" in refused(f"{SALVAGE} --yes")
+
+
+def test_namespace_without_agents_is_named(refused, world):
+    agent_of(world)["name"] = "server"
+    assert "shop" in refused(f"{SALVAGE} --yes")
+
+
+@pytest.mark.parametrize("options", ["--namespace shop", "--namespace shop --release absent"])
+def test_several_installations_are_listed(refused, world, options):
+    world.add("statefulsets", sidecar_statefulset())
+    assert refused(f"{REBUILD} --yes", options=options).endswith("raftq, store")
+
+
+def test_release_selects_an_installation_and_other_pods_keep_running(raftq, world):
+    other = world.add("statefulsets", sidecar_statefulset())
+    for name in ("store-0", "raftq-proxy-0"):
+        world.add("pods", {"metadata": {"name": name, "labels": {}}, "spec": {"containers": [{"name": "agent"}]}})
+    outcome = raftq(world, f"{SALVAGE} --yes", options="--namespace shop --release raftq")
+    assert (outcome.code, other["spec"]["replicas"], world.agents) == (0, 3, ["raftq-proxy-0", "store-0"])
+    assert "--release raftq" in outcome.out
+
+
+# ----------------------------------------------------------------------------------------------------------- the prompt
+
+
+@BOTH
+def test_prompt_shows_what_will_stop(raftq, tmp_path, closed_address, typed, snapshot, command):
+    world = VolumeWorld(tmp_path / "sidecars", sidecar_statefulset(), ["1:a"] * 3)
+    typed("no\n")
+    outcome = raftq(world, command)
+    assert (outcome.code, outcome.out, world.steps) == (Exit.FAILURE, "", [])
+    snapshot(outcome.err, {closed_address: "SERVER"})
+
+
+@pytest.mark.parametrize("answer", ["", "\n", "y\n"])
+def test_only_yes_confirms(refused, typed, answer):
+    typed(answer)
+    assert "cancelled" in refused(REBUILD)
+
+
+@pytest.mark.parametrize(("crashing", "leader"), [(2, "none\n"), (3, "none; no agent responds\n")])
+def test_prompt_says_that_no_leader_serves(raftq, world, typed, crashing, leader):
+    world.crashing = set(world.members[:crashing])
+    typed("no\n")
+    assert f" leader       {leader}" in raftq(world, SALVAGE).err
+
+
+@BOTH
+def test_prompt_stays_out_of_the_json(raftq, world, typed, command):
+    typed("yes\n")
+    outcome = raftq(world, f"{command} --json")
+    assert (outcome.code, outcome.out[0], outcome.out.count("\n")) == (0, "{", 1)
+
+
+def test_with_yes_the_facts_are_still_shown(raftq, tmp_path):
+    world = VolumeWorld(tmp_path / "single", plain_statefulset(), ["1:a"])
+    assert "raftq-0 IS SERVING cluster old" in raftq(world, f"{SALVAGE} --yes").err

@@ -1,0 +1,155 @@
+"""`volume_copies.py` explains the notation of the logs. `node/test_restored_volumes.py` has real members' logs."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftq_k8s.cli.rebuild.comparison import compare_copies, count_missing_writes
+from tests.support.cli.volume_copies import memory_copy
+
+
+def results(**logs):
+    """Return the verdict of each copy, in the order of the verdicts."""
+    return [describe(each) for each in compare_copies(memory_copy(name, log) for name, log in logs.items())]
+
+
+def describe(verdict):
+    if verdict.contained_in is None:
+        return f"{verdict.copy.name} kept"
+    return f"{verdict.copy.name} {'in' if verdict.is_compared else 'assumed in'} {verdict.contained_in.name}"
+
+
+def test_no_copies_have_no_verdicts():
+    assert results() == []
+
+
+def test_shorter_log_is_contained_in_the_longer_one():
+    assert results(x="1:a", y="1:a 1:b 1:c", z="1:a 1:b") == ["y kept", "z in y", "x in y"]
+
+
+def test_highest_term_does_not_keep_a_copy_that_lacks_writes():
+    assert results(restarted="1:a 2: 3: 4:", newer="1:a 1:b") == ["restarted in newer", "newer kept"]
+
+
+def test_of_equal_copies_the_highest_term_and_then_the_highest_index_is_kept():
+    assert results(x="1:a 1: 1: 1:", y="1:a 2:", z="1:a 2: 2:") == ["z kept", "y in z", "x in z"]
+
+
+def test_both_sides_of_a_fork_are_kept_with_the_higher_term_first():
+    assert results(x="1:a 1:b 1:c 1:d", y="1:a 2: 2:e", z="1:a") == ["y kept", "x kept", "z in x"]
+
+
+def test_different_writes_in_a_repeated_term_are_a_fork():
+    assert results(x="1:a 2:b", y="1:a 2:c 2:d") == ["y kept", "x kept"]
+
+
+def test_deletion_is_a_write():
+    assert results(x="1:a 1:b 1:-b", y="1:a 1:b 2: 2:c") == ["y kept", "x kept"]
+
+
+def test_overwritten_write_of_a_fork_keeps_its_copy():
+    assert results(x="1:a=1 1:a=2 1:a=3", y="1:a=1 1:a=5 1:a=3 1:b") == ["y kept", "x kept"]
+
+
+def test_copy_without_writes_is_contained_in_any_other():
+    assert results(x="5:", y="1:a 1:b |") == ["x in y", "y kept"]
+
+
+def test_first_kept_copy_is_the_one_that_contains_the_newest_log():
+    """Figure 8 of the Raft paper: `x` has committed `b` in term 3, after the leader of term 2 had overwritten it."""
+    verdicts = results(x="1:a 1:b 3:", y="1:a 1:b 1:uncommitted", z="1:a 2: 2:uncommitted")
+    assert [each for each in verdicts if "kept" in each] == ["y kept", "z kept"]
+
+
+def test_raft_order_decides_between_forks_that_both_contain_the_newest_log():
+    verdicts = results(restarted="1:a 9:", x="1:a 1:b 1:c 1:d", y="1:a 2: 2:e")
+    assert [each for each in verdicts if "kept" in each] == ["y kept", "x kept"]
+
+
+def test_copies_of_different_clusters_are_never_compared():
+    copies = [memory_copy("x", "1:a", "one"), memory_copy("y", "1:a", "two"), memory_copy("z", "1:a 1:b", "one")]
+    assert [describe(each) for each in compare_copies(copies)] == ["z kept", "x in z", "y kept"]
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "verdict"),
+    [
+        ("1:a", "1:a 1:b | 1:c", "x assumed in y"),
+        ("1:a 1:hidden", "1:a 1:b 1:c | 1:d", "x assumed in y"),
+        ("1:a", "1:a 1:b / 1:c", "x in y"),
+        ("1:a 1:b 1:", "1:a 1:b | 1: 1:c", "x in y"),
+        ("1:a 1:b", "1:a 1:b 1: |", "x in y"),
+        ("1:a 1:fork", "1:a 1:b 1:c / 1:d", "x kept"),
+        ("1:a 3:fork", "1:a 2:b 2:c | 4:d", "x kept"),
+        ("1:a 1:fork |", "1:a 1:b 1: |", "x kept"),
+        ("1:a 1:b |", "1:a 1:b 1:c", "x assumed in y"),
+    ],
+)
+def test_write_behind_a_snapshot_counts_as_present_unless_the_log_shows_otherwise(older, newer, verdict):
+    assert verdict in results(x=older, y=newer)
+
+
+def test_verdict_prefers_a_kept_copy_that_confirms_it():
+    assert "x in z" in results(x="1:a", y="1:a 1:b 3:c | 3:d", z="1:a 2:e 2: 2: 2:f")
+
+
+def test_missing_writes_are_counted_in_each_direction():
+    one, other = memory_copy("x", "1:a 1:b 1:c 1: 1:d"), memory_copy("y", "1:a 2: 2:e")
+    assert (count_missing_writes(one, other), count_missing_writes(other, one)) == (1, 3)
+    assert count_missing_writes(one, one) == 0
+
+
+# ----------------------------------------------------------------------------------------------------------- properties
+
+
+@st.composite
+def forked_logs(draw):
+    """Draw logs, as lists of words, each of which continues a prefix of an earlier one. No key is written twice."""
+    logs = [["1:"]]
+    for number in range(draw(st.integers(1, 4))):
+        log = draw(st.sampled_from(logs))
+        log = log[: draw(st.integers(1, len(log)))]
+        for is_write, is_new_term in draw(st.lists(st.tuples(st.booleans(), st.booleans()), max_size=4)):
+            term = int(log[-1].partition(":")[0]) + is_new_term
+            log.append(f"{term}:k{number}x{len(log)}" if is_write else f"{term}:")
+        logs.append(log)
+    return logs
+
+
+def keys_of(log):
+    return frozenset(word.partition(":")[2] for word in log) - {""}
+
+
+def judge(logs):
+    return compare_copies(memory_copy(str(number), " ".join(log)) for number, log in enumerate(logs))
+
+
+@given(forked_logs())
+def test_whole_logs_keep_one_copy_of_each_maximal_set_of_writes(logs):
+    sets = set(map(keys_of, logs))
+    verdicts = judge(logs)
+    kept = [keys_of(logs[int(each.copy.name)]) for each in verdicts if each.contained_in is None]
+    assert sorted(kept, key=sorted) == sorted((each for each in sets if not any(map(each.__lt__, sets))), key=sorted)
+    assert all(each.is_compared for each in verdicts)
+
+
+@given(forked_logs())
+def test_first_kept_copy_has_all_writes_of_a_newest_log(logs):
+    def position(log):
+        return int(log[-1].partition(":")[0]), len(log)
+
+    first = next(logs[int(each.copy.name)] for each in judge(logs) if each.contained_in is None)
+    assert any(keys_of(first) >= keys_of(each) for each in logs if position(each) == max(map(position, logs)))
+
+
+@given(forked_logs(), st.data())
+def test_verdicts_about_compacted_logs_name_a_kept_copy_and_are_true_if_compared(logs, data):
+    cuts = [data.draw(st.integers(1, len(log))) for log in logs]
+    marks = [data.draw(st.sampled_from(["|", "/", ""])) for _ in logs]
+    verdicts = judge([[*log[:cut], mark, *log[cut:]] for log, cut, mark in zip(logs, cuts, marks, strict=True)])
+    assert sorted(int(each.copy.name) for each in verdicts) == list(range(len(logs)))
+    kept = [each.copy for each in verdicts if each.contained_in is None]
+    for copy, container, is_compared in verdicts:
+        assert (container or copy) in kept
+        if container is not None and is_compared:
+            assert keys_of(logs[int(copy.name)]) <= keys_of(logs[int(container.name)])

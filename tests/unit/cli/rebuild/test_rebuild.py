@@ -1,0 +1,286 @@
+import errno
+import json
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from raftq_k8s.agent.startup_tasks import read_join_restriction, read_recovery_record, restrict_join
+from raftq_k8s.cli.common.output import Exit
+from raftq_k8s.cli.rebuild.note import Phase
+from raftq_k8s.kube.errors import KubeUnreachable
+from raftq_k8s.raft.bootstrap import INDEX_MARGIN
+from raftq_k8s.storage.offline import inspect_volume
+from tests.support.cli.backup_files import backup
+from tests.support.cli.volume_copies import DATABASE, damage_database, lose_last_write
+from tests.support.cli.volume_world import BACKUP, CREDENTIAL, VolumeWorld, plain_statefulset
+
+REBUILD = "rebuild backup.raftq --yes --timeout 30"
+HIGH_TERM = 1 << 30
+
+
+@pytest.fixture
+def rebuild(raftq):
+    """Return a function that rebuilds, checks that `first` leads a new cluster, and returns what its volume holds."""
+
+    def run_command(world, options="", *, first="raftq-0", warning=None):
+        outcome = raftq(world, f"{REBUILD} --json {options}")
+        assert outcome.code == 0, outcome.err
+        assert warning in outcome.err if warning else "warning" not in outcome.err
+        stored = world.stored(first)
+        assert world.leaders() == {json.loads(outcome.out)["cluster"]: first}
+        assert (stored.document, world.note, world.temporary_pods) == (BACKUP, None, [])
+        return stored
+
+    return run_command
+
+
+@pytest.fixture
+def fails_unchanged(raftq):
+    """Return a function that checks that a rebuild fails and changes no volume, and returns its standard error."""
+
+    def run_command(world):
+        files = world.files()
+        outcome = raftq(world, REBUILD)
+        assert (outcome.code, world.files(), world.temporary_pods) == (Exit.FAILURE, files, [])
+        assert "scale statefulset raftq --replicas=3" in outcome.err
+        return outcome.err
+
+    return run_command
+
+
+def fail_at(world, broken):
+    async def reset(step):
+        if step == broken and not failed:
+            failed.append(step)
+            raise KubeUnreachable("reset")
+
+    failed = []
+    world.before = reset
+
+
+@pytest.mark.parametrize("options", ["", "--json"])
+def test_progress_and_result(raftq, world, closed_address, snapshot, options):
+    outcome = raftq(world, f"{REBUILD} {options}")
+    stored = world.stored("raftq-0")
+    snapshot(outcome.err + outcome.out, {closed_address: "SERVER", stored.cluster: "NEW", str(stored.term): "TERM"})
+
+
+def test_old_data_is_archived_and_the_credentials_stay_in_place(rebuild, world):
+    before = [world.stored(each) for each in world.members]
+    rebuild(world)
+    assert [world.archives(each) for each in world.members] == [[each] for each in before]
+    assert {(world.data(each) / "raftq.secret").read_bytes() for each in world.members} == {CREDENTIAL}
+    assert (world.replicas, world.agents) == (3, world.members)
+
+
+def test_first_names_the_member_that_gets_the_data(rebuild, world):
+    rebuild(world, "--first Raftq-2", first="raftq-2")
+    assert world.stored("raftq-0") is None
+
+
+def test_member_with_nofailover_does_not_get_the_data(rebuild, world):
+    world.statefulset["spec"]["template"]["metadata"]["annotations"]["raftq.io/nofailover"] = "0"
+    rebuild(world, first="raftq-1")
+
+
+def test_stale_join_restriction_is_replaced(rebuild, world):
+    restrict_join(world.data("raftq-1"), "recovered-long-ago")
+    cluster = rebuild(world).cluster
+    assert {read_join_restriction(world.data(each)) for each in world.members} == {cluster}
+
+
+@pytest.mark.parametrize("place", ["ConfigMap", "volume", "archive", "copy that ends early", "former member"])
+def test_term_starts_above_every_term_that_can_be_found(rebuild, world, place):
+    if place == "ConfigMap":
+        world.record_cluster("old", HIGH_TERM)
+    elif place == "former member":
+        world.scale(4)
+        world.scale(3)
+        world.write_volume("raftq-3", "1:a", term=HIGH_TERM)
+    else:
+        folder = world.write_volume("raftq-2", "1:a", "archive/x" if place == "archive" else ".", term=HIGH_TERM)
+        if place == "copy that ends early":
+            lose_last_write(folder)
+            world.scale(0)
+    assert rebuild(world).term > HIGH_TERM
+
+
+def test_revision_starts_above_the_backup(rebuild, world):
+    (world.machine / "backup.raftq").write_bytes(backup("saved", 1 << 40))
+    assert rebuild(world).revision > 1 << 40
+
+
+def test_same_file_restored_twice_gives_higher_terms_and_revisions(rebuild, world):
+    once = rebuild(world)
+    world.write(once.cluster, "later")
+    twice = rebuild(world)
+    assert twice.cluster != once.cluster
+    assert twice.term > once.term
+    assert twice.revision > once.revision + INDEX_MARGIN
+    assert BACKUP | {"later": 1} in [each.document for each in world.archives("raftq-0")]
+
+
+def test_new_cluster_replaces_the_recorded_one_or_else_that_of_the_backup(rebuild, world):
+    rebuild(world)
+    assert read_recovery_record(world.data("raftq-0")).recovered_from == "old"
+    world.objects["configmaps"].clear()
+    rebuild(world)
+    assert read_recovery_record(world.data("raftq-0")).recovered_from == "saved"
+
+
+@pytest.mark.parametrize("lost", [["raftq-0"], ["raftq-1"], ["raftq-0", "raftq-1", "raftq-2"]], ids=" ".join)
+def test_missing_pvcs_are_no_obstacle(rebuild, world, lost):
+    world.scale(0)
+    for member in lost:
+        world.lose_volume(member)
+    rebuild(world)
+    assert world.agents == world.members
+    assert ("POST persistentvolumeclaims/data-raftq-0" in world.steps) == ("raftq-0" in lost)
+
+
+def test_pvc_that_a_scale_down_has_left_is_archived_but_gets_no_agent(rebuild, tmp_path):
+    world = VolumeWorld(tmp_path / "four", plain_statefulset(), ["1:a"] * 4)
+    world.scale(3)
+    cluster = rebuild(world).cluster
+    assert (world.stored("raftq-3"), read_join_restriction(world.data("raftq-3"))) == (None, cluster)
+    assert world.agents == world.members[:3]
+
+
+@pytest.mark.parametrize("obstacle", ["quota", "mount"])
+def test_unreachable_pvc_of_a_former_member_is_only_a_warning(rebuild, tmp_path, obstacle):
+    world = VolumeWorld(tmp_path / "four", plain_statefulset(), ["1:a"] * 4)
+    world.scale(3)
+    if obstacle == "quota":
+        world.quota = 3
+    else:
+        world.unmountable = {"data-raftq-3"}
+    rebuild(world, warning="data-raftq-3")
+
+
+def test_damaged_volume_is_archived_too(rebuild, world):
+    world.scale(0)
+    damage_database(world.data("raftq-0"))
+    (world.data("raftq-1") / DATABASE).write_bytes(b"not a database" * 1000)
+    rebuild(world)
+    for member in ("raftq-0", "raftq-1"):
+        [archive] = world.data(member).glob("archive/*")
+        assert not inspect_volume(archive).sound
+
+
+def test_copy_that_cannot_be_downloaded_is_a_warning(rebuild, world):
+    fail_at(world, "send raftq-1")
+    rebuild(world, warning="raftq-1 cannot be read")
+
+
+def test_unmountable_pvc_of_a_member_is_named_and_deleting_it_helps(fails_unchanged, rebuild, world):
+    world.unmountable = {"data-raftq-2"}
+    assert "data-raftq-2 yet: MountVolume.SetUp failed" in fails_unchanged(world)
+    world.lose_volume("raftq-2")
+    world.unmountable = set()
+    rebuild(world)
+    assert world.agents == world.members
+
+
+def test_agent_on_a_lost_node_keeps_the_other_volumes_from_being_archived(fails_unchanged, world):
+    world.lost_pods = {"raftq-2"}
+    assert "worker-1" in fails_unchanged(world)
+
+
+def test_full_volume_is_named(fails_unchanged, world, monkeypatch):
+    def disk_usage(folder):
+        return SimpleNamespace(free=1 << 20 if folder == world.data("raftq-1") else 1 << 30)
+
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    error = fails_unchanged(world)
+    assert "data-raftq-1" in error
+    assert "data-raftq-0" not in error
+
+
+def test_volume_that_fills_up_while_the_backup_is_written_is_left_as_it_was(fails_unchanged, world, monkeypatch):
+    def start_from_backup(*_):
+        (world.data("raftq-0") / "rebuild" / DATABASE).write_bytes(b"half")
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("raftq_k8s.node.offline_recovery.start_from_backup", start_from_backup)
+    assert "raftq-0: the volume is full" in fails_unchanged(world)
+
+
+def test_scale_up_while_stopping_changes_no_volume(fails_unchanged, world):
+    async def scale_up(step):
+        if step == "POST pods/raftq-0":
+            world.scale(3)
+
+    world.after = scale_up
+    assert "Argo CD" in fails_unchanged(world)
+
+
+@pytest.mark.parametrize("moment", ["stage raftq-0", "switch raftq-1", "switch raftq-0"])
+def test_scale_up_while_archiving_starts_no_agent_early(rebuild, world, moment):
+    async def scale_up(step):
+        if step == moment:
+            world.scale(3)
+        assert not step.startswith("switch") or world.agents == []
+
+    world.before = scale_up
+    rebuild(world, warning="Argo CD")
+
+
+def test_repeat_keeps_the_writes_of_a_new_cluster_that_started_before_it_was_recorded(raftq, world):
+    """The temporary pods are evicted after the last volume, and something scales the StatefulSet up."""
+
+    async def reset(step):
+        if step == "switch raftq-0":
+            raise KubeUnreachable("reset")
+
+    world.after = reset
+    assert raftq(world, REBUILD).code == Exit.FAILURE
+    world.pods.clear()
+    world.scale(3)
+    world.write(world.note.cluster, "later")
+    assert raftq(world, REBUILD).code == 0
+    assert world.stored("raftq-0").document == BACKUP | {"later": 1}
+
+
+def test_other_first_member_after_an_interruption_leaves_one_cluster(rebuild, raftq, world):
+    fail_at(world, "switch raftq-0")
+    assert raftq(world, REBUILD).code == Exit.FAILURE
+    rebuild(world, "--first raftq-1", first="raftq-1")
+    assert not [each for each in world.files() if "/rebuild/" in each]
+
+
+def test_failed_repeat_still_keeps_the_agents_off_the_half_restored_volumes(raftq, world):
+    fail_at(world, "switch raftq-2")
+    raftq(world, REBUILD)
+    fail_at(world, "stage raftq-0")
+    assert "--replicas" not in raftq(world, REBUILD).err
+    assert (world.note.phase, world.temporary_pods) == (Phase.ARCHIVING, world.members)
+
+
+@pytest.mark.parametrize("crashing", ["raftq-0", "raftq-2"])
+def test_wait_for_the_members_is_bounded_and_a_repeat_only_waits(raftq, world, crashing):
+    world.crashing = {crashing}
+    outcome = raftq(world, REBUILD)
+    assert (outcome.code, world.note.phase, world.replicas) == (Exit.FAILURE, Phase.STARTED, 3)
+    assert crashing in outcome.err.splitlines()[-1]
+    world.crashing = set()
+    world.write(world.note.cluster, "later")
+    files, pods = world.files(), json.dumps(world.pods)
+    assert json.loads(raftq(world, f"{REBUILD} --json").out)["resumed"]
+    assert (world.files(), json.dumps(world.pods), world.note) == (files, pods, None)
+
+
+def test_other_file_after_a_timeout_starts_over(rebuild, raftq, world):
+    (world.machine / "other.raftq").write_bytes(backup(text=b"{}"))
+    world.crashing = {"raftq-2"}
+    assert raftq(world, "rebuild other.raftq --yes --timeout 30").code == Exit.FAILURE
+    world.crashing = set()
+    rebuild(world)
+
+
+@pytest.mark.parametrize(("max_voters", "code"), [("2", 0), ("5", Exit.FAILURE)])
+def test_command_waits_for_as_many_voters_as_the_agents_allow(raftq, world, max_voters, code):
+    agent = world.statefulset["spec"]["template"]["spec"]["containers"][0]
+    agent["env"].append({"name": "RAFTQ_MAX_VOTERS", "value": max_voters})
+    world.learners = 1
+    assert raftq(world, REBUILD).code == code

@@ -1,0 +1,153 @@
+"""The temporary pods of the plain manifests, of `raftq sidecar`, and of the chart as Helm renders it."""
+
+import copy
+import json
+import os
+
+import kubernetes_validate
+import pytest
+
+from raftq_k8s.cli.label_selectors import selects
+from raftq_k8s.cli.rebuild.installation import Installation
+from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL
+from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod
+from tests.support import processes
+from tests.support.cli.volume_world import VolumeWorld, plain_statefulset, sidecar_statefulset
+from tests.support.deploy.rendered_chart import CHART, FAST_HELM, parse
+from tests.support.prerequisites import HELM
+
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+MEMBERS = {"labelSelector": {"matchLabels": {"app.kubernetes.io/name": "raftq"}}, "topologyKey": "host"}
+DATABASES = {"labelSelector": {"matchLabels": {"app": "database"}}, "topologyKey": "zone"}
+TEMPORARY = {"labelSelector": {"matchLabels": {TEMPORARY_LABEL: "raftq"}}, "topologyKey": "host"}
+NODES = {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]}}
+SPREAD = {"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}
+PLACEMENT = {
+    "affinity": {
+        "nodeAffinity": NODES,
+        "podAffinity": {REQUIRED: [DATABASES]},
+        "podAntiAffinity": {REQUIRED: [MEMBERS]},
+    },
+    "topologySpreadConstraints": [MEMBERS | SPREAD | {"matchLabelKeys": ["controller-revision-hash"]}],
+    "nodeSelector": {"pool": "storage"},
+    "tolerations": [{"key": "storage", "operator": "Exists"}],
+    "priorityClassName": "high",
+    "imagePullSecrets": [{"name": "registry"}],
+}
+"""Fields of a pod, which are also values of the chart."""
+
+
+@pytest.fixture(scope="module")
+def chart(tmp_path_factory):
+    values = tmp_path_factory.mktemp("chart") / "values.json"
+    values.write_text(json.dumps(PLACEMENT | {"nofailover": [0], "tls": {"enabled": True, "secretName": "tls"}}))
+    command = ["helm", "template", "raftq", CHART, "--values", values]
+    done = processes.run(command, capture_output=True, text=True, env=os.environ | FAST_HELM)
+    assert done.returncode == 0, done.stderr
+    return parse(done.stdout).one("StatefulSet")
+
+
+@pytest.fixture(params=["manifests", "sidecar", "sidecar with its own PVC", pytest.param("chart", marks=HELM.mark)])
+def statefulset(request):
+    if request.param == "chart":
+        return copy.deepcopy(request.getfixturevalue("chart"))
+    if request.param == "manifests":
+        return plain_statefulset()
+    return sidecar_statefulset(add_claim="own" in request.param)
+
+
+def installed(statefulset):
+    statefulset["metadata"]["uid"] = "5eed"
+    return Installation(statefulset)
+
+
+def pod_of(statefulset, **options):
+    return temporary_pod(installed(statefulset), f"{statefulset['metadata']['name']}-1", **options)
+
+
+def placed():
+    statefulset = plain_statefulset()
+    statefulset["spec"]["template"]["spec"] |= PLACEMENT
+    return statefulset
+
+
+@pytest.mark.slow
+def test_pod_and_new_pvc_match_the_kubernetes_schema(statefulset):
+    kubernetes_validate.validate(pod_of(statefulset, bound_claims=["other"]), "1.30", strict=True)
+    kubernetes_validate.validate(installed(statefulset).new_claim("m-0"), "1.30", strict=True)
+
+
+def test_pod_has_its_members_name_but_nothing_that_a_service_or_the_statefulset_could_select(statefulset):
+    pod, name = pod_of(statefulset), statefulset["metadata"]["name"]
+    assert (pod["metadata"]["name"], pod["metadata"]["labels"]) == (f"{name}-1", {TEMPORARY_LABEL: name})
+    assert not selects(statefulset["spec"]["selector"], pod["metadata"]["labels"])
+    assert [each.get("controller") for each in pod["metadata"]["ownerReferences"]] == [None]
+    assert pod["spec"]["containers"][0]["readinessProbe"]["initialDelaySeconds"] > 86400
+
+
+def test_pod_runs_as_the_agent_does_with_only_its_data_mounted(statefulset):
+    agent, spec = installed(statefulset).agent, pod_of(statefulset)["spec"]
+    [container], [volume] = spec["containers"], spec["volumes"]
+    for field in ("image", "resources", "securityContext"):
+        assert container[field] == agent[field]
+    assert container["volumeMounts"] == [each for each in agent["volumeMounts"] if each["mountPath"] == "/data"]
+    assert volume["persistentVolumeClaim"]["claimName"] == f"{volume['name']}-{statefulset['metadata']['name']}-1"
+    assert ("env" in container, spec["automountServiceAccountToken"]) == (False, False)
+
+
+@pytest.mark.parametrize("policy", [{}, {"fsGroupChangePolicy": "Always"}], ids=["default", "Always"])
+def test_kubernetes_does_not_change_the_modes_of_the_applications_files(statefulset, policy):
+    context = statefulset["spec"]["template"]["spec"]["securityContext"]
+    context.pop("fsGroupChangePolicy", None)
+    context |= policy
+    assert pod_of(statefulset)["spec"]["securityContext"] == context | {"fsGroupChangePolicy": "OnRootMismatch"}
+
+
+def test_both_commands_work_for_this_kind_of_installation(statefulset, raftq, tmp_path):
+    world = VolumeWorld(tmp_path / "world", statefulset, ["1:a"] * 3)
+    [file] = json.loads(raftq(world, "salvage saved --yes --json").out)["files"]
+    result = json.loads(raftq(world, f"rebuild {file['file']} --yes --json").out)
+    assert (world.stored(result["leader"]).document, result["voters"]) == ({"a": 1}, 3)
+
+
+@pytest.mark.parametrize("source", ["manifests", pytest.param("chart", marks=HELM.mark)])
+def test_rules_among_the_members_apply_among_the_temporary_pods_and_other_rules_are_kept(source, request):
+    spec = pod_of(copy.deepcopy(request.getfixturevalue("chart")) if source == "chart" else placed())["spec"]
+    assert spec["affinity"]["nodeAffinity"] == NODES
+    assert spec["affinity"]["podAffinity"][REQUIRED] == [DATABASES]
+    assert spec["affinity"]["podAntiAffinity"][REQUIRED] == [TEMPORARY, MEMBERS]
+    assert spec["topologySpreadConstraints"] == [TEMPORARY | SPREAD]
+    for field in ("nodeSelector", "tolerations", "priorityClassName", "imagePullSecrets"):
+        assert spec[field] == PLACEMENT[field]
+
+
+def test_default_rules_spread_the_temporary_pods():
+    spec = pod_of(plain_statefulset())["spec"]
+    [preferred] = spec["affinity"]["podAntiAffinity"][PREFERRED]
+    rules = [preferred["podAffinityTerm"], *spec["topologySpreadConstraints"]]
+    assert [each["labelSelector"] for each in rules] == [TEMPORARY["labelSelector"]] * 3
+
+
+def test_pod_of_a_former_member_obeys_only_the_rules_about_nodes():
+    spec = pod_of(placed(), is_member=False)["spec"]
+    assert (spec["affinity"], spec["topologySpreadConstraints"]) == ({"nodeAffinity": NODES}, [])
+
+
+def test_new_pvc_is_created_where_the_applications_pvc_is_bound(raftq, tmp_path):
+    async def remember(step):
+        if step.startswith("POST pods/"):
+            spec = world.pods[step.removeprefix("POST pods/")]["spec"]
+            claims.append([each["persistentVolumeClaim"]["claimName"] for each in spec["volumes"]])
+
+    world, claims = VolumeWorld(tmp_path / "world", sidecar_statefulset(add_claim=True), ["1:a"] * 2), []
+    world.scale(0)
+    world.lose_volume("store-0")
+    world.after = remember
+    assert raftq(world, "rebuild backup.raftq --yes").code == 0
+    assert sorted(claims) == sorted([[world.claim_of("store-0"), "files-store-0"], [world.claim_of("store-1")]])
+
+
+@HELM.mark
+def test_value_nofailover_is_read_from_the_rendered_chart(chart):
+    assert [Installation(chart).may_lead(f"raftq-{each}") for each in range(3)] == [False, True, True]

@@ -1,0 +1,121 @@
+"""`RemoteClient.stream_command`, against a WebSocket server that speaks the protocol of `pods/exec`."""
+
+import asyncio
+import json
+from contextlib import aclosing, asynccontextmanager
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from raftq_k8s.kube.errors import KubeError, KubeUnreachable
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
+from tests.support import timeouts
+from tests.support.cli.fake_pods_api import kubeconfig
+
+SUCCESS = b"\3" + json.dumps({"status": "Success"}).encode()
+FAILURE = b"\3" + json.dumps({"status": "Failure", "message": "exit code 137"}).encode()
+
+
+@pytest.fixture
+def running(tmp_path):
+    """Return a context manager that yields the output of a command, in whose place `program` runs."""
+
+    @asynccontextmanager
+    async def start(program, feed=(), silence_s=timeouts.CONDITION_S):
+        async def respond(request):
+            if program is None:
+                return web.Response(status=403)
+            channels = web.WebSocketResponse(protocols=["v4.channel.k8s.io"])
+            await channels.prepare(request)
+            await program(request, channels)
+            return channels
+
+        async with RawTestServer(respond) as server:
+            (tmp_path / "config").write_text(kubeconfig(server.port, {"token": "mine"}))
+            api = RemoteClient(ClusterOptions(kubeconfig=str(tmp_path / "config")))
+            async with api, aclosing(api.stream_command("m-0", "volume", ["cat", "a b"], feed, silence_s)) as output:
+                yield output
+
+    return start
+
+
+def sending(*messages):
+    async def program(request, channels):
+        for each in messages:
+            await channels.send_bytes(each)
+
+    return program
+
+
+async def read(output):
+    return b"".join([each async for each in output])
+
+
+async def test_input_reaches_the_command_and_only_its_standard_output_returns(running):
+    async def echo(request, channels):
+        requests.append(request)
+        for _ in feed:
+            received = await channels.receive_bytes()
+            await sending(b"\2warning", b"\1" + received.removeprefix(b"\0"))(request, channels)
+        await sending(SUCCESS[:5], b"\3" + SUCCESS[5:])(request, channels)
+
+    requests, feed = [], [b"\1first", bytes(range(256)) * 256]
+    async with running(echo, feed) as output:
+        assert await read(output) == b"".join(feed)
+    [request] = requests
+    assert (request.path, request.headers["Authorization"]) == ("/api/v1/namespaces/shop/pods/m-0/exec", "Bearer mine")
+    assert (request.query["container"], request.query.getall("command")) == ("volume", ["cat", "a b"])
+    assert [request.query[each] for each in ("stdin", "stdout", "stderr")] == ["true"] * 3
+
+
+async def test_output_arrives_before_the_command_exits_and_closing_it_ends_the_input(running):
+    async def linger(request, channels):
+        await channels.send_bytes(b"\1reply")
+        await channels.receive()
+        ended.set()
+
+    ended = asyncio.Event()
+    async with running(linger) as output:
+        assert await anext(output) == b"reply"
+        assert not ended.is_set()
+        await output.aclose()
+        await asyncio.wait_for(ended.wait(), timeouts.CONDITION_S)
+
+
+@pytest.mark.parametrize(
+    ("errors", "cause"),
+    [([], "exit code 137"), ([b"\2" + b"Traceback\n" * 1000, b"\2Memory", b"\2Error \xff\n"], "MemoryError \ufffd")],
+)
+async def test_failure_names_the_last_error_after_the_output(running, errors, cause):
+    async with running(sending(b"\1half", *errors, FAILURE)) as output:
+        assert await anext(output) == b"half"
+        with pytest.raises(KubeError, match=f"m-0.*: {cause}$") as raised:
+            await read(output)
+    assert not isinstance(raised.value, KubeUnreachable)
+
+
+async def test_command_that_exits_without_reading_its_input_fails(running):
+    async with running(sending(FAILURE), (bytes(1 << 16) for _ in range(200))) as output:
+        with pytest.raises(KubeError):
+            await read(output)
+
+
+@pytest.mark.parametrize("last", [b"\1more", SUCCESS[:5]], ids=["no status", "half a status"])
+async def test_connection_that_closes_without_an_exit_status_is_no_success(running, last):
+    async with running(sending(b"\1half", last)) as output:
+        with pytest.raises(KubeUnreachable):
+            await read(output)
+
+
+async def test_silent_command_times_out(running):
+    async with running(lambda request, channels: channels.receive(), silence_s=0.01) as output:
+        with pytest.raises(KubeUnreachable, match=r"0\.01 s"):
+            await read(output)
+
+
+async def test_refused_connection_names_the_status(running):
+    async with running(None) as output:
+        with pytest.raises(KubeUnreachable, match="403"):
+            await read(output)
