@@ -208,7 +208,7 @@ func (a *Agent) run(c *call, earlier accesses) (accesses, error) {
 		if refusal != nil { // its reads remain, because the refusal relies on them
 			tx.writes = earlier.writes
 		}
-		return tx.accesses, tx.err
+		return tx.accesses, cmp.Or(tx.err, c.ctx.Err())
 	case <-c.ctx.Done():
 		return accesses{}, c.ctx.Err()
 	}
