@@ -10,17 +10,16 @@ import asyncio
 import json
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from itertools import pairwise
 from statistics import median
-from typing import Any, TypeAlias
+from typing import Any
 
 from benchmarks.shared.progress import say
 from benchmarks.state import sellers
-from raftq_k8s.cli import bench
-from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster
 from raftq_k8s.client import Client
 from tests.support.prerequisites import WSGI_PACKAGES
 from tests.support.ticket_sales import buying
@@ -32,31 +31,6 @@ _EXAMPLE_ROUND_S = [0.25] * 16
 _FLASK_ROUND_S = [2.0]
 """With `asyncio.run`, a single request can outlast a short turn."""
 
-_Seller: TypeAlias = Callable[[LocalAgent], AbstractAsyncContextManager[int]]
-
-
-async def _rate(port: int, leader: LocalAgent, clients: int, seconds: float) -> int:
-    client = Client(leader.url)
-    await client.replace({})
-    per_second = await sellers.order_tickets(port, clients, seconds)
-    tickets = {each.value for each in (await client.keys("order/")).keys.values()}
-    if len(tickets) < (per_second - 1) * seconds:
-        raise bench.LoadFailed(f"the document has only {len(tickets)} tickets after {per_second} sales per second")
-    return per_second
-
-
-async def _compare(
-    measurement: str, contenders: Mapping[str, _Seller], leader: LocalAgent, clients: int, turns_s: Sequence[float]
-) -> dict[str, Any]:
-    say(measurement)
-    rates: dict[str, list[int]] = {name: [] for name in contenders}
-    async with AsyncExitStack() as stack:
-        ports = {name: await stack.enter_async_context(seller(leader)) for name, seller in contenders.items()}
-        for number, seconds in enumerate(turns_s):
-            for name in sorted(contenders, reverse=number % 2 == 1):
-                rates[name].append(await _rate(ports[name], leader, clients, seconds))
-    return {"measurement": measurement, **rates}
-
 
 async def _rates(sync_ms: int, rounds: int) -> AsyncIterator[dict[str, Any]]:
     examples = {name: partial(sellers.example, release=release) for name, release in _RELEASES.items()}
@@ -64,10 +38,12 @@ async def _rates(sync_ms: int, rounds: int) -> AsyncIterator[dict[str, Any]]:
         leader = await cluster.leader()
         for clients in 1, 16:
             measurement = f"sales per second, clients: {clients}, sync: +{sync_ms} ms"
-            yield await _compare(measurement, examples, leader, clients, rounds * _EXAMPLE_ROUND_S)
+            yield await sellers.compare(measurement, examples, leader, clients, rounds * _EXAMPLE_ROUND_S)
         if not sync_ms:
             calls = {name: partial(sellers.flask, call=call) for name, call in _FLASK_CALLS.items()}
-            yield await _compare("sales per second, Flask with 16 threads", calls, leader, 16, rounds * _FLASK_ROUND_S)
+            yield await sellers.compare(
+                "sales per second, Flask with 16 threads", calls, leader, 16, rounds * _FLASK_ROUND_S
+            )
 
 
 async def _transfer_pauses(release: str | None, cluster: LocalCluster, rounds: int) -> list[float]:
