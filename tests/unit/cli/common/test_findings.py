@@ -19,15 +19,15 @@ FAR_AWAY = KubeContext("n" * 63, "arn:aws:eks:eu-west-1:1234:cluster/" + "c" * 1
 PATCH = """kubectl --namespace shop patch service headless --patch '{"spec": {"selector": null, "a": 1}}' --dry-run"""
 
 
-def as_string(node):
+def as_string(node, builder):
     """Return the text of a string in a syntax tree, with a placeholder for everything that is computed."""
     match node:
         case ast.Constant(value=str(text)):
             return text
         case ast.JoinedStr(values=parts):
-            return "".join(map(as_string, parts))
+            return "".join(as_string(each, builder) for each in parts)
         case _:
-            return "upgrade"  # a word that may follow both helm and kubectl
+            return "rebuild" if builder == "raftq" else "upgrade"  # a word that may follow the program's name
 
 
 @cache
@@ -44,7 +44,9 @@ def advised_commands():
     ]
     commands = {PATCH}
     for place in (NO_KUBECONFIG, FAR_AWAY):
-        commands |= {getattr(place, BUILDERS[name])(as_string(args[-1])) for name, args in calls if name in BUILDERS}
+        for name, args in calls:
+            if name in BUILDERS:
+                commands.add(getattr(place, BUILDERS[name])(as_string(args[-1], name)))
     assert len(commands) > 60
     return sorted(commands)
 
