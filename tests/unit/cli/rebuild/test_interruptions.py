@@ -7,6 +7,7 @@ sidecars, so the volumes also have the application's files.
 import asyncio
 import json
 import os
+import re
 import signal
 from collections import Counter
 from itertools import count
@@ -26,6 +27,7 @@ pytestmark = pytest.mark.slow
 
 SALVAGE = "salvage saved --yes"
 REBUILD = "rebuild backup.raftq --yes"
+SAVED = r"rebuild saved/(\S+)"
 
 
 @pytest.fixture
@@ -89,9 +91,12 @@ def check_rebuilt(world, expected):
     assert not [each for each in world.files() if "/rebuild/" in each or "archiving" in each]
 
 
-def check_salvaged(world):
-    [file] = (world.machine / "saved").iterdir()
-    assert json.loads(document(file)) == {"a": 1, "b": 1, "c": 1}
+def check_salvaged(world, printed, printed_earlier):
+    """The folder must have the file of each result and nothing else. An earlier result may lack an unread volume."""
+    [name] = re.findall(SAVED, printed)
+    assert json.loads(document(world.machine / "saved" / name)) == {"a": 1, "b": 1, "c": 1}
+    incomplete = re.findall(SAVED, printed_earlier) if "NOT READ" in printed_earlier else ()
+    assert {each.name for each in (world.machine / "saved").iterdir()} == {name, *incomplete}
     assert (world.replicas, world.pods) == (0, {})
     assert (world.note.phase, world.note.replicas) == (Phase.SALVAGED, 3)
 
@@ -150,7 +155,7 @@ def repeat_salvage(raftq, world, original, printed):
         assert document(file)
     outcome = raftq(world, SALVAGE)
     assert outcome.code == 0, outcome.err
-    check_salvaged(world)
+    check_salvaged(world, outcome.out, printed)
     assert (world.files(), application_files(world)) == (original.files(), application_files(original))
 
 

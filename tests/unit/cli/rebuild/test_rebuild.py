@@ -8,12 +8,15 @@ import pytest
 from raftq_k8s.agent.startup_tasks import read_join_restriction, read_recovery_record, restrict_join
 from raftq_k8s.cli.common.output import Exit
 from raftq_k8s.cli.rebuild.note import Phase
-from raftq_k8s.kube.errors import KubeUnreachable
+from raftq_k8s.kube.errors import KubeForbidden, KubeUnreachable
 from raftq_k8s.raft.bootstrap import INDEX_MARGIN
+from raftq_k8s.raft.types import MAX_TERM_JUMP
 from raftq_k8s.storage.offline import inspect_volume
 from tests.support.cli.backup_files import backup
 from tests.support.cli.volume_copies import DATABASE, damage_database, lose_last_write
 from tests.support.cli.volume_world import BACKUP, CREDENTIAL, VolumeWorld, plain_statefulset
+
+pytestmark = pytest.mark.slow
 
 REBUILD = "rebuild backup.raftq --yes --timeout 30"
 HIGH_TERM = 1 << 30
@@ -106,6 +109,11 @@ def test_term_starts_above_every_term_that_can_be_found(rebuild, world, place):
     assert rebuild(world).term > HIGH_TERM
 
 
+def test_invalid_term_in_the_config_map_is_ignored(rebuild, world):
+    world.record_cluster("old", MAX_TERM_JUMP + 1)
+    assert rebuild(world).term < HIGH_TERM
+
+
 def test_revision_starts_above_the_backup(rebuild, world):
     (world.machine / "backup.raftq").write_bytes(backup("saved", 1 << 40))
     assert rebuild(world).revision > 1 << 40
@@ -139,12 +147,31 @@ def test_missing_pvcs_are_no_obstacle(rebuild, world, lost):
     assert ("POST persistentvolumeclaims/data-raftq-0" in world.steps) == ("raftq-0" in lost)
 
 
+def test_pvc_of_the_first_member_that_is_stuck_in_its_deletion_is_named(fails_unchanged, world):
+    world.scale(0)
+    world.claims["data-raftq-0"]["metadata"]["deletionTimestamp"] = "2026-01-05T09:00:00Z"
+    assert "data-raftq-0 is still being deleted" in fails_unchanged(world)
+
+
+def test_reason_why_the_first_member_gets_no_pvc_is_quoted(fails_unchanged, world):
+    async def refuse(step):
+        if step.startswith("POST persistentvolumeclaims"):
+            raise KubeForbidden("exceeded quota: storage")
+
+    world.scale(0)
+    world.lose_volume("raftq-0")
+    world.before = refuse
+    assert "exceeded quota: storage" in fails_unchanged(world)
+
+
 def test_pvc_that_a_scale_down_has_left_is_archived_but_gets_no_agent(rebuild, tmp_path):
     world = VolumeWorld(tmp_path / "four", plain_statefulset(), ["1:a"] * 4)
     world.scale(3)
     cluster = rebuild(world).cluster
     assert (world.stored("raftq-3"), read_join_restriction(world.data("raftq-3"))) == (None, cluster)
     assert world.agents == world.members[:3]
+    created = [each for each in world.steps if each.startswith("POST pods")]
+    assert created[-1] == "POST pods/raftq-3", "it must not take a member's share of a quota"
 
 
 @pytest.mark.parametrize("obstacle", ["quota", "mount"])

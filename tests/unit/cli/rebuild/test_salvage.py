@@ -15,6 +15,8 @@ from tests.support.cli.volume_copies import DATABASE, damage_database, lose_last
 from tests.support.cli.volume_world import CREDENTIAL, VolumeWorld, plain_statefulset, sidecar_statefulset
 from tests.support.raft.volume_contents import write
 
+pytestmark = pytest.mark.slow
+
 SALVAGE = "salvage saved --yes"
 NEWEST = {"a": 1, "b": 1, "c": 1}
 
@@ -60,6 +62,11 @@ def test_table_of_several_files_says_how_they_differ(raftq, tmp_path, snapshot):
     outcome = raftq(world, SALVAGE)
     assert outcome.code == Exit.FAILURE
     snapshot(outcome.out)
+
+
+def test_files_with_the_same_document_are_described_as_such(raftq, world):
+    world.write_volume("raftq-0", "5:c 5:b 5:a", "archive/earlier", cluster="earlier")
+    assert "same keys and values as file 1" in raftq(world, SALVAGE).out
 
 
 def test_printed_command_rebuilds_the_cluster(salvage, raftq, world):
@@ -149,6 +156,8 @@ def test_empty_volumes_save_nothing_and_fail(raftq, world, snapshot):
     for member in world.members:
         world.lose_volume(member)
     world.scale(3)
+    write(world.data("raftq-0"))  # an agent that has joined no cluster
+    world.crashing = {"raftq-0"}
     outcome = raftq(world, SALVAGE)
     assert outcome.code == Exit.FAILURE
     snapshot(outcome.out)
@@ -209,7 +218,7 @@ def test_scale_up_while_stopping_ends_the_command(raftq, world):
     world.after = scale_up
     outcome = raftq(world, SALVAGE)
     world.settle()
-    assert (outcome.code, world.agents) == (Exit.FAILURE, world.members)
+    assert (outcome.code, outcome.out, world.agents) == (Exit.FAILURE, "", world.members)
     assert "Argo CD" in outcome.err
 
 
