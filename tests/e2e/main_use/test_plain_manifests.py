@@ -1,13 +1,11 @@
 """Plain manifests with a kustomize overlay that sets namespace and image."""
 
-import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.cluster_access import MANIFESTS, Access, CommandFailed, Image, run
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image, run
 from tests.support.cluster.raftq_release import BY_LABEL, Release
 from tests.support.documented_commands import blocks
 from tests.support.paths import REPOSITORY
@@ -18,16 +16,8 @@ from tests.support.waiting import eventually
 def installed(
     access: Access, image: Image, own_namespace: str, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Release]:
-    overlay = tmp_path_factory.mktemp("overlay")
-    replaced = {"name": "localhost/raftq", "newName": image.repository}
-    replaced |= {"digest": image.digest} if image.digest else {"newTag": image.tag}
-    base = os.path.relpath(MANIFESTS.resolve(), Path(overlay).resolve())
-    (overlay / "kustomization.yaml").write_text(
-        json.dumps({"namespace": own_namespace, "resources": [base], "images": [replaced]})
-    )
     with Release(access, own_namespace) as release:
-        release.kubectl("apply", "--kustomize", str(overlay))
-        release.wait_rolled_out()
+        release.apply_manifests(image, tmp_path_factory.mktemp("overlay"))
         yield release
 
 

@@ -1,6 +1,6 @@
-"""A backup is restored by the commands of docs/recovery.md, but beside old volumes, or on every volume as etcd
-wants it: never more than one member leads, and the others say why they are not ready. The CronJob's manifests work too,
-and the chart's CronJob outlasts a stop of the cluster.
+"""`raftq snapshot restore` is run beside old volumes, or on every volume as etcd wants it: never more than one member
+leads, and the others say why they are not ready. The CronJob's manifests work too, and the chart's CronJob outlasts a
+stop of the cluster.
 """
 
 import json
@@ -22,9 +22,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 
-FIRST, SECOND, _ = MEMBERS
-STOP = commands_with("delete pvc data-raftq-1 data-raftq-2")
-RESTORE = commands_with("snapshot restore -")
+FIRST, SECOND, THIRD = MEMBERS
 
 
 @pytest.fixture
@@ -129,8 +127,10 @@ def test_stop_and_slow_restart_fail_no_backup(release: Release, image: Image, tm
 def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Release, manual: Manual) -> None:
     """Whether the restored member waits for a person depends on which pod starts first. With an empty volume instead of
     the old one, there is one cluster again."""
-    manual.run(STOP.replace(f"data-{SECOND}", ""))
-    manual.run(RESTORE)
+    release.stop()
+    release.kubectl("delete", "pvc", f"data-{THIRD}")
+    manual.restore_volume(FIRST)
+    release.scale(len(MEMBERS))
     wait_explained(release)
     release.kubectl("delete", "pvc", f"data-{SECOND}", "--wait=false")
     release.kubectl("delete", "pod", SECOND)
@@ -140,11 +140,10 @@ def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Re
 
 def test_backup_restored_on_every_volume_has_one_leader(release: Release, manual: Manual) -> None:
     """The last test: two members stay unready."""
-    manual.run(STOP.replace("delete pvc", "get pvc"))
-    restore, scale, replicas = RESTORE.partition("kubectl --namespace raftq scale")
+    release.stop()
     for ordinal, member in enumerate(MEMBERS):
-        manual.run(restore.replace(f"--name {FIRST}", f"--name {member} --first-ordinal {ordinal}"), f"data-{member}")
-    manual.run(scale + replicas)
+        manual.restore_volume(member, f"--first-ordinal={ordinal}")
+    release.scale(len(MEMBERS))
     unready = wait_explained(release)
     leader = release.wait_correctly_labelled()
     assert {leader.name, *unready} == {*MEMBERS}

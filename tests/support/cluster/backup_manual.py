@@ -1,6 +1,7 @@
 """Runs the commands of the manual's pages on backups as their reader would, but in a test's namespace."""
 
 import json
+import re
 import shlex
 import sys
 from pathlib import Path
@@ -39,19 +40,27 @@ class Manual:
         self._image = image
         pod = file_with("kind: Pod")
         assert _IMAGE in pod
+        assert _CLAIM in pod
         self._pod = pod.replace(_IMAGE, image.name)
         for name in ("deploy", "examples"):
             (folder / name).symlink_to(REPOSITORY / name)
 
-    def run(self, commands: str, claim: str = "data-raftq-0") -> str:
+    def run(self, commands: str, claim: str = _CLAIM) -> str:
         """Run commands, with a temporary pod that mounts `claim`, and return their output. Raises `CommandFailed`."""
-        (self.folder / "restore.yaml").write_text(self._pod.replace("data-raftq-0", claim))
+        (self.folder / "restore.yaml").write_text(self._pod.replace(_CLAIM, claim))
         script = (
             f'raftq() {{ {shlex.quote(sys.executable)} -m raftq_k8s.cli.main "$@"; }}',
             f"cd {shlex.quote(str(self.folder))}",
             commands.replace("--namespace raftq", f"--namespace {self._namespace}"),
         )
         return run("bash", "-ec", "\n".join(script), timeout_s=timeouts.LONG_CLUSTER_TEST_S)
+
+    def restore_volume(self, member: str, *options: str) -> None:
+        """Overwrite the volume of a stopped member with `backup.raftq`, by running `raftq snapshot restore` on it."""
+        restore = shlex.join(["raftq", "snapshot", "restore", "-", "--data=/data", f"--name={member}", *options])
+        inside = shlex.quote(f"rm -rf /data/* && {restore}")
+        overwrite = f"kubectl --namespace raftq exec --stdin restore -- sh -c {inside} < backup.raftq"
+        self.run(re.sub(".* cp restore:.*", overwrite, commands_with("cp restore:")), f"data-{member}")
 
     def run_job(self, name: str) -> None:
         """Start a job of the CronJob, and wait until it has succeeded."""
@@ -67,12 +76,12 @@ class Manual:
         """Create the PVC unless it exists, and upgrade the Helm release with the page's values for a volume."""
         claim, _ = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
         release.kubectl("apply", "--filename=-", feed=json.dumps(claim))
-        (self.folder / "backup.yaml").write_text(file_with(_CLAIM))
+        (self.folder / "backup.yaml").write_text(file_with("keep: 7"))
         release.upgrade(self._image, "--values", str(self.folder / "backup.yaml"), *options)
 
     def copy_from_volume(self) -> list[Path]:
         """Copy the PVC's files to this machine, and return them."""
-        self.run(commands_with("cp restore:"), claim=_CLAIM)
+        self.run(commands_with("cp restore:"))
         return sorted((self.folder / "backups").glob("*.raftq"))
 
     def back_up_to_volume(self, release: Release, *options: str) -> Path:

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import secrets
 import threading
 import time
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple, Self
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import (
     CHART,
+    MANIFESTS,
     Access,
     Answer,
     CommandFailed,
@@ -154,6 +156,17 @@ class Release:
         except CommandFailed as error:
             raise AssertionError(f"{error}\n{self.evidence()}") from None
 
+    def apply_manifests(self, image: Image, overlay: Path) -> None:
+        """Install the plain manifests instead of the chart, with a Kustomize overlay in the empty folder `overlay`."""
+        replaced = {"name": "localhost/raftq", "newName": image.repository}
+        replaced |= {"digest": image.digest} if image.digest else {"newTag": image.tag}
+        base = os.path.relpath(MANIFESTS.resolve(), overlay.resolve())
+        (overlay / "kustomization.yaml").write_text(
+            json.dumps({"namespace": self.namespace, "resources": [base], "images": [replaced]})
+        )
+        self.kubectl("apply", "--kustomize", str(overlay))
+        self.wait_rolled_out()
+
     def upgrade(self, image: Image, *values: str, chart: Path = CHART) -> None:
         """With the values of the installation, and these."""
         helm("upgrade", NAME, chart, "--namespace", self.namespace, *image.settings, *self._values, *values)
@@ -172,8 +185,8 @@ class Release:
         self.members = names(replicas)
         self.kubectl("scale", "statefulset", NAME, f"--replicas={replicas}")
 
-    def delete_all_volumes(self) -> None:
-        """Leaves the StatefulSet without pods."""
+    def stop(self) -> None:
+        """Scale the StatefulSet to 0, and wait until its pods are gone. `members` stays as it is."""
         self.kubectl("scale", "statefulset", NAME, "--replicas=0")
         self.kubectl(
             "wait",
@@ -182,6 +195,10 @@ class Release:
             "--selector=app.kubernetes.io/name=raftq",
             f"--timeout={timeouts.RECOVERY_S:g}s",
         )
+
+    def delete_all_volumes(self) -> None:
+        """Leaves the StatefulSet without pods."""
+        self.stop()
         self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/name=raftq", f"--timeout={timeouts.CONDITION_S:g}s")
 
     def lose_volume(self, member: str) -> None:
