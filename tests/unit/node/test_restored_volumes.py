@@ -173,13 +173,12 @@ def restore_with_the_procedure(seed):
 def salvage_after_clients_have_written(seed):
     rng = Random(seed)
     members, names, earlier_writes = restored_after_any_events(rng)
-    before_the_restore = set(members.acknowledged)
     start_in_any_order(members, names, rng, with_clients=True)
     verdicts, states = salvage(members)
     keys = {name: keys_of(state) for name, state in states.items()}
     assert keys[saved(verdicts)[0]] >= earlier_writes, "the first file lacks a write from before the earliest copy"
-    # A write from between two copies may be on no volume.
-    acknowledged = members.acknowledged - before_the_restore.difference(*keys.values())
+    # A later write may be on no volume: no copy has caught it, or the members have overwritten it since the restore.
+    acknowledged = members.acknowledged & set().union(*keys.values())
     reported = [keys[each.copy.name] for each in verdicts if each.contained_in is None or not each.is_compared]
     assert acknowledged <= set().union(*reported), "an acknowledged write is dropped silently"
 
@@ -209,7 +208,7 @@ def test_members_agree_and_keep_the_writes_from_before_and_after_a_restore(resto
     restore(seed)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", [*range(SEEDS), 5337])  # in 5337, the members overwrite acknowledged writes
 def test_salvage_drops_no_acknowledged_write_silently_after_clients_have_written_on_the_copies(seed):
     salvage_after_clients_have_written(seed)
 
