@@ -175,9 +175,9 @@ class VolumeWorld:
         self.objects[plural][manifest["metadata"]["name"]] = manifest
         return manifest
 
-    def record_cluster(self, cluster, term):
+    def record_cluster(self, cluster, term, recovered_from=""):
         record = {"members": {each: f"volume-of-{each}" for each in self.members}, "firstTerm": 1}
-        data = {"cluster": cluster, "record": json.dumps(record), "term": str(term)}
+        data = {"cluster": cluster, "record": json.dumps(record), "term": str(term), "recovered-from": recovered_from}
         self.add("configmaps", {"metadata": {"name": f"{self.name}-bootstrap"}, "data": data})
 
     def scale(self, replicas):

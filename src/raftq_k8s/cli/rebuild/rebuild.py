@@ -90,7 +90,8 @@ async def rebuild(
     assert agents.note is not None
     assert agents.note.cluster is not None
     cluster = agents.note.cluster
-    say(f"starting {len(agents.members)} pods")
+    if not (is_resumed and installation.replicas):
+        say(f"starting {len(agents.members)} pods")
     await agents.start()
     seen = await _wait_for_members(agents, cluster, first)
     result = {
@@ -201,7 +202,10 @@ async def _switch_volumes(
         await agents.record(note)
         for volume in ordered:
             archive = await volume.switch(note.cluster, replaces=recorded, is_first=volume.member == first)
-            say(f"{volume.member} was empty" if archive is None else f"archived {volume.member} in archive/{archive}")
+            if archive is None:
+                say(f"{volume.member} has nothing to archive")
+            else:
+                say(f"archived {volume.member} in archive/{archive}")
     except VolumeFailed as error:
         raise CannotContinue(f"cannot write to the volume of {volume.member}: {error} (see {_GUIDE})") from error
 

@@ -73,6 +73,7 @@ async def salvage(
         await agents.record(None if is_scaled_up else msgspec.structs.replace(note, phase=Phase.SALVAGED))
     report = SalvageReport(
         recorded_cluster=recorded,
+        previous_cluster=bootstrap.recovered_from[-1] if bootstrap is not None and bootstrap.recovered_from else None,
         copies=[_describe(each, read[each.copy.name]) for each in verdicts],
         empty=[volume.member for volume in survey.volumes if volume.member not in (*read, *survey.unread)],
         unread=survey.unreachable | survey.unread,

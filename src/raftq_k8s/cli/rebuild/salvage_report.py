@@ -63,6 +63,8 @@ class SavedFile(msgspec.Struct, frozen=True, kw_only=True):
 class SalvageReport(msgspec.Struct, frozen=True, kw_only=True):
     recorded_cluster: str | None
     """The cluster that the bootstrap ConfigMap records."""
+    previous_cluster: str | None = None
+    """The cluster that the recorded one has replaced, by a recovery or a rebuild."""
     copies: list[CopyRow]
     empty: list[str]
     """The members whose volumes have no data, except perhaps in archives."""
@@ -153,7 +155,7 @@ def _draw_files(report: SalvageReport) -> Iterator[RenderableType]:
             for line in _describe_differences(file, numbers):
                 yield Padding(Text(line), (0, 0, 0, 2), expand=False)
             yield _command(file.rebuild)
-        yield Text(f"\n{_advise_choice(report.files)}")
+        yield Text(f"\n{_advise_choice(report)}")
 
 
 def _describe_differences(file: SavedFile, numbers: dict[str, int]) -> Iterator[str]:
@@ -175,12 +177,18 @@ def _describe_differences(file: SavedFile, numbers: dict[str, int]) -> Iterator[
         yield "It has the same keys and values as file 1."
 
 
-def _advise_choice(files: list[SavedFile]) -> str:
-    advice = ["File 1 is the usual choice."]
-    if files[0].lacks_writes:
-        advice.append("It has every write that its cluster acknowledged before the earliest copy was taken.")
-    if any(each.cluster != files[0].cluster for each in files):
-        advice.append("To undo a recovery or a rebuild, choose a file of the earlier cluster.")
+def _advise_choice(report: SalvageReport) -> str:
+    first = report.files[0]
+    on_volumes = {each.cluster for each in report.copies if "/" not in each.name}
+    if len(on_volumes) > 1:
+        advice = ["The volumes belong to separate clusters, so choose the file that has the keys that you need."]
+    else:
+        advice = ["File 1 is the usual choice."]
+    if first.lacks_writes:
+        advice.append("File 1 has every write that its cluster acknowledged before the earliest copy was taken.")
+    numbered = enumerate(report.files, start=1)
+    if earlier := next((number for number, each in numbered if each.cluster == report.previous_cluster), None):
+        advice.append(f"To undo the latest recovery or rebuild, choose file {earlier}.")
     return " ".join(advice)
 
 

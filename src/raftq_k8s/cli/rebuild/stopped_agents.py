@@ -47,6 +47,7 @@ class StoppedAgents:
         self.has_stopped = False
         """Whether this run may have stopped the agents, and has not started them again."""
         self.timeout_s = timeout_s
+        self._is_overruled = False
 
     @property
     def is_half_restored(self) -> bool:
@@ -60,6 +61,8 @@ class StoppedAgents:
         """Tell the user what a command that has ended early leaves behind."""
         if self.note is not None and self.note.phase in (Phase.ARCHIVING, Phase.STARTED):
             return "Some volumes may be archived already, and no agent runs. To finish, repeat raftq rebuild."
+        if self._is_overruled:
+            return "No volume was changed, and the agents start again."
         return (
             "No volume was changed. Repeat the command, or start the agents on their volumes as they are with:\n"
             f"  {self.scale_command}"
@@ -82,12 +85,17 @@ class StoppedAgents:
         self.has_stopped = True
         await self.record(note, replicas=0)
         began = time.monotonic()
-        deadline = began + self.timeout_s + self.installation.pod_spec.get("terminationGracePeriodSeconds", 30)
+        deadline = began + self.timeout_s
+        grace_ends = began + self.installation.pod_spec.get("terminationGracePeriodSeconds", 30)
         waiting = Waiting()
         while True:
             if await self.is_scaled_up():
+                self._is_overruled = True
                 raise CannotContinue(f"{self.describe_scale_up()}, and repeat the command")
-            mounted = await self._reconcile(needs_volume)
+            pods = await self._list_pods()
+            if not all(map(_is_temporary, pods.values())):  # the timeout begins when the agents' pods are gone
+                deadline = min(time.monotonic(), grace_ends) + self.timeout_s
+            mounted = await self._reconcile(pods, needs_volume)
             if not mounted.problems or time.monotonic() > deadline:
                 return mounted
             if time.monotonic() > began + _QUIET_S:
@@ -104,10 +112,9 @@ class StoppedAgents:
             "it, such as Argo CD, Flux or an autoscaler"
         )
 
-    async def _reconcile(self, needs_volume: str | None) -> Mounted:
+    async def _reconcile(self, pods: Mapping[str, Pod], needs_volume: str | None) -> Mounted:
         """Take the next step for each member, and return what is mounted so far."""
         installation = self.installation
-        pods = await self._list_pods()
         claims = {each.metadata.name: each for each in await self.api.list(VOLUME_CLAIMS)}
         usable = [name for name, each in claims.items() if each.metadata.deletion_timestamp is None]
         owners = installation.owners_of(usable)

@@ -48,6 +48,9 @@ def temporary_pod(
         "readinessProbe": {"tcpSocket": {"port": 1}, "initialDelaySeconds": _YEAR_S},
         "volumeMounts": [mount],
     }
+    if "subPathExpr" in mount:
+        variables = installation.agent.get("env", ())
+        container["env"] = [each for each in variables if f"$({each['name']})" in mount["subPathExpr"]]
     claims = {mount["name"]: installation.claim_of(member)}
     claims |= {f"unmounted-{number}": name for number, name in enumerate(bound_claims)}
     spec = {name: template[name] for name in _POD_FIELDS if name in template} | {

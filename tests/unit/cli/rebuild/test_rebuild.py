@@ -46,7 +46,7 @@ def fails_unchanged(raftq):
         files = world.files()
         outcome = raftq(world, REBUILD)
         assert (outcome.code, world.files(), world.temporary_pods) == (Exit.FAILURE, files, [])
-        assert "scale statefulset raftq --replicas=3" in outcome.err
+        assert ("scale statefulset raftq --replicas=3" in outcome.err) == (world.replicas == 0)
         return outcome.err
 
     return run_command

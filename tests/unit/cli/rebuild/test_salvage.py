@@ -69,6 +69,18 @@ def test_files_with_the_same_document_are_described_as_such(raftq, world):
     assert "same keys and values as file 1" in raftq(world, SALVAGE).out
 
 
+@pytest.mark.parametrize(("folder", "has_usual_choice"), [("archive/left", True), (".", False)])
+def test_advice_names_the_file_that_undoes_a_recovery(raftq, tmp_path, folder, has_usual_choice):
+    world = VolumeWorld(tmp_path / "recovered", plain_statefulset(), ["1:a 1:b"] * 3)
+    world.write_volume("raftq-0", "9:x", "archive/unrelated", cluster="unrelated")
+    world.write_volume("raftq-1", "5:a", folder, cluster="replaced")
+    world.record_cluster("old", 1, recovered_from="unrelated,replaced")
+    printed = raftq(world, SALVAGE).out
+    assert "of cluster replaced" in printed.partition("File 3")[2]
+    assert "choose file 3" in printed
+    assert ("usual choice" in printed) == has_usual_choice
+
+
 def test_printed_command_rebuilds_the_cluster(salvage, raftq, world):
     [file] = salvage(world)["files"]
     _, *words = shlex.split(file["rebuild"])

@@ -151,3 +151,10 @@ def test_new_pvc_is_created_where_the_applications_pvc_is_bound(raftq, tmp_path)
 @HELM.mark
 def test_value_nofailover_is_read_from_the_rendered_chart(chart):
     assert [Installation(chart).may_lead(f"raftq-{each}") for each in range(3)] == [False, True, True]
+
+
+def test_mount_with_a_computed_path_gets_only_its_variables():
+    statefulset = plain_statefulset()
+    installed(statefulset).data_mount["subPathExpr"] = "members/$(RAFTQ_NAME)"
+    [container] = pod_of(statefulset)["spec"]["containers"]
+    assert container["env"] == [{"name": "RAFTQ_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]
