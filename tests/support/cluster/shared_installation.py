@@ -11,7 +11,7 @@ SHARING_MODULES = (
     "test_failover.py",  # its first test expects that no pod has been killed
     "test_stale_addresses.py",
     "test_api_away.py",
-    "test_rebuild.py",  # replaces the cluster, and leaves archives on the volumes
+    "test_rebuild.py",  # replaces the cluster; the next module shows that Helm can still change the replicas
     "test_scaling.py",  # changes the values and the members
 )
 """The modules in the order in which they run. Each must pass alone, and after any of those above it.

@@ -114,6 +114,7 @@ async def rebuild(
     # Without the note, a repeat would archive the clients' new writes. So the user must have seen the result by then.
     sys.stdout.flush()
     try:
+        await agents.disown_replicas()
         await agents.record(None)
     except KubeError as error:
         warn(f"the rebuild is complete, but its annotation may remain ({error}); run {_forget_command(agents)}")

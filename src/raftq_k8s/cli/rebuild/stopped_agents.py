@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.rebuild.installation import AGENT, CannotContinue
+from raftq_k8s.cli.rebuild.installation import AGENT, CannotContinue, Manifest
 from raftq_k8s.cli.rebuild.note import ANNOTATION, TEMPORARY_LABEL, Note, Phase
 from raftq_k8s.cli.rebuild.preflight import Situation
 from raftq_k8s.cli.rebuild.progress import Waiting, say
@@ -26,6 +26,7 @@ from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import CONFIG_MAPS, EVENTS, PODS, STATEFUL_SETS, VOLUME_CLAIMS
 
 POLL_INTERVAL_S = 0.5
+_DISOWN_ATTEMPTS: Final = 10
 _QUIET_S: Final = 15.0
 """Seconds for which a step may take before the progress shows why. Earlier, most causes go away by themselves."""
 
@@ -210,11 +211,33 @@ class StoppedAgents:
         await self.record(self.note, replicas=len(self.members))
         self.has_stopped = False
 
+    async def disown_replicas(self) -> None:
+        """Remove this command's entry from the StatefulSet's `managedFields`. The note must still exist.
+
+        Otherwise, a server-side apply that changes the number of replicas, as Helm 4 sends it, fails with a conflict.
+        """
+        for _ in range(_DISOWN_ATTEMPTS):
+            metadata = (await self.api.get(STATEFUL_SETS.raw, self.installation.name))["metadata"]
+            entries = metadata.get("managedFields") or []
+            others = [each for each in entries if not _owns_note(each)]
+            if others == entries:
+                return
+            # Kubernetes ignores an empty list, and clears the field for a list with one empty entry.
+            patch = {"metadata": {"resourceVersion": metadata["resourceVersion"], "managedFields": others or [{}]}}
+            with suppress(KubeConflict):  # the status changes while pods start
+                await self.api.patch(STATEFUL_SETS, self.installation.name, patch)
+                return
+
     async def read_bootstrap_record(self) -> BootstrapConfigMap | None:
         with suppress(KubeNotFound):
             name = bootstrap_record(self.installation.name)
             return parse_config_map(await self.api.get(CONFIG_MAPS, name))
         return None
+
+
+def _owns_note(entry: Manifest) -> bool:
+    """Return whether an entry of `managedFields` is that of the client that wrote the note."""
+    return f"f:{ANNOTATION}" in entry.get("fieldsV1", {}).get("f:metadata", {}).get("f:annotations", {})
 
 
 def _is_temporary(pod: Pod) -> bool:
