@@ -1,0 +1,163 @@
+"""`raftq salvage` and `raftq rebuild` work with TLS and a full document, earlier images, and rules of placement."""
+
+import hashlib
+import json
+import sys
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from raftq_k8s.state.document import MAX_DOCUMENT_BYTES
+from tests.support import timeouts
+from tests.support.cluster import images
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_access import Access, Image, kubectl, run
+from tests.support.cluster.raftq_release import MEMBERS, NAME, SEPARATE_NODES, Release, namespace
+from tests.support.cluster.restore_commands import (
+    REBUILD_BACKUP,
+    SALVAGE,
+    Terminal,
+    assert_rebuilt,
+    rebuild_command,
+    temporary_pods,
+    wait_new_cluster,
+)
+from tests.support.cluster.tls_release import (
+    HARDENED,
+    HardenedRelease,
+    TlsAccess,
+    issue_certificate,
+    removing_cluster_role,
+)
+from tests.support.releases.released_main import source_of
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)]
+
+OLDEST_SUPPORTED = "3bf96830"
+TOO_OLD = "dd246240"
+"""The releases 0.13.0 and 0.12.1. The tags of their images are these commits, which do not show the version."""
+
+
+@pytest.fixture
+def release(access: Access) -> Iterator[Release]:
+    """Return a release that the test has yet to install."""
+    with namespace("rebuild") as name, Release(access, name) as release:
+        yield release
+
+
+@pytest.fixture
+def hardened(access: Access, image: Image, tmp_path: Path) -> Iterator[HardenedRelease]:
+    with namespace("rebuild") as name, removing_cluster_role(name):
+        issue_certificate(tmp_path / "pki", name)
+        with HardenedRelease(TlsAccess(access, tmp_path / "pki/ca.crt"), name) as release:
+            release.install(image, *HARDENED)
+            release.wait_settled()
+            yield release
+
+
+def install_released(release: Release, main: str, image: Image) -> None:
+    release.install(image, chart=source_of(main) / "deploy/helm/raftq")
+    release.wait_settled()
+
+
+def full_document() -> tuple[str, int]:
+    """Return a document in which not one more of its small keys fits, and their number. Small keys cost most memory."""
+    count = (MAX_DOCUMENT_BYTES - 1) // len('"order/ord-00000000":1234567,')
+    return "{" + ",".join(f'"order/ord-{each:08}":{1_000_000 + each}' for each in range(count)) + "}", count
+
+
+def digest_on(release: Release, member: str) -> str | None:
+    place = release.place(release.pods[member])
+    answer = release.access.ask(place, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S, token=release.token)
+    return hashlib.sha256(answer.body).hexdigest() if answer.status == 200 else None
+
+
+@pytest.mark.timeout(2 * timeouts.LONG_CLUSTER_TEST_S)
+def test_full_document_is_salvaged_and_restored_with_the_hardened_values(
+    hardened: HardenedRelease, tmp_path: Path, figures: list[str]
+) -> None:
+    terminal = Terminal(hardened, tmp_path)
+    document, keys = full_document()
+    assert MAX_DOCUMENT_BYTES - 30 < len(document) <= MAX_DOCUMENT_BYTES
+    replace = ("--namespace", hardened.namespace, "data", "replace", "-")
+    run(sys.executable, "-m", "raftq_k8s.cli.main", *replace, feed=document, timeout_s=timeouts.LONG_CLUSTER_TEST_S)
+    [old] = hardened.clusters()
+
+    [file] = terminal.run(SALVAGE).files
+    terminal.run(rebuild_command(file))
+
+    wait_new_cluster(hardened, old)
+    digests = {eventually(partial(digest_on, hardened, each), f"the document of {each}") for each in MEMBERS}
+    assert digests == {hashlib.sha256(document.encode()).hexdigest()}
+    assert [pod.name for pod in hardened.pods.values() if pod.restarts] == []
+    figures.append(terminal.summarize("full document with TLS", range(keys)))
+
+
+@pytest.mark.needs_image.with_args(images.released, OLDEST_SUPPORTED)
+def test_volumes_of_0_13_0_are_salvaged_and_rebuilt_with_that_image(
+    release: Release, extra_image: Image, tmp_path: Path, figures: list[str]
+) -> None:
+    terminal = Terminal(release, tmp_path)
+    install_released(release, OLDEST_SUPPORTED, extra_image)
+    [old] = release.clusters()
+    with AcknowledgedWrites(release, "key-") as writes:
+        [file] = terminal.run(SALVAGE).files
+    terminal.run(rebuild_command(file))
+
+    assert_rebuilt(release, writes.acknowledged, old)
+    assert {release.status(member)["version"] for member in MEMBERS} == {"0.13.0"}
+    figures.append(terminal.summarize("volumes and image of 0.13.0", writes.acknowledged))
+
+
+@pytest.mark.needs_image.with_args(images.released, TOO_OLD)
+def test_image_before_0_13_0_is_refused_before_anything_stops(
+    release: Release, extra_image: Image, tmp_path: Path
+) -> None:
+    terminal = Terminal(release, tmp_path)
+    install_released(release, TOO_OLD, extra_image)
+    terminal.run("raftq --namespace raftq snapshot save backup.raftq")
+    before = release.get("statefulset", NAME)["metadata"]
+    pods = {pod.uid for pod in release.pods.values()}
+
+    for command in (SALVAGE, REBUILD_BACKUP):
+        problems = terminal.run(command, code=1).problems
+        assert "0.12.1" in problems
+        assert "0.13.0" in problems
+
+    after = release.get("statefulset", NAME)["metadata"]
+    assert (after["generation"], after["annotations"]) == (before["generation"], before["annotations"])
+    assert {pod.uid for pod in release.pods.values() if not pod.terminating} == pods
+
+
+def test_temporary_pods_keep_the_required_anti_affinity_and_the_agents_start_unchanged(
+    release: Release, image: Image, tmp_path: Path
+) -> None:
+    """Every pod prefers one node, so only the required rule separates them."""
+    terminal = Terminal(release, tmp_path)
+    node = kubectl("get", "nodes", "--output=jsonpath={.items[-1].metadata.name}")
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}
+    preference = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}
+    release.install(image, SEPARATE_NODES, f"--set-json=affinity.nodeAffinity={json.dumps(preference)}")
+    release.wait_settled()
+    clusters = release.clusters()
+
+    with AcknowledgedWrites(release, "key-") as writes, terminal.start(SALVAGE) as running:
+        running.wait_for("reading")
+        with running.paused():
+            pods = temporary_pods(release)
+        salvaged = running.finish()
+
+    assert salvaged.code == 0
+    assert len({each["spec"]["nodeName"] for each in pods}) == len(MEMBERS)
+    for pod in pods:
+        rules = pod["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        assert any(each["labelSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items() for each in rules)
+    [start_unchanged] = [line for line in salvaged.output.splitlines() if line.lstrip().startswith("kubectl ")]
+    run(*start_unchanged.split())
+    release.wait_settled()
+    assert release.clusters() == clusters
+    writes.assert_complete()
+    assert terminal.diagnose_restore() is None
