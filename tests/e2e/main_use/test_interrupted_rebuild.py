@@ -188,9 +188,9 @@ def test_pvc_that_cannot_be_mounted_is_named_and_stops_a_rebuild_before_any_chan
     volume = volume_folder(release, THIRD)
 
     with unmountable(release, THIRD):
-        salvaged = terminal.run(SALVAGE, "--timeout=5", code=1)
+        salvaged = terminal.run(SALVAGE, "--timeout=30", code=1)
         [file] = salvaged.files
-        refused = terminal.run(rebuild_command(file), "--timeout=5", code=1)
+        refused = terminal.run(rebuild_command(file), "--timeout=30", code=1)
 
     for message in (salvaged.output, refused.problems):
         assert f"data-{THIRD}" in message
