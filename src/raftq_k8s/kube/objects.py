@@ -62,6 +62,8 @@ class ObjectMeta(msgspec.Struct, frozen=True, rename="camel"):
     generate_name: str = ""
     """The prefix from which Kubernetes generated the name, if any. A StatefulSet also sets it on its pods."""
     namespace: str = ""
+    generation: int = 0
+    """Counts the changes of the object's spec."""
 
 
 class PartialObjectMetadata(msgspec.Struct, frozen=True, rename="camel"):

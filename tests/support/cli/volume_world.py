@@ -78,6 +78,13 @@ def _merge(target, patch):
             target[name] = value
 
 
+def _patch(manifest, patch):
+    spec = json.dumps(manifest.get("spec"))
+    _merge(manifest, patch)
+    if json.dumps(manifest.get("spec")) != spec:
+        manifest["metadata"]["generation"] = manifest["metadata"].get("generation", 0) + 1
+
+
 async def _continue(step):
     pass
 
@@ -150,7 +157,8 @@ class VolumeWorld:
 
     @property
     def note(self):
-        return read_note(self.statefulset["metadata"].get("annotations", {}))
+        metadata = self.statefulset["metadata"]
+        return read_note(metadata.get("annotations", {}), metadata.get("generation", 0))
 
     @property
     def pods(self):
@@ -181,7 +189,7 @@ class VolumeWorld:
         self.add("configmaps", {"metadata": {"name": f"{self.name}-bootstrap"}, "data": data})
 
     def scale(self, replicas):
-        self.statefulset["spec"]["replicas"] = replicas
+        _patch(self.statefulset, {"spec": {"replicas": replicas}})
         self.settle()
 
     # ---------------------------------------------------------------------------------------------------------- volumes
@@ -359,7 +367,7 @@ class VolumeWorld:
             return self.add(plural, self._admit(plural, body))
         found = self._find(plural, name)
         if method == "PATCH":
-            _merge(found, body)
+            _patch(found, body)
         elif body["preconditions"]["uid"] != found["metadata"]["uid"]:
             raise error_for_status(409, "the uid differs")
         else:

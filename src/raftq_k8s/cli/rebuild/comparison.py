@@ -83,20 +83,23 @@ def count_missing_writes(copy: Copy, other: Copy) -> int:
     """Return how many writes of `other` the first copy is known to lack. Both must belong to one cluster."""
     if copy.digest == other.digest:
         return 0
-    missing = sum(_lacks(copy, index, other.entries.get(index)) for index in other.writes)
+    missing = sum(_lacks(copy, other, index) for index in other.writes)
     lacks_last_write = other.revision >= copy.revision  # at one revision, the documents differ
     return max(missing, int(lacks_last_write))
 
 
-def _lacks(copy: Copy, index: int, write: EntryMark | None) -> bool:
-    """Return whether `copy` lacks the write at `index`. `write` is `None` if only a snapshot has that write."""
+def _lacks(copy: Copy, other: Copy, index: int) -> bool:
+    """Return whether `copy` lacks the write that `other` has at `index`.
+
+    Terms never decrease within a log, so a compacted entry has at most the log's `base_term`.
+    """
     if index > copy.revision:
         return True
-    if write is None:
-        return False
-    if index in copy.entries:
-        return copy.entries[index] != write
-    return write.term > copy.base_term  # terms never decrease within a log
+    entry = copy.entries.get(index)
+    write = other.entries.get(index)
+    if entry is None:
+        return write is not None and write.term > copy.base_term
+    return entry.term > other.base_term if write is None else entry != write
 
 
 def _confirms(copy: Copy, other: Copy) -> bool:

@@ -6,7 +6,7 @@ from pathlib import PurePosixPath
 from typing import Any, Final, TypeAlias
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
-from raftq_k8s.cli.rebuild.note import Note, read_note
+from raftq_k8s.cli.rebuild.note import Note, Phase, read_note
 from raftq_k8s.config.settings import AgentConfig
 
 Manifest: TypeAlias = dict[str, Any]
@@ -26,7 +26,8 @@ class Installation:
         self.spec: Manifest = statefulset["spec"]
         self.name: str = self.metadata["name"]
         self.replicas: int = self.spec.get("replicas", 1)
-        self.note: Note | None = read_note(self.metadata.get("annotations", {}))
+        self.generation: int = self.metadata.get("generation", 0)
+        self.note: Note | None = read_note(self.metadata.get("annotations", {}), self.generation)
         self.pod_spec: Manifest = self.spec["template"]["spec"]
         self.pod_labels: dict[str, str] = self.spec["template"]["metadata"].get("labels", {})
         self.is_sidecar = SIDECAR_LABEL in self.pod_labels
@@ -101,10 +102,10 @@ class Installation:
 
     def usual_replicas(self, claims: Iterable[str]) -> int:
         """Return the number of pods to start again. If somebody else has scaled to 0, the PVCs show that number."""
+        if self.note is not None and (self.note.phase is Phase.ARCHIVING or not self.replicas):
+            return self.note.replicas
         if self.replicas:
             return self.replicas
-        if self.note is not None:
-            return self.note.replicas
         start: int = self.spec.get("ordinals", {}).get("start", 0)
         highest = max((self.ordinal_of(each) or 0 for each in self.owners_of(claims)), default=-1)
         return highest - start + 1 if highest >= start else 3

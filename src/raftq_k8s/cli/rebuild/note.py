@@ -36,11 +36,19 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     """Identifies the backup and the first member of a rebuild."""
     cluster: ClusterId | None = None
     """ID of the new cluster, from the phase `archiving` on."""
+    generation: int = 0
+    """The StatefulSet's `metadata.generation` when it was scaled to 0."""
 
 
-def read_note(annotations: Mapping[str, str]) -> Note | None:
-    """Return the note among a StatefulSet's annotations, or `None` if it is missing or invalid."""
+def read_note(annotations: Mapping[str, str], generation: int) -> Note | None:
+    """Return the note among a StatefulSet's annotations, or `None` if it is missing, invalid or outdated.
+
+    A note about unchanged volumes stays when the user starts the agents. It must not explain a later scaling to 0,
+    which is at least two generations later.
+    """
     try:
-        return msgspec.json.decode(annotations.get(ANNOTATION, ""), type=Note)
+        note = msgspec.json.decode(annotations.get(ANNOTATION, ""), type=Note)
     except msgspec.DecodeError:
         return None
+    is_outdated = note.phase in (Phase.STOPPED, Phase.SALVAGED) and generation >= note.generation + 2
+    return None if is_outdated else note

@@ -113,7 +113,7 @@ async def confirm_stop(api: RemoteClient, situation: Situation, consequence: str
         require_version(version, installation.agent["image"])
     facts = {
         "context": api.context,
-        "StatefulSet": f"{installation.name} in the namespace {api.namespace}, with {situation.replicas} pods",
+        "StatefulSet": f"{installation.name} in the namespace {api.namespace}, with {_describe_size(situation)}",
         "will stop": f"every container of those pods: {', '.join(each['name'] for each in installation.containers)}",
         "leader": _describe_leaders(answers),
     }
@@ -155,6 +155,12 @@ def _find_version(installation: Installation, pods: list[Pod], answers: Mapping[
             return answer.version
     tag = _VERSION_TAG.search(image)
     return None if tag is None else tag[1]
+
+
+def _describe_size(situation: Situation) -> str:
+    size = f"{situation.replicas} pod{'' if situation.replicas == 1 else 's'}"
+    is_inferred = not situation.installation.replicas and situation.installation.note is None
+    return f"{size} (inferred from its PVCs, because it is scaled to 0)" if is_inferred else size
 
 
 def _describe_leaders(answers: Mapping[str, SeenCluster]) -> str:

@@ -25,7 +25,7 @@ from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild import stopped_agents
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agent
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
-from raftq_k8s.cli.rebuild.note import ANNOTATION, Note, Phase
+from raftq_k8s.cli.rebuild.note import Note, Phase
 from raftq_k8s.cli.rebuild.preflight import Permission, Situation, confirm_stop, require_permissions
 from raftq_k8s.cli.rebuild.progress import Waiting, say
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume, VolumeFailed
@@ -117,12 +117,8 @@ async def rebuild(
         await agents.disown_replicas()
         await agents.record(None)
     except KubeError as error:
-        warn(f"the rebuild is complete, but its annotation may remain ({error}); run {_forget_command(agents)}")
+        warn(f"the rebuild is complete, but its annotation may remain ({error}); run {agents.forget_command}")
     return 0
-
-
-def _forget_command(agents: StoppedAgents) -> str:
-    return selected().kubectl(f"annotate statefulset {agents.installation.name} {ANNOTATION}-")
 
 
 def _choose_first(installation: Installation, members: list[str], wanted: str | None) -> str:
@@ -141,15 +137,15 @@ async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, fi
     survey = Survey(agents.installation, await agents.stop(note, needs_volume=first))
     await survey.describe_volumes()
     _require_members(agents, survey)
-    with TemporaryDirectory(prefix="raftq-rebuild-") as scratch:
-        reports = {each.name: each.report async for each in survey.download_copies(Path(scratch))}
-    for name, problem in survey.unread.items():
-        warn(f"{name} cannot be read, so the new cluster may repeat its terms and revisions: {problem}")
-    is_switched = first in reports and reports[first].sound and reports[first].cluster == note.cluster
-    if note.cluster is None or not is_switched:  # otherwise, an interrupted run has done everything but this record
+    recovered = next(facts.recovered for volume, facts in survey.volumes.items() if volume.member == first)
+    if note.cluster is None or recovered != note.cluster:  # otherwise, an interrupted run has switched all volumes
         _require_space(agents, survey, backup)
+        with TemporaryDirectory(prefix="raftq-rebuild-") as scratch:
+            reports = [each.report async for each in survey.download_copies(Path(scratch))]
+        for name, problem in survey.unread.items():
+            warn(f"{name} cannot be read, so the new cluster may repeat its terms and revisions: {problem}")
         note = replace(note, phase=Phase.ARCHIVING, cluster=ClusterId(secrets.token_hex(8)))
-        await _switch_volumes(agents, note, backup, list(survey.volumes), first, list(reports.values()))
+        await _switch_volumes(agents, note, backup, list(survey.volumes), first, reports)
     if await agents.is_scaled_up():
         warn(f"{agents.describe_scale_up()}, before the next restore. The temporary pods have kept the agents stopped")
     await agents.record(replace(note, phase=Phase.STARTED), replicas=0)
@@ -230,7 +226,7 @@ async def _wait_for_members(agents: StoppedAgents, cluster: ClusterId, first: st
             raise CannotContinue(
                 f"the backup is restored and the pods are started, but after {agents.timeout_s:g} s, {reason}. To find "
                 f"the cause, run {selected().raftq('doctor')}. Repeating this command only waits again. To make it "
-                f"start over, first run {_forget_command(agents)}"
+                f"start over, first run {agents.forget_command}"
             )
         waiting.say(reason)
         await asyncio.sleep(2 * stopped_agents.POLL_INTERVAL_S)

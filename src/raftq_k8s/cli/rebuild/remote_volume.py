@@ -33,6 +33,8 @@ class VolumeFacts(NamedTuple):
     folders: list[str]
     """The folders that have copies: `.` for the volume itself, and `archive/NAME` for each archive."""
     free_bytes: int
+    recovered: str | None
+    """ID of the cluster that a rebuild or a recovery has created on this volume, if its files are in place."""
 
 
 class RemoteVolume:

@@ -69,8 +69,8 @@ async def salvage(
         files = _save_files(verdicts, read, folder)
     is_scaled_up = await agents.is_scaled_up()
     await agents.remove_temporary_pods()
-    if not agents.is_half_restored:
-        await agents.record(None if is_scaled_up else msgspec.structs.replace(note, phase=Phase.SALVAGED))
+    if agents.note is not None and not agents.is_half_restored:
+        await agents.record(None if is_scaled_up else msgspec.structs.replace(agents.note, phase=Phase.SALVAGED))
     report = SalvageReport(
         recorded_cluster=recorded,
         previous_cluster=bootstrap.recovered_from[-1] if bootstrap is not None and bootstrap.recovered_from else None,
@@ -82,7 +82,10 @@ async def salvage(
     )
     print_result(as_json, report, draw_report(report))
     if agents.is_half_restored:
-        warn("an interrupted rebuild has archived some volumes, so no agent can start until you run raftq rebuild")
+        warn(
+            "an interrupted rebuild may have archived some volumes, so no agent can start until you run raftq rebuild. "
+            f"Only if all members have served since then, run {agents.forget_command} and repeat this command instead"
+        )
     if is_scaled_up:
         warn(f"{agents.describe_scale_up()}, before you rebuild the cluster")
     return 0 if files and not report.unread else Exit.FAILURE

@@ -122,8 +122,8 @@ def _draw_copies(report: SalvageReport) -> Iterator[RenderableType]:
         yield table
     if any(not each.compared for each in report.copies):
         yield Text(
-            "\nA copy that was not compared is older than the saved copy's log. It has other writes only if the "
-            "members have run on restored copies."
+            "\nA copy that was not compared has an older revision than the saved copy, and too little log in common "
+            "with it. It has other writes only if the members have run on restored copies."
         )
     if report.empty:
         yield Text(f"\nEmpty volumes: {', '.join(report.empty)}")
@@ -142,8 +142,10 @@ def _describe_result(row: CopyRow, numbers: dict[str, int]) -> str:
 
 
 def _draw_files(report: SalvageReport) -> Iterator[RenderableType]:
-    if not report.files:
-        yield Text("\nNothing was saved, because no copy could be read (see docs/recovery.md#you-have-nothing).")
+    if not report.files and report.unread:
+        yield Text("\nNothing was saved. Keep the volumes, and see docs/recovery.md#if-a-command-fails.")
+    elif not report.files:
+        yield Text("\nNothing was saved, because no volume has data (see docs/recovery.md#find-the-case-that-applies).")
     elif len(report.files) == 1:
         yield Text("\nSaved one backup file. To start a new cluster from it, run:\n")
         yield _command(report.files[0].rebuild)
@@ -182,6 +184,8 @@ def _advise_choice(report: SalvageReport) -> str:
     on_volumes = {each.cluster for each in report.copies if "/" not in each.name}
     if len(on_volumes) > 1:
         advice = ["The volumes belong to separate clusters, so choose the file that has the keys that you need."]
+    elif first.keys == 0:
+        advice = ["File 1 is empty, so choose the file that has the keys that you need."]
     else:
         advice = ["File 1 is the usual choice."]
     if first.lacks_writes:

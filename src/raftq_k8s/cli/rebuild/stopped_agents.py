@@ -58,6 +58,11 @@ class StoppedAgents:
     def scale_command(self) -> str:
         return selected().kubectl(f"scale statefulset {self.installation.name} --replicas={len(self.members)}")
 
+    @property
+    def forget_command(self) -> str:
+        """The command that removes the note, so that the next run starts from the beginning."""
+        return selected().kubectl(f"annotate statefulset {self.installation.name} {ANNOTATION}-")
+
     def describe_state(self) -> str:
         """Tell the user what a command that has ended early leaves behind."""
         if self.note is not None and self.note.phase in (Phase.ARCHIVING, Phase.STARTED):
@@ -84,7 +89,8 @@ class StoppedAgents:
         """
         say(f"stopping the pods of {self.installation.name}, and mounting their volumes in temporary pods")
         self.has_stopped = True
-        await self.record(note, replicas=0)
+        generation = self.installation.generation + (1 if self.installation.replicas else 0)
+        await self.record(msgspec.structs.replace(note, generation=generation), replicas=0)
         began = time.monotonic()
         deadline = began + self.timeout_s
         grace_ends = began + self.installation.pod_spec.get("terminationGracePeriodSeconds", 30)

@@ -41,12 +41,21 @@ class Refused(Exception):
 
 
 def describe(data: Path) -> dict[str, Any]:
-    """Return the image's version, the folders that have copies, and the space that a new cluster could use."""
+    """Return the image's version, the folders that have copies, and the other fields of `VolumeFacts`."""
     from raftq_k8s.release import VERSION
 
     released = [data / "raftq.reserve", *(data / STAGING_FOLDER).glob("*")]
     free_bytes = shutil.disk_usage(data).free + sum(each.stat().st_size for each in released if each.exists())
-    return {"version": VERSION, "folders": list(_find_copies(data)), "free_bytes": free_bytes}
+    folders = list(_find_copies(data))
+    return {"version": VERSION, "folders": folders, "free_bytes": free_bytes, "recovered": _find_recovered(data)}
+
+
+def _find_recovered(data: Path) -> str | None:
+    """Return the cluster in `raftq.recovered`, which `switch` writes just before it moves the new files in."""
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        if (data / _DATABASE).exists() and (data / "raftq.watermark").exists():
+            return str(json.loads((data / "raftq.recovered").read_bytes())["cluster"])
+    return None
 
 
 def _find_copies(data: Path) -> dict[str, list[Path]]:

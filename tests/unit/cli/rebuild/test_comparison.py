@@ -39,6 +39,10 @@ def test_both_sides_of_a_fork_are_kept_with_the_higher_term_first():
     assert results(x="1:a 1:b 1:c 1:d", y="1:a 2: 2:e", z="1:a") == ["y kept", "x kept", "z in x"]
 
 
+def test_compacted_writes_are_a_fork_if_the_other_log_has_later_terms_in_their_place():
+    assert results(x="1:a 1:b 1:c |", y="1:a 2: 2:x 2:y") == ["y kept", "x kept"]
+
+
 def test_different_writes_in_a_repeated_term_are_a_fork():
     assert results(x="1:a 2:b", y="1:a 2:c 2:d") == ["y kept", "x kept"]
 

@@ -265,8 +265,26 @@ def test_repeat_keeps_the_writes_of_a_new_cluster_that_started_before_it_was_rec
     world.pods.clear()
     world.scale(3)
     world.write(world.note.cluster, "later")
+    fail_at(world, "send raftq-0")  # the decision must not depend on a download
     assert raftq(world, REBUILD).code == 0
     assert world.stored("raftq-0").document == BACKUP | {"later": 1}
+
+
+def test_note_of_an_earlier_salvage_does_not_decide_the_number_of_pods(raftq, tmp_path):
+    world = VolumeWorld(tmp_path / "grown", plain_statefulset(), ["1:a"] * 3)
+    assert raftq(world, "salvage saved --yes").code == 0
+    world.scale(5)
+    world.scale(0)
+    outcome = raftq(world, REBUILD)
+    assert (outcome.code, world.replicas) == (0, 5)
+    assert "inferred from its PVCs" in outcome.err
+
+
+def test_scaling_during_an_interrupted_rebuild_does_not_shrink_the_new_cluster(raftq, world):
+    fail_at(world, "switch raftq-0")
+    assert raftq(world, REBUILD).code == Exit.FAILURE
+    world.scale(1)
+    assert (raftq(world, REBUILD).code, world.replicas) == (0, 3)
 
 
 def test_other_first_member_after_an_interruption_leaves_one_cluster(rebuild, raftq, world):

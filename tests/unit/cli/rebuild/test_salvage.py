@@ -81,6 +81,17 @@ def test_advice_names_the_file_that_undoes_a_recovery(raftq, tmp_path, folder, h
     assert ("usual choice" in printed) == has_usual_choice
 
 
+def test_empty_document_is_not_recommended(raftq, tmp_path):
+    world = VolumeWorld(tmp_path / "emptied", plain_statefulset(), ["5:"] * 3)
+    world.write_volume("raftq-1", "1:a 1:b", "archive/earlier", cluster="earlier")
+    assert "File 1 is empty" in raftq(world, SALVAGE).out
+
+
+def test_unreadable_volumes_are_not_called_empty(raftq, world):
+    world.unmountable = {world.claim_of(each) for each in world.members}
+    assert "Keep the volumes" in raftq(world, f"{SALVAGE} --timeout 20").out
+
+
 def test_printed_command_rebuilds_the_cluster(salvage, raftq, world):
     [file] = salvage(world)["files"]
     _, *words = shlex.split(file["rebuild"])

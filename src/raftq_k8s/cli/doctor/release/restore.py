@@ -14,7 +14,9 @@ CHECK = "restore"
 def check_restore(release: ReleaseObjects, place: KubeContext) -> Finding | None:
     """Return an error if a command keeps the agents stopped, which explains every missing pod, or else a warning."""
     statefulset = release.statefulset
-    if statefulset is None or (note := read_note(statefulset.metadata.annotations)) is None:
+    if statefulset is None:
+        return None
+    if (note := read_note(statefulset.metadata.annotations, statefulset.metadata.generation)) is None:
         return None
     name = statefulset.metadata.name
     has_temporary_pods = any(TEMPORARY_LABEL in each.metadata.labels for each in release.unlisted_pods)

@@ -16,12 +16,14 @@ TEMPORARY = [pod(number, container(RUNNING, "volume"), labels={TEMPORARY_LABEL: 
 REPEAT = "raftq --namespace shop rebuild '/my files/backup.raftq'"
 
 
-def findings(phase, replicas, pods=(), unlisted=()):
+def findings(phase, replicas, pods=(), unlisted=(), generation=0):
     arguments = ("salvage", "/saved") if phase is Phase.SALVAGED else ("rebuild", "/my files/backup.raftq")
     note = msgspec.json.encode(Note(phase, 5, arguments)).decode()
     snapshot = seen(pods, replicas=replicas)
     [release] = snapshot.releases
     release.statefulset.metadata.annotations[ANNOTATION] = note
+    metadata = replace(release.statefulset.metadata, generation=generation)
+    release = replace(release, statefulset=replace(release.statefulset, metadata=metadata))
     release = replace(release, unlisted_pods=tuple(go_json.convert(each, Pod) for each in unlisted))
     return diagnose(replace(snapshot, releases=(release,)), SHOP).findings
 
@@ -54,6 +56,10 @@ def test_unfinished_rebuild_with_running_agents_is_a_warning(phase):
 def test_rebuild_that_waits_for_its_members_does_not_hide_why_a_pod_is_stuck():
     stuck = pod(2, container(waiting("ErrImagePull", "not found")))
     assert [each.check for each in findings(Phase.STARTED, 3, [*READY[:2], stuck])] == ["restore", "image"]
+
+
+def test_later_scaling_to_0_is_not_blamed_on_a_salvage():
+    assert [each.check for each in findings(Phase.SALVAGED, 0, generation=2)] == ["pods"]
 
 
 def test_invalid_annotation_is_ignored():
