@@ -33,6 +33,7 @@ from raftq_k8s.storage.operation_timer import OperationTimer
 from raftq_k8s.storage.permissions import check_access, share_with_group
 from raftq_k8s.storage.schema import DamagedRecord, LogBase, Statement, VolumeOwner
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeLocked, VolumeUnusable, check_compaction
+from raftq_k8s.util.log_markers import LOST_DATA
 
 CHECKPOINT_BYTES = 1 << 20
 """Average size limit of SQLite's write-ahead log, in bytes.
@@ -390,7 +391,7 @@ class Database:
 
     def _raise_data_lost(self, watermark: DurablePosition, found: str) -> NoReturn:
         raise VolumeUnusable(
-            f"{self._path} has lost data: raftq had saved {watermark.batch} database transactions (up to Raft log "
+            f"{self._path} {LOST_DATA}: raftq had saved {watermark.batch} database transactions (up to Raft log "
             f"index {watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its "
             f"-wal file may have been deleted. If a backup tool has restored all volumes, keep them; on Kubernetes, "
             "raftq salvage saves their data (see docs/restore-volumes.md). If only this volume is affected, put the "

@@ -328,7 +328,10 @@ def _check_leader(
     if cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
         advice += "; electing a leader requires a majority of the voters"
     else:
-        advice += "; if the quorum is permanently lost, see docs/recovery.md and raftq recover --help"
+        advice += (
+            "; if the quorum is permanently lost, read docs/recovery.md#find-the-case-that-applies before you use "
+            "raftq recover"
+        )
     if blank:
         advice += f"; {_LOOK_FOR_ARCHIVE}"
     return Finding.error("leader", found, advice)

@@ -80,7 +80,8 @@ async def rebuild(
             await require_permissions(agents.api, [Permission("create", VOLUME_CLAIMS)])
         consequence = (
             f"A new cluster will start on {first}, with {backup.summary}.\n"
-            " The data on the volumes is moved to archives. Writes that the file lacks are no longer served."
+            " It will have only the data in this file. The agents' present data moves to\n"
+            " archives on their volumes. Your application's files are not changed."
         )
         if (refused := await confirm_stop(agents.api, situation, consequence, is_confirmed=is_confirmed)) is not None:
             return refused
@@ -104,12 +105,12 @@ async def rebuild(
         "resumed": is_resumed,
     }
     text = (
-        f"The new cluster {cluster} started with {backup.summary}. It has {seen.voters} "
-        f"voter{'' if seen.voters == 1 else 's'}, and {seen.leader} leads in term {seen.term}.\n"
-        "The earlier data stays in archives until you delete them (see docs/recovery.md#after-a-recovery)."
+        f"Restored {backup.summary} as the new cluster {cluster}.\n"
+        f"It has {seen.voters} voter{'' if seen.voters == 1 else 's'}, and {seen.leader} leads in term {seen.term}.\n"
+        "The earlier data stays in archives (see docs/recovery.md#after-a-recovery)."
     )
     if is_resumed:
-        text += "\nThis run has kept the writes since the interrupted one. To restore the file anew, run it again."
+        text += "\nThis run has kept the writes since the interrupted one.\nTo restore the file anew, run it again."
     print_result(as_json, result, text)
     # Without the note, a repeat would archive the clients' new writes. So the user must have seen the result by then.
     sys.stdout.flush()

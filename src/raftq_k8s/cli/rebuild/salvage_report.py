@@ -120,6 +120,8 @@ def _draw_copies(report: SalvageReport) -> Iterator[RenderableType]:
             style = "green" if row.contained_in is None else ""
             table.add_row(*map(Text, cells), _describe_result(row, numbers), style=style)
         yield table
+    if any(each.lacks_last_writes for each in report.copies):
+        yield Text("\nA copy that ends early is intact, but lacks the writes that were made while it was copied.")
     if any(not each.compared for each in report.copies):
         yield Text(
             "\nA copy that was not compared has an older revision than the saved copy, and too little log in common "
@@ -198,7 +200,9 @@ def _advise_choice(report: SalvageReport) -> str:
 
 def _draw_ending(report: SalvageReport) -> Iterator[RenderableType]:
     if report.start_unchanged is not None:
-        yield Text("\nThe agents are stopped. To start them on their unchanged volumes instead, run:\n")
+        yield Text(
+            "\nThe agents are stopped. Unless the volumes are restored copies, you can instead start them again:\n"
+        )
         yield _command(report.start_unchanged)
 
 

@@ -27,6 +27,8 @@ from raftq_k8s.kube.resources import CONFIG_MAPS, EVENTS, PODS, STATEFUL_SETS, V
 
 POLL_INTERVAL_S = 0.5
 _DISOWN_ATTEMPTS: Final = 10
+_PASSING_EVENT: Final = "no relationship found between node"
+"""A kubelet reports this, and tries again, if it asks for a new pod's PVC before the API server allows that."""
 _QUIET_S: Final = 15.0
 """Seconds for which a step may take before the progress shows why. Earlier, most causes go away by themselves."""
 
@@ -70,7 +72,8 @@ class StoppedAgents:
         if self._is_overruled:
             return "No volume was changed, and the agents start again."
         return (
-            "No volume was changed. Repeat the command, or start the agents on their volumes as they are with:\n"
+            "No volume was changed. Repeat the command. Unless the volumes are restored\n"
+            "copies, you can instead start the agents unchanged:\n"
             f"  {self.scale_command}"
         )
 
@@ -188,7 +191,8 @@ class StoppedAgents:
         """Return why a temporary pod does not run yet."""
         with suppress(KubeForbidden):
             for uid in (pod.metadata.uid,) if _is_bound(claim) else (claim.metadata.uid, pod.metadata.uid):
-                if warnings := await self.api.list(EVENTS, fields=f"type=Warning,involvedObject.uid={uid}"):
+                events = await self.api.list(EVENTS, fields=f"type=Warning,involvedObject.uid={uid}")
+                if warnings := [each for each in events if _PASSING_EVENT not in each.message]:
                     latest = max(warnings, key=lambda each: each.last_seen_at)
                     return f"no pod can use the PVC {claim.metadata.name} yet: {latest.message}"
         state = "its temporary pod is starting" if pod.spec.node_name else "its temporary pod is not scheduled"

@@ -176,7 +176,8 @@ class RemoteClient(KubeApi):
             try:
                 with suppress(ConnectionError):  # the command has exited, and its output says why
                     for chunk in feed:
-                        await asyncio.wait_for(channels.send_bytes(_STANDARD_INPUT + chunk), silence_s)
+                        async with asyncio.timeout(silence_s):
+                            await channels.send_bytes(_STANDARD_INPUT + chunk)
                 while (message := await channels.receive(silence_s)).type is aiohttp.WSMsgType.BINARY:
                     channel, data = message.data[:1], message.data[1:]
                     if channel == _STANDARD_OUTPUT:
