@@ -329,8 +329,8 @@ def _check_leader(
         advice += "; electing a leader requires a majority of the voters"
     else:
         advice += (
-            "; if the quorum is permanently lost, read docs/recovery.md#find-the-case-that-applies before you use "
-            "raftq recover"
+            "; if the quorum is permanently lost, first read docs/recovery.md#find-the-case-that-applies, and then "
+            "raftq recover --help"
         )
     if blank:
         advice += f"; {_LOOK_FOR_ARCHIVE}"
