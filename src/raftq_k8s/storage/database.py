@@ -391,7 +391,7 @@ class Database:
 
     def _raise_data_lost(self, watermark: DurablePosition, found: str) -> NoReturn:
         raise VolumeUnusable(
-            f"{self._path} {LOST_DATA}: raftq had saved {watermark.batch} database transactions (up to Raft log "
+            f"{self._path} {LOST_DATA} {watermark.batch} database transactions (up to Raft log "
             f"index {watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its "
             f"-wal file may have been deleted. If a backup tool has restored all volumes, keep them; on Kubernetes, "
             "raftq salvage saves their data (see docs/restore-volumes.md). If only this volume is affected, put the "

@@ -91,7 +91,8 @@ def count_missing_writes(copy: Copy, other: Copy) -> int:
 def _lacks(copy: Copy, other: Copy, index: int) -> bool:
     """Return whether `copy` lacks the write that `other` has at `index`.
 
-    Terms never decrease within a log, so a compacted entry has at most the log's `base_term`.
+    Terms never decrease within a log, so a compacted entry has at most the log's `base_term`, which is that of
+    the last compacted entry.
     """
     if index > copy.revision:
         return True
@@ -99,7 +100,10 @@ def _lacks(copy: Copy, other: Copy, index: int) -> bool:
     write = other.entries.get(index)
     if entry is None:
         return write is not None and write.term > copy.base_term
-    return entry.term > other.base_term if write is None else entry != write
+    if write is not None:
+        return entry != write
+    is_base = index == other.last_index - len(other.entries)
+    return entry.term != other.base_term if is_base else entry.term > other.base_term
 
 
 def _confirms(copy: Copy, other: Copy) -> bool:

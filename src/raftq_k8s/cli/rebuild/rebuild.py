@@ -13,6 +13,7 @@ import io
 import secrets
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -87,11 +88,11 @@ async def rebuild(
             return refused
         phase = Phase.ARCHIVING if agents.is_half_restored else Phase.STOPPED
         note = Note(phase, situation.replicas, arguments, plan, None if earlier is None else earlier.cluster)
-        await _replace_volumes(agents, note, backup, first)
+        is_resumed = await _replace_volumes(agents, note, backup, first) == note.cluster
     assert agents.note is not None
     assert agents.note.cluster is not None
     cluster = agents.note.cluster
-    if not (is_resumed and installation.replicas):
+    if agents.has_stopped or not installation.replicas:
         say(f"starting {len(agents.members)} pods")
     await agents.start()
     seen = await _wait_for_members(agents, cluster, first)
@@ -115,7 +116,8 @@ async def rebuild(
     # Without the note, a repeat would archive the clients' new writes. So the user must have seen the result by then.
     sys.stdout.flush()
     try:
-        await agents.disown_replicas()
+        with suppress(KubeError):  # the remaining conflict is the same as after `kubectl scale`
+            await agents.disown_replicas()
         await agents.record(None)
     except KubeError as error:
         warn(f"the rebuild is complete, but its annotation may remain ({error}); run {agents.forget_command}")
@@ -133,8 +135,8 @@ def _choose_first(installation: Installation, members: list[str], wanted: str | 
     return wanted or candidates[0]
 
 
-async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, first: str) -> None:
-    """Stop the agents, give their volumes to a new cluster, and record the phase `started`."""
+async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, first: str) -> ClusterId | None:
+    """Stop the agents, give their volumes to a new cluster, and record the phase `started`. Return the cluster's ID."""
     survey = Survey(agents.installation, await agents.stop(note, needs_volume=first))
     await survey.describe_volumes()
     _require_members(agents, survey)
@@ -150,6 +152,7 @@ async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, fi
     if await agents.is_scaled_up():
         warn(f"{agents.describe_scale_up()}, before the next restore. The temporary pods have kept the agents stopped")
     await agents.record(replace(note, phase=Phase.STARTED), replicas=0)
+    return note.cluster
 
 
 def _require_members(agents: StoppedAgents, survey: Survey) -> None:

@@ -266,7 +266,8 @@ def test_repeat_keeps_the_writes_of_a_new_cluster_that_started_before_it_was_rec
     world.scale(3)
     world.write(world.note.cluster, "later")
     fail_at(world, "send raftq-0")  # the decision must not depend on a download
-    assert raftq(world, REBUILD).code == 0
+    outcome = raftq(world, f"{REBUILD} --json")
+    assert (outcome.code, json.loads(outcome.out)["resumed"]) == (0, True)
     assert world.stored("raftq-0").document == BACKUP | {"later": 1}
 
 

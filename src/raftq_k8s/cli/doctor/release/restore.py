@@ -16,10 +16,11 @@ def check_restore(release: ReleaseObjects, place: KubeContext) -> Finding | None
     statefulset = release.statefulset
     if statefulset is None:
         return None
-    if (note := read_note(statefulset.metadata.annotations, statefulset.metadata.generation)) is None:
+    has_temporary_pods = any(TEMPORARY_LABEL in each.metadata.labels for each in release.unlisted_pods)
+    generation = 0 if has_temporary_pods else statefulset.metadata.generation  # the note still explains such pods
+    if (note := read_note(statefulset.metadata.annotations, generation)) is None:
         return None
     name = statefulset.metadata.name
-    has_temporary_pods = any(TEMPORARY_LABEL in each.metadata.labels for each in release.unlisted_pods)
     is_stopped = has_temporary_pods or not release.wanted_pods
     if not is_stopped and note.phase in (Phase.STOPPED, Phase.SALVAGED):
         return None  # somebody has started the agents on their unchanged volumes

@@ -62,5 +62,9 @@ def test_later_scaling_to_0_is_not_blamed_on_a_salvage():
     assert [each.check for each in findings(Phase.SALVAGED, 0, generation=2)] == ["pods"]
 
 
+def test_temporary_pods_are_explained_however_often_the_statefulset_has_changed():
+    assert [each.check for each in findings(Phase.STOPPED, 3, unlisted=TEMPORARY, generation=5)] == ["restore"]
+
+
 def test_invalid_annotation_is_ignored():
     assert findings("unknown phase", 3, READY) == ()
