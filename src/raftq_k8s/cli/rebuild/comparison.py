@@ -85,14 +85,13 @@ def count_missing_writes(copy: Copy, other: Copy) -> int:
         return 0
     missing = sum(_lacks(copy, other, index) for index in other.writes)
     lacks_last_write = other.revision >= copy.revision  # at one revision, the documents differ
-    return max(missing, int(lacks_last_write))
+    return max(missing, int(lacks_last_write or _forks_within_snapshot(copy, other)))
 
 
 def _lacks(copy: Copy, other: Copy, index: int) -> bool:
     """Return whether `copy` lacks the write that `other` has at `index`.
 
-    Terms never decrease within a log, so a compacted entry has at most the log's `base_term`, which is that of
-    the last compacted entry.
+    Terms never decrease within a log, so a compacted entry has at most the log's `base_term`.
     """
     if index > copy.revision:
         return True
@@ -100,10 +99,17 @@ def _lacks(copy: Copy, other: Copy, index: int) -> bool:
     write = other.entries.get(index)
     if entry is None:
         return write is not None and write.term > copy.base_term
-    if write is not None:
-        return entry != write
-    is_base = index == other.last_index - len(other.entries)
-    return entry.term != other.base_term if is_base else entry.term > other.base_term
+    return entry.term > other.base_term if write is None else entry != write
+
+
+def _forks_within_snapshot(copy: Copy, other: Copy) -> bool:
+    """Return whether the logs have parted before the end of a snapshot that has the last write of `other`.
+
+    Nothing then shows that the write precedes the fork, so it counts as missing.
+    """
+    base = other.last_index - len(other.entries)
+    entry = copy.entries.get(min(base, copy.last_index))
+    return 0 < other.revision <= base and entry is not None and entry.term != other.base_term
 
 
 def _confirms(copy: Copy, other: Copy) -> bool:

@@ -43,8 +43,9 @@ def test_compacted_writes_are_a_fork_if_the_other_log_has_later_terms_in_their_p
     assert results(x="1:a 1:b 1:c |", y="1:a 2: 2:x 2:y") == ["y kept", "x kept"]
 
 
-def test_longer_log_of_a_former_leader_does_not_contain_a_later_compacted_write():
-    assert results(x="1:a 3: 3:b |", y="1:a 2: 2:x 2:y") == ["x kept", "y kept"]
+@pytest.mark.parametrize("compacted", ["1:a 3: 3:b |", "1:a 3: 3:b 3: |", "1:a 3: 3:b 3: 3: 3: |"])
+def test_longer_log_of_a_former_leader_does_not_contain_a_later_compacted_write(compacted):
+    assert results(x=compacted, y="1:a 2: 2:x 2:y 2:z") == ["x kept", "y kept"]
 
 
 def test_different_writes_in_a_repeated_term_are_a_fork():
