@@ -109,7 +109,8 @@ def _forks_within_snapshot(copy: Copy, other: Copy) -> bool:
     """
     base = other.last_index - len(other.entries)
     entry = copy.entries.get(min(base, copy.last_index))
-    return 0 < other.revision <= base and entry is not None and entry.term != other.base_term
+    has_parted = copy.base_term < other.base_term if entry is None else entry.term != other.base_term
+    return 0 < other.revision <= base and has_parted
 
 
 def _confirms(copy: Copy, other: Copy) -> bool:

@@ -48,6 +48,10 @@ def test_longer_log_of_a_former_leader_does_not_contain_a_later_compacted_write(
     assert results(x=compacted, y="1:a 2: 2:x 2:y 2:z") == ["x kept", "y kept"]
 
 
+def test_snapshot_of_an_earlier_term_does_not_contain_a_later_compacted_write():
+    assert results(x="1: 2: 2:a |", y="1: 1:a 1:a | 1:a=2") == ["x kept", "y kept"]
+
+
 def test_different_writes_in_a_repeated_term_are_a_fork():
     assert results(x="1:a 2:b", y="1:a 2:c 2:d") == ["y kept", "x kept"]
 
