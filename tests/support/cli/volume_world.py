@@ -106,7 +106,7 @@ class VolumeWorld:
         self.denied = set()
         """Permissions that the user lacks, such as `create pods/exec`."""
         self.policy = _admit_all
-        """A function that gets a temporary pod's metadata, and returns the message with which admission refuses it."""
+        """A function that gets a temporary pod's manifest, and returns the message with which admission refuses it."""
         self.exec_errors = {}
         """The error with which each exec fails, by the name of the pod."""
         self.unschedulable = set()
@@ -394,7 +394,7 @@ class VolumeWorld:
         return {"items": items}
 
     def _admit(self, plural, manifest):
-        if plural == "pods" and (refusal := self.policy(manifest["metadata"])):
+        if plural == "pods" and (refusal := self.policy(manifest)):
             raise error_for_status(403, refusal)
         if plural == "pods" and len(self.pods) >= self.quota:
             raise error_for_status(403, "pods is forbidden: exceeded quota: all")

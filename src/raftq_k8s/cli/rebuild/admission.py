@@ -1,7 +1,7 @@
-"""Creates a temporary pod with the first labels and annotations that the namespace's policies admit."""
+"""Creates the first variant of a temporary pod that the namespace's policies admit."""
 
 from raftq_k8s.cli.rebuild.installation import Installation, Manifest
-from raftq_k8s.cli.rebuild.temporary_pod import vary_metadata
+from raftq_k8s.cli.rebuild.temporary_pod import vary_pod
 from raftq_k8s.kube.errors import KubeRejected
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import PODS
@@ -10,7 +10,7 @@ from raftq_k8s.kube.resources import PODS
 async def create_pod(api: RemoteClient, installation: Installation, pod: Manifest, *, dry_run: bool = False) -> None:
     """Create the result of `temporary_pod`. Raises `KubeError`, which is `KubeRejected` if nothing is admitted."""
     refusals: list[KubeRejected] = []
-    for variant in vary_metadata(pod, installation):
+    for variant in vary_pod(pod, installation):
         try:
             await api.create(PODS.raw, variant, dry_run=dry_run)
         except KubeRejected as error:

@@ -43,7 +43,7 @@ def temporary_pod(
     is_bound: bool = False,
     bound_claims: Iterable[str] = (),
 ) -> Manifest:
-    """Return the pod for the volume of `member`. `vary_metadata` adds what the namespace's policies need.
+    """Return the pod for the volume of `member`. `vary_pod` adds what the namespace's policies need.
 
     `is_member` is false for a volume that a scale-down has left. Its pod ignores where the other pods are.
     `is_bound` is true if the volume has its place already. A spread could then only keep the pod away from it.
@@ -83,17 +83,21 @@ def temporary_pod(
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
 
 
-def vary_metadata(pod: Manifest, installation: Installation) -> Iterator[Manifest]:
-    """Yield the pod with different labels and annotations, in the order in which to offer it to admission.
+def vary_pod(pod: Manifest, installation: Installation) -> Iterator[Manifest]:
+    """Yield the variants of the pod, in the order in which to offer them to admission.
 
     A mesh's proxy may be unable to start in this pod, and would then hold back its container. The members' labels are
-    the last resort, because the user's own Services, policies and tools may react to them.
+    the last resort, because the user's own Services, policies and tools may react to them. Each variant that lacks the
+    members' spread is followed by one with it, so every pod is admitted if that of a new volume is.
     """
     metadata = pod["metadata"]
+    spread = pod["spec"] | {"topologySpreadConstraints": _spread(installation)}
     for inherited in ({}, *_inherit_labels(installation)):
         labels = inherited | metadata["labels"]
-        yield pod | {"metadata": metadata | {"labels": labels | _NO_ISTIO, "annotations": _NO_LINKERD}}
-        yield pod | {"metadata": metadata | {"labels": labels}}
+        for marks in ({"labels": labels | _NO_ISTIO, "annotations": _NO_LINKERD}, {"labels": labels}):
+            yield pod | {"metadata": metadata | marks}
+            if spread != pod["spec"]:
+                yield pod | {"metadata": metadata | marks, "spec": spread}
 
 
 def _inherit_labels(installation: Installation) -> Iterator[dict[str, str]]:

@@ -10,7 +10,7 @@ import pytest
 from raftq_k8s.cli.label_selectors import selects
 from raftq_k8s.cli.rebuild.installation import Installation
 from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL
-from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod, vary_metadata
+from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod, vary_pod
 from tests.support import processes
 from tests.support.cli.volume_world import VolumeWorld, plain_statefulset, sidecar_statefulset
 from tests.support.deploy.rendered_chart import CHART, FAST_HELM, parse
@@ -88,7 +88,7 @@ def test_pod_has_its_members_name_but_nothing_that_a_service_or_the_statefulset_
 
 def test_no_variant_has_a_label_of_raftq_or_is_selected_as_a_member(statefulset):
     installation = installed(statefulset)
-    variants = [each["metadata"]["labels"] for each in vary_metadata(pod_of(statefulset), installation)]
+    variants = [each["metadata"]["labels"] for each in vary_pod(pod_of(statefulset), installation)]
     assert len(variants) > 2
     for labels in variants:
         assert [each for each in labels if each.startswith("raftq.io/")] == [TEMPORARY_LABEL]
@@ -100,42 +100,57 @@ def test_no_variant_is_selected_by_a_service_or_budget_whose_selector_is_shorter
     ours = copy.deepcopy(statefulset["spec"]["selector"])
     statefulset["spec"]["selector"]["matchLabels"]["team"] = "shop"
     statefulset["spec"]["template"]["metadata"]["labels"]["team"] = "shop"
-    variants = vary_metadata(pod_of(statefulset), installed(statefulset))
+    variants = vary_pod(pod_of(statefulset), installed(statefulset))
     assert not any(selects(ours, each["metadata"]["labels"]) for each in variants)
 
 
-def needs_team(metadata):
-    return metadata["labels"].get("team") != "shop" and "the label team is required"
+def needs_team(pod):
+    return pod["metadata"]["labels"].get("team") != "shop" and "the label team is required"
 
 
-def needs_name(metadata):
-    return metadata["labels"].get("app.kubernetes.io/name") != "raftq" and "the name is not registered"
+def needs_name(pod):
+    return pod["metadata"]["labels"].get("app.kubernetes.io/name") != "raftq" and "the name is not registered"
 
 
-def forbids_mesh(metadata):
-    return metadata["labels"].get("sidecar.istio.io/inject") != "false" and "pods must opt out"
+def forbids_mesh(pod):
+    return pod["metadata"]["labels"].get("sidecar.istio.io/inject") != "false" and "pods must opt out"
 
 
-def needs_mesh(metadata):
-    return metadata["labels"].get("sidecar.istio.io/inject") == "false" and "pods must not opt out"
+def needs_mesh(pod):
+    return pod["metadata"]["labels"].get("sidecar.istio.io/inject") == "false" and "pods must not opt out"
+
+
+def needs_spread(pod):
+    return not pod["spec"]["topologySpreadConstraints"] and "pods must be spread"
 
 
 @pytest.mark.parametrize(
     "policies",
-    [[], [needs_team], [needs_name], [needs_mesh], [forbids_mesh], [needs_team, needs_mesh]],
+    [
+        [],
+        [needs_team],
+        [needs_name],
+        [needs_mesh],
+        [forbids_mesh],
+        [needs_spread],
+        [needs_team, needs_mesh],
+        [needs_team, needs_mesh, needs_spread],
+    ],
     ids=lambda each: "+".join(policy.__name__ for policy in each),
 )
-def test_pod_gets_labels_and_meshes_only_as_far_as_admission_requires(raftq, world, policies):
+def test_pod_gets_labels_meshes_and_a_spread_only_as_far_as_admission_requires(raftq, world, policies):
     async def remember(step):
         if step.startswith("POST pods/"):
-            created.append(world.pods[step.removeprefix("POST pods/")]["metadata"])
+            created.append(world.pods[step.removeprefix("POST pods/")])
 
     created = []
     world.statefulset["spec"]["template"]["metadata"]["labels"]["team"] = "shop"
-    world.policy = lambda metadata: next(filter(None, (each(metadata) for each in policies)), None)
+    world.policy = lambda pod: next(filter(None, (each(pod) for each in policies)), None)
     world.quota, world.after = 3, remember
     assert (raftq(world, "salvage saved --yes").code, len(created)) == (0, 3)
-    for metadata in created:
+    for pod in created:
+        metadata = pod["metadata"]
+        assert bool(pod["spec"]["topologySpreadConstraints"]) == (needs_spread in policies)
         assert ("team" in metadata["labels"]) == bool({needs_team, needs_name} & {*policies})
         marks = (
             metadata["labels"].get("sidecar.istio.io/inject"),
