@@ -44,7 +44,7 @@ async def compare_with_leaders(api: RemoteClient, file: DocumentFacts, answers: 
             comparison = f"but the cluster is at {revision}, so the file LACKS LATER WRITES"
         else:
             comparison = f"and the cluster is at {revision}"
-        lines += ["is from the serving cluster", f"ends at revision {file.revision}, {comparison}"]
+        lines += ["is from the serving cluster", f"has its last write at revision {file.revision}, {comparison}"]
     return lines
 
 
@@ -53,7 +53,7 @@ def compare_with_volume(file: DocumentFacts, volume: DocumentFacts) -> str | Non
     if volume.cluster != file.cluster:
         return None if volume.keys == 0 or volume.digest == file.digest else volume.summary
     if volume.revision > file.revision:
-        return f"revision {volume.revision}, but the file ends at revision {file.revision}"
+        return f"revision {volume.revision}, but the file's last write has revision {file.revision}"
     if volume.revision == file.revision and volume.digest != file.digest:
         return f"another document at the file's revision {file.revision}"
     return None

@@ -85,6 +85,7 @@ async def rebuild(
     plan = f"{hashlib.sha256(backup.snapshot).hexdigest()[:16]} {first}"
     earlier = agents.note if agents.note is not None and agents.note.plan == plan else None
     is_resumed = earlier is not None and earlier.phase is Phase.STARTED
+    was_half_restored = agents.is_half_restored
     replaced = _Replaced()
     if is_resumed:
         say("an interrupted run has already restored this backup, so this run only waits for the members")
@@ -103,7 +104,7 @@ async def rebuild(
         )
         if refused is not None:
             return refused
-        phase = Phase.ARCHIVING if agents.is_half_restored else Phase.STOPPED
+        phase = Phase.ARCHIVING if was_half_restored else Phase.STOPPED
         note = Note(phase, situation.replicas, arguments, plan, None if earlier is None else earlier.cluster)
         replaced = await _replace_volumes(agents, note, backup, first)
         is_resumed = agents.note is not None and agents.note.cluster == note.cluster
@@ -141,6 +142,11 @@ async def rebuild(
         text += (
             "\nThis run has kept the writes since the interrupted one, and has not compared the file with the\n"
             "earlier data, which raftq salvage can save. To restore the file anew, run the command again."
+        )
+    elif was_half_restored:
+        text += (
+            "\nThis run has not compared the file with the volumes that the interrupted one has archived.\n"
+            "Their data stays in the archives, which raftq salvage can save."
         )
     print_result(as_json, result, text)
     # Without the note, a repeat would archive the clients' new writes. So the user must have seen the result by then.

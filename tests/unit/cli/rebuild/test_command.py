@@ -3,6 +3,7 @@
 import asyncio
 import io
 import sys
+from unittest import mock
 
 import pytest
 
@@ -130,10 +131,23 @@ def test_pod_whose_pvc_is_being_deleted_is_not_stopped(refused, world, command):
     assert "data-raftq-1" in refused(f"{command} --yes")
 
 
+def test_advice_for_one_deleted_pvc_names_salvage_for_the_others(refused, world):
+    world.claims["data-raftq-1"]["metadata"]["deletionTimestamp"] = "2026-01-05T09:00:00Z"
+    assert "raftq --namespace shop salvage DIR" in refused(f"{SALVAGE} --yes")
+
+
 def test_salvage_advises_a_snapshot_if_all_pvcs_are_being_deleted(refused, world):
     for claim in world.claims.values():
         claim["metadata"]["deletionTimestamp"] = "2026-01-05T09:00:00Z"
     assert "raftq --namespace shop snapshot save" in refused(f"{SALVAGE} --yes")
+
+
+@BOTH
+def test_checks_list_the_pvcs_only_once(refused, world, command):
+    world.call = mock.AsyncMock(wraps=world.call)
+    assert "--yes" in refused(command, Exit.USAGE)
+    paths = [each.args[0].path for each in world.call.await_args_list]
+    assert sum(each.endswith("/persistentvolumeclaims") for each in paths) == 1
 
 
 @BOTH
@@ -356,9 +370,9 @@ def test_prompt_says_that_no_leader_serves(raftq, world, typed, crashing, leader
     ("cluster", "revision", "is_readable", "line"),
     [
         ("other", 9, True, "is NOT FROM the serving cluster old"),
-        ("old", 2, True, "ends at revision 2, but the cluster is at 3, so the file LACKS LATER WRITES"),
-        ("old", 3, True, "ends at revision 3, and the cluster is at 3"),
-        ("old", 2, False, "ends at revision 2, and the cluster's revision cannot be read"),
+        ("old", 2, True, "has its last write at revision 2, but the cluster is at 3, so the file LACKS LATER WRITES"),
+        ("old", 3, True, "has its last write at revision 3, and the cluster is at 3"),
+        ("old", 2, False, "has its last write at revision 2, and the cluster's revision cannot be read"),
     ],
 )
 def test_prompt_compares_the_file_with_the_serving_cluster(raftq, world, typed, cluster, revision, is_readable, line):

@@ -258,6 +258,14 @@ def test_ctrl_c_while_archiving_keeps_the_agents_from_starting(raftq, world, tmp
     repeat_rebuild(raftq, world, original, outcome.out)
 
 
+@pytest.mark.parametrize("member", ["store-1", "store-2", "store-0"])
+def test_repeat_names_salvage_if_the_newest_volume_is_archived_already(raftq, world, member):
+    interrupt(raftq, world, REBUILD, press_ctrl_c, "after", f"switch {member}".__eq__)
+    outcome = raftq(world, REBUILD)
+    assert outcome.code == 0
+    assert "raftq salvage" in outcome.out
+
+
 def test_ctrl_c_during_the_last_wait_says_how_to_finish(raftq, world):
     async def interrupt_wait(pod):
         if world.note is not None:
