@@ -1,10 +1,12 @@
 import json
 import shlex
+from unittest import mock
 
 import pytest
 
 from raftq_k8s.cli.common.output import Exit
 from raftq_k8s.cli.rebuild.note import Phase
+from raftq_k8s.cli.rebuild.salvage_report import hash_values
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.offline_recovery import read_backup
 from raftq_k8s.raft.messages import Entry, EntryKind
@@ -62,6 +64,12 @@ def test_table_of_several_files_says_how_they_differ(raftq, tmp_path, snapshot):
     outcome = raftq(world, SALVAGE)
     assert outcome.code == Exit.FAILURE
     snapshot(outcome.out)
+
+
+def test_each_file_is_decoded_only_once_for_the_comparison(salvage, tmp_path):
+    world = VolumeWorld(tmp_path / "forked", plain_statefulset(), ["1:a 2:x", "1:a 3:y", "1:a 4:z"])
+    with mock.patch("raftq_k8s.cli.rebuild.salvage.hash_values", wraps=hash_values) as decode:
+        assert (len(salvage(world)["files"]), decode.call_count) == (3, 3)
 
 
 def test_files_with_the_same_document_are_described_as_such(raftq, world):
