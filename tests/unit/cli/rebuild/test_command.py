@@ -143,9 +143,10 @@ def test_salvage_advises_a_snapshot_if_all_pvcs_are_being_deleted(refused, world
 
 
 @BOTH
-def test_checks_list_the_pvcs_only_once(refused, world, command):
+def test_checks_list_the_pvcs_only_once(raftq, world, typed, command):
     world.call = mock.AsyncMock(wraps=world.call)
-    assert "--yes" in refused(command, Exit.USAGE)
+    typed("no\n")
+    assert "will stop" in raftq(world, command).err
     paths = [each.args[0].path for each in world.call.await_args_list]
     assert sum(each.endswith("/persistentvolumeclaims") for each in paths) == 1
 
