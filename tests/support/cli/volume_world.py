@@ -111,6 +111,7 @@ class VolumeWorld:
         """The error with which each exec fails, by the name of the pod."""
         self.unschedulable = set()
         """Names of pods that fit on no node."""
+        self.scheduler_message = "0/3 nodes are available"
         self.missing_images = set()
         """Images that no node can pull."""
         self.quota = 100
@@ -328,7 +329,7 @@ class VolumeWorld:
         if "containerStatuses" in pod.get("status", {}) or pod.get("status", {}).get("phase") == "Failed":
             return
         if name in self.unschedulable:
-            condition = {"type": "PodScheduled", "status": "False", "message": "0/3 nodes are available"}
+            condition = {"type": "PodScheduled", "status": "False", "message": self.scheduler_message}
             pod["status"] = {"phase": "Pending", "conditions": [condition]}
             return
         pod["spec"]["nodeName"] = "worker-1"

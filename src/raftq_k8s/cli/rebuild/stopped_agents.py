@@ -170,7 +170,8 @@ class StoppedAgents:
             problems[needs_volume] = await self._create_claim(needs_volume, claims)
         bound = {name for name in owners if _is_bound(claims[installation.claim_of(name)])}
         placed = {name for name, pod in pods.items() if _is_placed(pod) and name not in problems}
-        unplaced = ", ".join(name for name in self.members if name in bound - placed)
+        spread = {name for name, pod in pods.items() if _waits_for_spread(pod)}
+        unplaced = ", ".join(name for name in self.members if name in bound - placed - spread)
         faulty = set()
         for name in owners:
             if name in pods:
@@ -290,6 +291,12 @@ def _is_temporary(pod: Pod) -> bool:
 
 def _is_placed(pod: Pod) -> bool:
     return _is_temporary(pod) and bool(pod.spec.node_name)
+
+
+def _waits_for_spread(pod: Pod) -> bool:
+    """Return whether a spread keeps a temporary pod from its node. It may fit once a new volume fills another zone."""
+    scheduled = pod.condition("PodScheduled")
+    return _is_temporary(pod) and scheduled is not None and "topology spread" in scheduled.message
 
 
 def _is_bound(claim: PersistentVolumeClaim) -> bool:

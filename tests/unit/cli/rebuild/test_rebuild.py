@@ -304,6 +304,18 @@ def test_new_volume_is_placed_only_after_the_bound_ones(fails_unchanged, rebuild
     rebuild(world)
 
 
+def test_new_volume_does_not_wait_for_a_pod_that_a_required_spread_holds_back(rebuild, world):
+    async def fill_the_empty_zone(step):
+        if step == "POST pods/raftq-0":
+            world.unschedulable = set()
+
+    world.scale(0)
+    world.lose_volume("raftq-0")
+    world.unschedulable, world.after = {"raftq-2"}, fill_the_empty_zone
+    world.scheduler_message = "0/3 nodes are available: 1 node(s) didn't match pod topology spread constraints"
+    rebuild(world)
+
+
 def test_pod_that_waits_for_a_node_is_removed_before_the_others_free_theirs(fails_unchanged, world):
     world.scale(0)
     world.claims["data-raftq-2"]["status"]["phase"] = "Pending"
