@@ -154,12 +154,12 @@ def check_claims(situation: Situation) -> None:
     used = {f"{template}-{pod.name}" for pod in members if not pod.deletion_timestamp for template in templates}
     if claims := sorted(used & situation.deleted_claims):
         raise CannotContinue(
-            f"Kubernetes is deleting the PVC {', '.join(claims)}, so stopping the pods would destroy data. If an agent "
-            f"runs, first run {selected().raftq('snapshot save FILE')}. That file has no archives, and without a "
-            "leader it may lack writes, so also give the PersistentVolumes the reclaim policy Retain. If a member "
-            "leads, replace the pod of each such PVC, one at a time (see docs/recovery.md#one-volume-is-lost). "
-            f"Otherwise, delete those pods, run {selected().raftq('salvage DIR')} if other PVCs remain, and then run "
-            f"{selected().raftq('rebuild FILE')}"
+            f"Kubernetes is deleting the PVC {', '.join(claims)}, so stopping the pods would destroy data. First give "
+            f"the PersistentVolumes the reclaim policy Retain, and run {selected().raftq('snapshot save FILE')}. That "
+            "file has no archives, and without a leader it may lack writes. If a member leads, replace the pod of each "
+            "such PVC, one at a time (see docs/recovery.md#one-volume-is-lost). Otherwise, delete those pods, run "
+            f"{selected().raftq('salvage DIR')} if other PVCs remain, and then run {selected().raftq('rebuild FILE')}. "
+            "If you get no file, bind the retained volumes to new PVCs (see docs/recovery.md#you-have-nothing)"
         )
 
 

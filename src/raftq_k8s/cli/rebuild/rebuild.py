@@ -145,8 +145,8 @@ async def rebuild(
         )
     elif was_half_restored:
         text += (
-            "\nThis run has not compared the file with the volumes that the interrupted one has archived.\n"
-            "Their data stays in the archives, which raftq salvage can save."
+            "\nThis run has not compared the file with any volumes that the interrupted one has archived.\n"
+            "If they had data, raftq salvage can save it."
         )
     print_result(as_json, result, text)
     # Without the note, a repeat would archive the clients' new writes. So the user must have seen the result by then.
