@@ -452,8 +452,8 @@ func (tx *Tx) record(r read) error {
 
 // Fetch decodes the JSON at path into result, for example for a status page.
 //
-// Do not decide from Fetch inside a function of Transact: use Get and Keys. Fetch misses the writes of the function and
-// of the calls that share its transaction, and nothing confirms its result.
+// Do not decide from Fetch inside a function of Transact, even if you fetch before it: use Get and Keys. Fetch misses
+// the writes of the function and of the calls that share its transaction, and nothing confirms its result.
 func (a *Agent) Fetch(ctx context.Context, path string, result any) error {
 	body, _, err := a.send(ctx, http.MethodGet, path, nil)
 	if err != nil {
