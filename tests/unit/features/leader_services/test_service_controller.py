@@ -559,7 +559,9 @@ async def test_term_that_no_agent_has_written_is_reported(shop, snapshot):
 
 
 async def test_one_of_many_pods_can_be_moved_to(shop):
-    for number in range(20):
+    await shop.start("a-00")
+    await shop.leads_to("a-00")
+    for number in range(1, 20):
         await shop.start(f"a-{number:02}")
     await shop.api.until(lambda: len(shop.controller.status().spares) == 19)
     async with asyncio.timeout(5):
