@@ -11,8 +11,7 @@ The main uses, in the order in which they happen:
 - `api/metrics.py` exports the term, the role and other metrics. `verdict/` judges whether traffic reaches the leader.
 - `agent/agent.py` assembles all of this, and `cli/` is the command line.
 
-`features/`, `run/` and `cli/adopt/` are optional features, and `leases.py`, `leader_services.py` and `programs.py` only
-keep their former names.
+`features/`, `run/` and `cli/adopt/` are optional features.
 
 The names in `__all__`, here and in `raftq_k8s.client`, are public. Everything else is internal: see
 `docs/optional/library.md`.

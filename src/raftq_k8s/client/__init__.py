@@ -35,7 +35,6 @@ from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch
 from raftq_k8s.client.state import State
 from raftq_k8s.client.state_data import StateData
 from raftq_k8s.models.node import Failover
-from raftq_k8s.util.renamed import deprecated_aliases
 
 __all__ = [
     "AgentStatus",
@@ -79,25 +78,3 @@ __all__ = [
     "WriteResult",
     "WriteSession",
 ]
-
-deprecated_aliases(
-    __name__,
-    {
-        "Changed": "ChangeSet",
-        "Denied": "Unauthorized",
-        "Full": "StorageFull",
-        "Keys": "KeyValues",
-        "Leader": "LeaderInfo",
-        "Member": "MemberInfo",
-        "NotAsExpected": "PreconditionFailed",
-        "NotUnderstood": "InvalidResponse",
-        "OutcomeUnknown": "RequestOutcomeUnknown",
-        "Problem": "ProblemDetails",
-        "Refused": "RequestRejected",
-        "Role": "raftq_k8s.models.node.RaftRole",
-        "Session": "WriteSession",
-        "Status": "AgentStatus",
-        "Transacted": "TransactionResult",
-        "Written": "WriteResult",
-    },
-)

@@ -31,7 +31,6 @@ from raftq_k8s.models.services import ServiceList
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S
 from raftq_k8s.state.json_text import encode_value
 from raftq_k8s.state.key_limit import MAX_KEY_BYTES
-from raftq_k8s.util.renamed import deprecated_aliases
 from raftq_k8s.util.text_input import trim
 
 Consistency: TypeAlias = Literal["linearizable", "lease", "local"]
@@ -542,18 +541,3 @@ def _change_set(text: bytes) -> models.ChangeSet:
     event = decode(text, _ChangeEvent)
     changes = (Change(at.key, bytes(at.document if at.key is None else at.value) or None) for at in event.changes)
     return models.ChangeSet(event.revision, tuple(changes))
-
-
-deprecated_aliases(
-    __name__,
-    {
-        "Client.history": "failover_history",
-        "Client.promote": "promote_member",
-        "Client.remove": "remove_member",
-        "Client.transfer": "transfer_leadership",
-        "Client.watch(patience_s)": "reconnect_timeout_s",
-        "Client.watch_leader(patience_s)": "reconnect_timeout_s",
-        "Client.whole": "document",
-        "SnapshotStream.pieces": "chunks",
-    },
-)

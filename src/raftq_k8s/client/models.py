@@ -9,7 +9,6 @@ from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.node import NodeStatus
 from raftq_k8s.models.outage import Outage
-from raftq_k8s.util.renamed import deprecated_aliases
 
 _T = TypeVar("_T")
 
@@ -181,6 +180,3 @@ def decode(text: bytes | msgspec.Raw, kind: type[_T]) -> _T:
 def decode_field(text: bytes, name: str, kind: type[_T]) -> _T:
     """Decode one field of a JSON object as `kind`. Raises `InvalidResponse` if the field is invalid or missing."""
     return decode(decode(text, dict[str, msgspec.Raw]).get(name, msgspec.Raw(b"null")), kind)
-
-
-deprecated_aliases(__name__, {"MemberInfo.heard_ms": "last_seen_ms"})

@@ -6,7 +6,6 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Milliseconds, Term
-from raftq_k8s.util.renamed import deprecated_aliases
 
 DISK_BUSY_S: Final = 2.0
 """Seconds of waiting for one storage operation after which a member reports the wait, and ranks last as a successor."""
@@ -195,6 +194,3 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """
     closed_port: int | None = None
     """The application's port that had lost its listener, if that is why the cause is `application-unhealthy`."""
-
-
-deprecated_aliases(__name__, {"Failover.after": "to", "Failover.before": "from_"})

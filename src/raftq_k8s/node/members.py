@@ -19,7 +19,6 @@ from raftq_k8s.raft.membership import (
     ReplaceVoters,
 )
 from raftq_k8s.raft.quorum import Configuration
-from raftq_k8s.util.renamed import deprecated_aliases
 
 _EXPECTED_CHANGE = (
     "a membership change, such as AddLearner(Member(name, incarnation)) with two strings, or RemoveMember(name) with "
@@ -119,6 +118,3 @@ class Members:
         running = self._running() or errors.raise_not_started()
         rejection = Rejection("rolled-back", "an earlier process has found that its volume is rolled back")
         running.enqueue(partial(running.driver.rejected_by, running.driver.identity, rejection))
-
-
-deprecated_aliases(__name__, {"Members.__call__": "statuses"})

@@ -14,7 +14,6 @@ from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.storage.volume import DiskSpace
-from raftq_k8s.util.renamed import deprecated_aliases
 
 _ROLES = {
     "follower": RaftRole.FOLLOWER,
@@ -233,6 +232,3 @@ class SlowDisk:
 
 def _names(members: tuple[Member, ...]) -> str:
     return ", ".join(member.name for member in members)
-
-
-deprecated_aliases(__name__, {"MemberStatus.heard_ms": "last_seen_ms"})

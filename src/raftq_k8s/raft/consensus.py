@@ -67,7 +67,6 @@ from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.quorum import restored_configurations
 from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NEVER, NO_INDEX, Index, Instant, MemberId, Term
-from raftq_k8s.util.renamed import deprecated_aliases
 
 MAX_UNSYNCED_ENTRIES = 1 << 16
 """Limit on the log entries that wait to be written to the leader's disk. Above it, proposals are rejected.
@@ -532,6 +531,3 @@ class Consensus:
         Do not start a local snapshot while this is true, because storage holds only one unfinished snapshot.
         """
         return snapshots.is_receiving(self.state)
-
-
-deprecated_aliases(__name__, {"TransferRefused": "InvalidTransferTarget"})

@@ -15,7 +15,6 @@ import msgspec
 
 from raftq_k8s.raft import types
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Term
-from raftq_k8s.util.renamed import deprecated_aliases
 
 MAX_NAME_LENGTH = 253
 """Maximum number of characters in a member's name or incarnation. This is the limit of a DNS name."""
@@ -361,30 +360,3 @@ class Rejection(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     kind: str
     reason: str
-
-
-deprecated_aliases(
-    __name__,
-    {
-        "BirthRecord": "BootstrapRecord",
-        "Change": "ConfigurationChange",
-        "ChangeRefused": "ChangeRejected",
-        "Promote": "PromoteLearner",
-        "RaiseVersion": "RaiseClusterVersion",
-        "Refusal": "Rejection",
-        "Remove": "RemoveMember",
-        "Replace": "ReplaceIncarnation",
-        "buried": "add_tombstones",
-        "changed": "apply_change",
-        "without_outgoing": "leave_joint_configuration",
-        "BootstrapRecord.is_possible": "is_valid",
-        "BootstrapRecord.names": "includes",
-        "Hello.birth": "bootstrap_record",
-        "Hello.full": "disk_full",
-        "Hello.is_possible": "is_valid",
-        "Identity.is_possible": "is_valid",
-        "Identity.is_process": "is_same_process",
-        "Membership.is_possible": "is_valid",
-        "Membership.version": "cluster_version",
-    },
-)

@@ -15,7 +15,6 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from raftq_k8s.state import json_text
-from raftq_k8s.util.renamed import deprecated_aliases
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -426,37 +425,3 @@ DocumentRejection: TypeAlias = DocumentNotObject | DocumentTooLarge | PatchTooEx
 DocumentResult: TypeAlias = Applied | TransactionApplied | DocumentRejection
 SessionRejection: TypeAlias = SessionLimitReached | UnknownSession | ReplyExpired | SequenceConflict
 CommandResult: TypeAlias = DocumentResult | Recorded | SessionOpened | SessionClosed | SessionRejection | TimeAdvanced
-
-deprecated_aliases(
-    __name__,
-    {
-        "Agreement": "FlagCommand",
-        "Condition": "RevisionCondition",
-        "Delete": "DeleteKey",
-        "DocumentRefusal": "DocumentRejection",
-        "Elapse": "AdvanceTime",
-        "Elapsed": "TimeAdvanced",
-        "InSession": "SessionCommand",
-        "NoSuchSession": "UnknownSession",
-        "NotAnObject": "DocumentNotObject",
-        "NotAsExpected": "RevisionMismatch",
-        "Noted": "Recorded",
-        "Patch": "PatchDocument",
-        "Pause": "PauseCluster",
-        "Put": "PutKey",
-        "PutIf": "PutKeyIf",
-        "Replace": "ReplaceDocument",
-        "ReplyForgotten": "ReplyExpired",
-        "Result": "CommandResult",
-        "Resume": "ResumeCluster",
-        "SequenceReused": "SequenceConflict",
-        "SessionRefusal": "SessionRejection",
-        "Starting": "ApplicationStarting",
-        "Stopped": "ApplicationStopped",
-        "TooBig": "DocumentTooLarge",
-        "TooManySessions": "SessionLimitReached",
-        "TooMuchToMerge": "PatchTooExpensive",
-        "Transacted": "TransactionApplied",
-        "ApplicationStarting.within_ms": "stops_within_ms",
-    },
-)

@@ -35,7 +35,6 @@ from raftq_k8s.state.sessions import (
     SessionTable,
 )
 from raftq_k8s.state.upload import Upload, is_finished
-from raftq_k8s.util.renamed import deprecated_aliases
 
 # -------------------------------------------------------------------------------------------------------- cluster flags
 
@@ -512,6 +511,3 @@ class SnapshotVerifier:
 def _encode_frame(frame: _Frame) -> bytes:
     encoded = _encode(frame)
     return len(encoded).to_bytes(_LENGTH_BYTES, "big") + encoded
-
-
-deprecated_aliases(__name__, {"ApplicationHolder.within_ms": "stops_within_ms"})

@@ -17,7 +17,6 @@ from raftq_k8s.raft.membership import BootstrapRecord
 from raftq_k8s.raft.messages import Entry, EntryKind, SnapshotMetadata
 from raftq_k8s.raft.persistence import Compaction, HardState, KnownProcess, ReceivedChunk, Restored, TermStart, Write
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, Generation, Incarnation, Index, MemberId, Term
-from raftq_k8s.util.renamed import deprecated_aliases
 
 _T = TypeVar("_T")
 
@@ -346,6 +345,3 @@ class MemoryVolume:
                 WriteFailed("cannot read or write this volume: it has not been opened, or has been closed")
             )
         return future
-
-
-deprecated_aliases(__name__, {"NoRoom": "DiskFull"})

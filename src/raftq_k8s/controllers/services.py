@@ -1,7 +1,0 @@
-"""Keeps the module path `raftq_k8s.controllers.services.status` of earlier releases working."""
-
-import sys
-
-from raftq_k8s.models import services as status
-
-sys.modules[f"{__name__}.status"] = status  # the way in which `os` provides `os.path`
