@@ -12,8 +12,6 @@ Four events carry peer messages, and each has its own fields. Every message uses
 The dict also has `destination` and `timeout`, which are all that the application needs to deliver it. `sender`
 identifies the sending process, and `message` is the message as msgspec encodes it: a list that starts with its tag.
 Bytes are encoded as base64. A dict whose fields contradict each other is rejected.
-
-A peer may run the first 0.1.0 release, whose dicts have a different format: see `legacy_codec`.
 """
 
 from collections.abc import Mapping
@@ -21,7 +19,6 @@ from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
-from raftq_k8s.eventbus import legacy_codec
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.node.errors import BadMessage
 from raftq_k8s.node.transport import ForwardRequest, PeerMessage
@@ -65,18 +62,11 @@ class _Payload(msgspec.Struct, frozen=True):
 
 
 def encode(
-    sender: Identity,
-    message: EventBusMessage,
-    term: Term,
-    destination: RaftNode,
-    timeout_ms: Milliseconds,
-    *,
-    earlier: bool = False,
+    sender: Identity, message: EventBusMessage, term: Term, destination: RaftNode, timeout_ms: Milliseconds
 ) -> tuple[RaftEvent, dict[str, Any]]:
     """Encode a peer message for the event bus. Return the event name, and the message as a JSON-compatible dict.
 
-    `term` is the sender's current term, and is used if the message has no term of its own. With `earlier`, the dict has
-    the format of the first 0.1.0 release.
+    `term` is the sender's current term, and is used if the message has no term of its own.
     """
     event, fields = _event_of(sender.member, message)
     data: tuple[Entry, ...] = ()
@@ -84,20 +74,17 @@ def encode(
         data = message.entries
         message = msgspec.structs.replace(message, entries=())
     payload = _Payload(destination, timeout_ms, sender, getattr(message, "term", term), message, data)
-    encoded = fields | msgspec.to_builtins(payload)
-    return event, legacy_codec.encode_earlier(encoded) if earlier else encoded
+    return event, fields | msgspec.to_builtins(payload)
 
 
 def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, EventBusMessage]:
     """Decode a dict from the event bus, and return its sender, destination and peer message.
 
-    The format of the first 0.1.0 release is accepted too. Raises `BadMessage` if the dict is malformed or inconsistent.
+    Raises `BadMessage` if the dict is malformed or inconsistent.
     """
     if isinstance(payload, str | bytes):
         raise BadMessage(f"invalid {event} message: it is text, not a dictionary; decode its JSON first")
     try:
-        if legacy_codec.is_earlier(payload):
-            payload = legacy_codec.decode_earlier(event, payload)
         decoded = msgspec.convert(payload, _Payload)
         msgspec.msgpack.encode(decoded)  # raises for incomplete surrogate pairs, which JSON allows
         valid = _has_valid_integers(msgspec.to_builtins(decoded))

@@ -9,10 +9,6 @@ again. A removed member gets no further hellos, unless it sends one or the appli
 
 A handshake response identifies the process that it accepts or rejects. Otherwise, a late rejection that was meant for
 this node's previous process could exclude the current one from the cluster.
-
-A peer that runs the first 0.1.0 release reads only dicts of an earlier format (`legacy_codec`). Each process is
-addressed in the format that its handshake shows it can read. Until a process is accepted, hellos alternate between the
-two formats, so that it understands at least every second hello.
 """
 
 import asyncio
@@ -25,7 +21,6 @@ import msgspec
 
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.eventbus.codec import EventBusMessage, HandshakeRequest, HandshakeResponse, decode, encode
-from raftq_k8s.eventbus.legacy_codec import reads_only_earlier
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.transport import PeerMessage, Receiver
 from raftq_k8s.raft.membership import Identity, Rejection
@@ -51,13 +46,6 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     rejection: Rejection | None = None
     disk_full: bool = False
     """Whether the last hello reported a full disk. Hellos can arrive out of order, so such a peer is asked again."""
-    reads_only_earlier: bool = False
-    """Whether the peer can read only the message format of the first 0.1.0 release."""
-    next_hello_earlier: bool = False
-    """Whether the next handshake request to this peer uses the message format of the first 0.1.0 release.
-
-    Requests alternate between that format and the current one until the peer is accepted.
-    """
 
     @property
     def connected(self) -> bool:
@@ -105,8 +93,9 @@ class EventBusTransport:
 
         Raises `BadMessage` if it is invalid.
         """
+        if isinstance(payload, dict) and payload.get("readsMessage") is True:
+            return  # 0.14.1 sends every second hello in another format, until this node has answered one
         sender, destination, message = decode(event, payload)
-        earlier = reads_only_earlier(payload)
         receiver = self._receiver
         if receiver is None or destination != receiver.hello().identity.member:
             return
@@ -114,13 +103,13 @@ class EventBusTransport:
             return
         match message:
             case HandshakeRequest(hello):
-                self._heard(sender, earlier, hello.disk_full)
-                receiver.handshake(hello).add_done_callback(partial(self._handshake_finished, sender, earlier, True))
+                self._heard(sender, hello.disk_full)
+                receiver.handshake(hello).add_done_callback(partial(self._handshake_finished, sender, True))
             case HandshakeResponse(hello, process, rejection):
-                self._heard(sender, earlier, hello.disk_full)
+                self._heard(sender, hello.disk_full)
                 if process.is_same_process(receiver.hello().identity):
                     self._handle_response(sender, rejection)
-                receiver.handshake(hello).add_done_callback(partial(self._handshake_finished, sender, earlier, False))
+                receiver.handshake(hello).add_done_callback(partial(self._handshake_finished, sender, False))
             case _:
                 peer = self._peers.get(sender.member)
                 if peer is not None and peer.accepted == sender:
@@ -151,7 +140,7 @@ class EventBusTransport:
             self.peer_discovered(_node_now(destination))
         elif peer.connected:
             for message in messages:
-                self._send(peer, message, peer.reads_only_earlier)
+                self._send(peer, message)
 
     def connected(self, peer: MemberId) -> bool:
         known = self._peers.get(peer)
@@ -162,7 +151,7 @@ class EventBusTransport:
         if self._receiver is None or peer is None or peer.accepted is None:
             return
         if peer.accepted.is_same_process(process):
-            self._send(peer, HandshakeResponse(self._receiver.hello(), process, rejection), peer.reads_only_earlier)
+            self._send(peer, HandshakeResponse(self._receiver.hello(), process, rejection))
             self._peer_lost(peer)
 
     def hello_changed(self) -> None:
@@ -214,23 +203,19 @@ class EventBusTransport:
     def _send_hello(self, peer: _EventBusPeer) -> None:
         is_gone = peer.accepted is None and not peer.is_returning and self._is_removed(peer.node.id)
         if self._receiver is not None and peer.present and not is_gone:
-            earlier = peer.next_hello_earlier if peer.accepted is None else peer.reads_only_earlier
-            peer.next_hello_earlier = not earlier
-            self._send(peer, HandshakeRequest(self._receiver.hello()), earlier)
+            self._send(peer, HandshakeRequest(self._receiver.hello()))
 
-    def _heard(self, process: Identity, earlier: bool, disk_full: bool) -> None:
+    def _heard(self, process: Identity, disk_full: bool) -> None:
         """Mark a peer as available, because a handshake message from it has arrived.
 
         This overrides an earlier report by the application that the peer is unavailable.
 
-        The peer's last contact time and message format are not updated if a different process is accepted under that
-        name.
+        The peer's last contact time is not updated if a different process is accepted under that name.
         """
         peer = self._peer_named(process.member)
         peer.present = True
         if peer.accepted is None or peer.accepted.is_same_process(process):
             peer.last_heard_at = self._clock()
-            peer.reads_only_earlier = peer.next_hello_earlier = earlier
             peer.disk_full = disk_full
 
     def _handle_response(self, sender: Identity, rejection: Rejection | None) -> None:
@@ -242,9 +227,7 @@ class EventBusTransport:
         peer.rejection = rejection
         peer.accepts_us = rejection is None
 
-    def _handshake_finished(
-        self, sender: Identity, earlier: bool, respond: bool, result: "asyncio.Future[Rejection | None]"
-    ) -> None:
+    def _handshake_finished(self, sender: Identity, respond: bool, result: "asyncio.Future[Rejection | None]") -> None:
         """Process this node's decision to accept or reject a peer's handshake.
 
         An accepted peer is recorded. If `respond` is true, the decision is also sent to the peer.
@@ -257,11 +240,10 @@ class EventBusTransport:
             peer.accepted = sender
             peer.is_returning = False
             peer.last_heard_at = self._clock()
-            peer.reads_only_earlier = earlier
             if respond:
                 peer.accepts_us = False  # only the previous process had accepted this node
         if respond:
-            self._send(peer, HandshakeResponse(self._receiver.hello(), sender, rejection), earlier)
+            self._send(peer, HandshakeResponse(self._receiver.hello(), sender, rejection))
             if rejection is None and not peer.accepts_us:
                 self._send_hello(peer)
 
@@ -271,13 +253,13 @@ class EventBusTransport:
         if was_accepted and self._receiver is not None:
             self._receiver.peer_lost(peer.node.id)
 
-    def _send(self, peer: _EventBusPeer, message: EventBusMessage, earlier: bool) -> None:
+    def _send(self, peer: _EventBusPeer, message: EventBusMessage) -> None:
         assert self._receiver is not None
         sender = self._receiver.hello().identity
-        event, payload = encode(sender, message, self._term(), peer.node, self._timeout_ms, earlier=earlier)
+        event, payload = encode(sender, message, self._term(), peer.node, self._timeout_ms)
         while (half := _half(message)) is not None and len(json.dumps(payload)) > self._max_message_bytes:
             message = half
-            event, payload = encode(sender, message, self._term(), peer.node, self._timeout_ms, earlier=earlier)
+            event, payload = encode(sender, message, self._term(), peer.node, self._timeout_ms)
         self._emit(event, payload, peer.node.id, self._timeout_ms)
 
 

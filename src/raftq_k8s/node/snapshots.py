@@ -151,11 +151,6 @@ class SnapshotManager:
         """Whether a new snapshot is urgent because of disk space: space is scarce, and the snapshot would free a
         significant amount.
         """
-        self._has_earlier_tags = False
-        """Whether the latest snapshot uses the legacy type names of the first 0.1.0 release.
-
-        If so, a new snapshot is due immediately. The second 0.1.0 release could not read those tags after a rollback.
-        """
         self.is_disk_full = False
         """Whether the disk counts as full. It also counts as full if the remaining space is needed for a snapshot."""
 
@@ -214,7 +209,7 @@ class SnapshotManager:
         return (
             self._writer is None
             and self._restore is None
-            and (self._has_reached(1) or self._frees_enough or self._has_earlier_tags)
+            and (self._has_reached(1) or self._frees_enough)
             and self._state.snapshot_bytes * 9 // 8 <= self.disk_space.free_bytes  # the log grows meanwhile
         )
 
@@ -275,7 +270,6 @@ class SnapshotManager:
             return None
         self._last = self._writer.metadata
         self._writer = None
-        self._has_earlier_tags = False
         self._entries_since -= self._covered[0]
         self._bytes_since -= self._covered[1]
         self._assess_space()
@@ -368,6 +362,5 @@ class SnapshotManager:
             return None
         self._state.install(restore.state)
         self._restore = None
-        self._has_earlier_tags = restore.state.has_earlier_tags
         self._assess_space()
         return restore.metadata

@@ -1,16 +1,16 @@
 """Converts command results from the format of the first 0.1.0 release. The formats differ only in their type tags.
 
-Such results occur in that release's backups, in the snapshots on its volumes, and in messages from its members. The
-current structs can decode them once the tags are replaced. A reader replaces tags only after decoding has failed, so
-current results cost no extra work.
+Such results occur in that release's backups, and in the snapshots on its volumes. The current structs can decode them
+once the tags are replaced. A reader replaces tags only after decoding has failed, so current results cost no extra
+work.
 """
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-TODAYS_TAGS: Final[Mapping[str, str]] = {
+_TODAYS_TAGS: Final[Mapping[str, str]] = {
     "too-big": "too-large",
     "too-much-to-merge": "patch-too-expensive",
     "not-as-expected": "revision-mismatch",
@@ -22,26 +22,6 @@ TODAYS_TAGS: Final[Mapping[str, str]] = {
     "elapsed": "time-advanced",
     "refused": "rejected",
 }
-EARLIER_TAGS: Final[Mapping[str, str]] = {today: earlier for earlier, today in TODAYS_TAGS.items()}
-
-
-TODAYS_REJECTIONS: Final[Mapping[str, str]] = {
-    "older-process": "stale-process",
-    "own-name": "duplicate-name",
-    "namesake": "name-conflict",
-}
-"""Maps the handshake rejection codes of the first 0.1.0 release to the current codes."""
-
-
-def retagged(result: list[Any], tags: Mapping[str, str]) -> list[Any]:
-    """Return a copy of a command result with a different type tag. `tags` maps each old tag to its replacement.
-
-    `result` is a decoded list, and the tag is its first element.
-
-    A tag that is not in `tags` is kept.
-    """
-    tag, *fields = result
-    return [tags.get(tag, tag), *fields]
 
 
 def with_todays_replies(frame: bytes) -> bytes:
@@ -54,7 +34,12 @@ def with_todays_replies(frame: bytes) -> bytes:
     match msgspec.msgpack.decode(frame):
         case ["sessions", [*sessions]]:
             renewed = [
-                [session, used_at, highest, [[*reply, retagged(result, TODAYS_TAGS)] for *reply, result in replies]]
+                [
+                    session,
+                    used_at,
+                    highest,
+                    [[*reply, [_TODAYS_TAGS.get(tag, tag), *rest]] for *reply, (tag, *rest) in replies],
+                ]
                 for session, used_at, highest, replies in sessions
             ]
             return msgspec.msgpack.encode(["sessions", renewed])

@@ -288,7 +288,7 @@ class _SessionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 class _ElectionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="elections"):
     """Snapshot frame with the state of the singletons.
 
-    Older versions of raftq cannot read it, so it is omitted until the first singleton is started.
+    It is omitted until the first singleton is started.
     """
 
     elections: ElectionsSnapshot
@@ -399,11 +399,6 @@ class SnapshotRestore:
         self.elections = ElectionsSnapshot()
         self.upload: Upload | None = None
         """Unfinished upload in the snapshot."""
-        self.has_earlier_tags = False
-        """Whether the snapshot stores command results in the encoding of the first 0.1.0 release.
-
-        Some later versions cannot read the type tags of that encoding.
-        """
 
     def feed(self, data: bytes) -> None:
         """Decode the next bytes of the snapshot. `data` may have any length.
@@ -432,7 +427,6 @@ class SnapshotRestore:
             try:
                 return _decoder.decode(frame)
             except msgspec.ValidationError:
-                self.has_earlier_tags = True
                 return _decoder.decode(with_todays_replies(frame))
         except (ValueError, TypeError, RecursionError) as error:
             raise SnapshotDamaged(f"a part of the snapshot cannot be decoded: {error}") from error

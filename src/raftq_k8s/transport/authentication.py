@@ -16,13 +16,8 @@ dialer verifies that HMAC and answers with its own. Each HMAC covers a label for
 proof cannot be reflected, and both challenges, so that it cannot be replayed. Only then does either side send its
 hello message. The secret controls who may connect. It does not protect later traffic from being read or modified, which
 requires TLS.
-
-Earlier releases split the secret file only at line feeds, so for them a file whose lines end with carriage returns is
-one long secret. A member that splits at both begins its challenge with a fixed prefix. It proves that it knows the
-first line if both challenges have the prefix, and otherwise the secret that an earlier release reads from its file.
 """
 
-import codecs
 import hmac
 import logging
 import re
@@ -52,15 +47,13 @@ from raftq_k8s.util.tls_files import (
 
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "
-LEGACY_DIALER = b"raftq dialler "
-"""The HMAC prefix that the first 0.1.0 release uses instead of `DIALER` to authenticate with the shared secret.
-
-A listener always accepts this prefix. A dialer tries it after a listener has rejected its proof with `DIALER`.
-"""
 
 _CHALLENGE_BYTES = 32
 _CHALLENGE_PREFIX = b"lines:"
-"""Tells the peer that this member accepts any line ending in the secret file. The other 26 bytes are random."""
+"""Without this prefix, a peer of 0.14.1 proves another secret if its file has a byte order mark or carriage returns.
+
+The other 26 bytes are random.
+"""
 _MIN_SECRET_BYTES = 16
 
 _FAILURE_KINDS = {
@@ -232,12 +225,6 @@ class SecretMismatch(Exception):
     """The other side has not proved that it knows the shared secret."""
 
 
-class _Secrets(NamedTuple):
-    first: bytes
-    first_of_earlier_releases: bytes
-    accepted: frozenset[bytes]
-
-
 class SharedSecret:
     """The shared secrets that members use to authenticate each other. They are read from a file, one per line.
 
@@ -258,14 +245,9 @@ class SharedSecret:
 
         The HMAC covers `side` and `challenges`.
 
-        `side` is `LISTENER`, `DIALER` or `LEGACY_DIALER`.
+        `side` is `LISTENER` or `DIALER`.
         """
-        known = self._secrets.get_last_valid()
-        of_dialer, of_listener = challenges[:-_CHALLENGE_BYTES], challenges[-_CHALLENGE_BYTES:]
-        is_current = of_dialer.startswith(_CHALLENGE_PREFIX.hex().encode()) and of_listener.startswith(
-            _CHALLENGE_PREFIX
-        )
-        return _proof(known.first if is_current else known.first_of_earlier_releases, side, challenges)
+        return _proof(self._secrets.get_last_valid()[0], side, challenges)
 
     def verify(self, side: bytes, challenges: bytes, proof: bytes) -> bool:
         """Return whether the peer's HMAC `proof` shows that it knows one of the shared secrets.
@@ -274,7 +256,7 @@ class SharedSecret:
 
         The comparison takes constant time.
         """
-        accepted = self._secrets.get_last_valid().accepted
+        accepted = self._secrets.get_last_valid()
         matches = [hmac.compare_digest(_proof(secret, side, challenges), proof) for secret in accepted]
         return any(matches)
 
@@ -301,12 +283,12 @@ async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret
     challenges = dialer_challenge.encode() + challenge
     await websocket.send_bytes(challenge + secret.prove(LISTENER, challenges))
     proof = await _receive_bytes(websocket)
-    if not (secret.verify(DIALER, challenges, proof) or secret.verify(LEGACY_DIALER, challenges, proof)):
+    if not secret.verify(DIALER, challenges, proof):
         raise SecretMismatch("the two members do not have the same shared secret")
 
 
 async def authenticate_listener(
-    websocket: ClientWebSocketResponse, secret: SharedSecret, dialer_challenge: str, dialer_label: bytes = DIALER
+    websocket: ClientWebSocketResponse, secret: SharedSecret, dialer_challenge: str
 ) -> None:
     """Authenticate an outgoing connection. Both sides prove that they know the shared secret.
 
@@ -316,7 +298,7 @@ async def authenticate_listener(
     challenges = dialer_challenge.encode() + received[:_CHALLENGE_BYTES]
     if not secret.verify(LISTENER, challenges, received[_CHALLENGE_BYTES:]):
         raise SecretMismatch("the two members do not have the same shared secret")
-    await websocket.send_bytes(secret.prove(dialer_label, challenges))
+    await websocket.send_bytes(secret.prove(DIALER, challenges))
 
 
 async def _receive_bytes(websocket: WebSocketResponse | ClientWebSocketResponse) -> bytes:
@@ -338,23 +320,16 @@ def _proof(secret: bytes, side: bytes, challenges: bytes) -> bytes:
     return hmac.digest(secret, side + challenges, "sha256")
 
 
-def _read_secrets(path: Path) -> _Secrets:
+def _read_secrets(path: Path) -> tuple[bytes, ...]:
     """Return the shared secrets in a file. Raises `UnusableFile` if it contains none, or one that is too short."""
-    content = path.read_bytes()
-    found = tuple(filter(None, map(bytes.strip, to_utf8(content).split(b"\n"))))
+    found = tuple(filter(None, map(bytes.strip, to_utf8(path.read_bytes()).split(b"\n"))))
     if not found:
         raise UnusableFile(f"{path} contains no shared secret")
     if len(min(found, key=len)) < _MIN_SECRET_BYTES:
         raise UnusableFile(
             f"{path} contains a shared secret that is too short; use at least {_MIN_SECRET_BYTES} characters"
         )
-    # Earlier releases treat a byte order mark as part of the first secret, and accept only that form. If the file has
-    # the mark, this member therefore includes the mark in its proofs for them. It accepts the first secret with and
-    # without the mark, because a peer's file may have either form.
-    marked = codecs.BOM_UTF8 + found[0]
-    lines = [line for each in found for line in _split_secret(each)]
-    earlier = marked if content.startswith(codecs.BOM_UTF8) else found[0]
-    return _Secrets(lines[0], earlier, frozenset((*lines, *found, marked)))
+    return tuple(line for each in found for line in _split_secret(each))
 
 
 def _split_secret(secret: bytes) -> list[bytes]:

@@ -16,11 +16,9 @@ from aiohttp.web import WebSocketResponse
 
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
-from raftq_k8s.state.legacy_tags import TODAYS_REJECTIONS
 from raftq_k8s.transport import frames
 from raftq_k8s.transport.authentication import Certificate
 from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
-from raftq_k8s.transport.legacy_frames import is_from_legacy_release, shows_release, with_earlier_tags
 from raftq_k8s.transport.relay import RelayMessage
 
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
@@ -56,7 +54,7 @@ class ConnectionClosed(Exception):
         super().__init__(reason)
         kind, _, sentence = reason.partition(": ")
         rejected = code == CloseCode.REJECTED
-        self.rejection = Rejection(TODAYS_REJECTIONS.get(kind, kind), sentence) if rejected else None
+        self.rejection = Rejection(kind, sentence) if rejected else None
 
 
 class PeerWebSocket:
@@ -72,11 +70,6 @@ class PeerWebSocket:
         peername = websocket.get_extra_info("peername")
         self.remote_host: str = peername[0] if peername else ""
         """IP address of the peer, or an empty string if the connection closed before the address could be read."""
-        self._is_legacy: bool | None = None
-        """Whether the peer uses the frame format of the first 0.1.0 release.
-
-        It is `None` until a received frame reveals this.
-        """
         self._outgoing = SendQueue()
         self._write_requested = asyncio.Event()
         self.closed = False
@@ -90,7 +83,7 @@ class PeerWebSocket:
         A message is dropped if it is too large or the queue is full. Messages that are queued within one iteration of
         the event loop share a frame, up to `frames.TARGET_FRAME_BYTES`.
         """
-        dropped = self._outgoing.put(with_earlier_tags(messages) if self._is_legacy else messages)
+        dropped = self._outgoing.put(messages)
         self._write_requested.set()
         return dropped
 
@@ -118,10 +111,7 @@ class PeerWebSocket:
             logger.error("closing the connection to a peer after an unexpected error while receiving", exc_info=error)
             raise ConnectionClosed from error
         if message.type is WSMsgType.BINARY:
-            frame = frames.decode(message.data)
-            if self._is_legacy is None and shows_release(frame):
-                self._is_legacy = is_from_legacy_release(message.data)
-            return frame
+            return frames.decode(message.data)
         if message.type is WSMsgType.TEXT:
             raise InvalidFrame("text", "received a text frame instead of a binary frame")
         if message.type is WSMsgType.ERROR and isinstance(message.data, WebSocketError):

@@ -15,7 +15,6 @@ import msgspec
 
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
-from raftq_k8s.transport.legacy_frames import EarlierForwardResponse, with_todays_tags
 from raftq_k8s.transport.relay import RelayMessage
 
 MAX_MESSAGE_BYTES = 4 << 20
@@ -30,7 +29,7 @@ MAX_QUEUE_BYTES = 16 << 20
 MAX_QUEUE_MESSAGES = 1 << 14
 
 Frame: TypeAlias = list[Hello | PeerMessage | RelayMessage]
-_Outgoing: TypeAlias = PeerMessage | EarlierForwardResponse | RelayMessage
+_Outgoing: TypeAlias = PeerMessage | RelayMessage
 
 _HEADER = struct.Struct(">BI")
 _ARRAY_32 = 0xDD
@@ -59,11 +58,8 @@ class InvalidFrame(Exception):
 
 def decode(frame: bytes) -> Frame:
     try:
-        try:
-            return _decoder.decode(frame)
-        except msgspec.ValidationError:
-            return _decoder.decode(with_todays_tags(frame))
-    except (ValueError, TypeError, LookupError, RecursionError) as error:
+        return _decoder.decode(frame)
+    except (ValueError, TypeError, RecursionError) as error:
         raise InvalidFrame("undecodable", f"cannot decode the peer's frame as a list of messages: {error}") from error
 
 

@@ -19,7 +19,6 @@ from collections.abc import Sequence
 
 from raftq_k8s.raft.membership import Identity
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.transport.authentication import DIALER
 from raftq_k8s.transport.connection import PeerWebSocket
 from raftq_k8s.transport.crash_detection import AnsweredDial
 from raftq_k8s.transport.dialer import HostPort
@@ -70,11 +69,6 @@ class PeerState:
         """Number of recent attempts to connect to the peer. The back-off delay grows with this number.
 
         It is reset when discovery reports the peer, and when a connection that had been stable closes.
-        """
-        self.dialer_label = DIALER
-        """The prefix of the HMAC input with which this node proves to the peer that it knows the shared secret.
-
-        It is `DIALER`, or `LEGACY_DIALER` if the peer may run the first 0.1.0 release.
         """
         self.last_rejection: str | None = None
         """The reason that the peer gave when it last rejected a connection from this node."""

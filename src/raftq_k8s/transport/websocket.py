@@ -26,7 +26,7 @@ from raftq_k8s.raft.config import RELAY_VERSION
 from raftq_k8s.raft.membership import Hello, Identity, Rejection
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport import authentication, frames
-from raftq_k8s.transport.authentication import DIALER, LEGACY_DIALER, PeerTls, SecretMismatch, SharedSecret
+from raftq_k8s.transport.authentication import PeerTls, SecretMismatch, SharedSecret
 from raftq_k8s.transport.connection import (
     CLOSE_TIMEOUT_S,
     PING_INTERVAL_S,
@@ -75,7 +75,7 @@ Raft election.
 _PEER_PORT_MARKER = "This port is for members"
 """The first words of the error response to an ordinary HTTP request on the Raft port.
 
-Do not reword it. Clients, including those of earlier versions, match it to detect that they were given the wrong port.
+Do not reword it. Clients match it to detect that they were given the wrong port.
 """
 
 logger = logging.getLogger(__name__)
@@ -349,7 +349,7 @@ class WebsocketTransport:
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 if self._secret is not None:
-                    await authentication.authenticate_listener(response, self._secret, challenge, peer.dialer_label)
+                    await authentication.authenticate_listener(response, self._secret, challenge)
                 hello = await websocket.receive_hello()
             if hello.identity.member == member:
                 return DialResult(websocket, hello)
@@ -367,10 +367,7 @@ class WebsocketTransport:
         except InvalidFrame as invalid:
             self._count_invalid(invalid.kind)
             reason = str(invalid)
-        except ConnectionClosed as closed:
-            if closed.rejection is not None and closed.rejection.kind == "secret":
-                peer.dialer_label = DIALER if peer.dialer_label == LEGACY_DIALER else LEGACY_DIALER
-        except (ConnectionError, TimeoutError):
+        except (ConnectionClosed, ConnectionError, TimeoutError):
             pass
         except Exception as error:  # the peer may have caused it, so it must not stop the node
             self._unexpected_error(f"performing the handshake with {member} at {address.host}", error)
