@@ -11,8 +11,6 @@ they have the same prefix as the settings (`RAFTQ_LEADER_SERVICE_HOST`, `RAFTQ_P
 
 An empty variable counts as unset, which is the intent of `RAFTQ_PROFILE=${PROFILE:-}` in Docker Compose. Whitespace
 around a value and the letter case of a choice are ignored, and files may come from any editor (see `text_input.py`).
-
-Deprecated settings are read like all others, and then converted to the current ones (see `legacy_settings.py`).
 """
 
 import argparse
@@ -26,7 +24,6 @@ from typing import Annotated, Any, Literal, NoReturn, get_args, get_origin
 
 import msgspec
 
-from raftq_k8s.config.legacy_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
 from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError
 from raftq_k8s.util.run_options import RUN_OPTIONS
 from raftq_k8s.util.text_input import read_text, suggest, trim
@@ -108,20 +105,13 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
 @cache
 def all_settings() -> Mapping[str, SettingInfo]:
-    """Return the agent's settings by name, in the order of `SECTIONS`. Deprecated settings are left out."""
+    """Return the agent's settings by name, in the order of `SECTIONS`."""
     fields = {field.name: field for field in msgspec.structs.fields(AgentConfig)}
     return {
         key: SettingInfo(key, _description(fields[key].type), fields[key].default, fields[key].type)
         for section in SECTIONS.values()
         for key in section
     }
-
-
-@cache
-def _readable_settings() -> Mapping[str, SettingInfo]:
-    """Return the agent's settings by name. Deprecated settings are included."""
-    renamed = {earlier: msgspec.structs.replace(all_settings()[key], key=earlier) for earlier, key in RENAMED.items()}
-    return {**all_settings(), **renamed, BIRTH: SettingInfo(BIRTH, "", None, BirthRule)}
 
 
 def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> AgentConfig:
@@ -134,16 +124,12 @@ def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> Age
     sources = [
         _from_file(Path(file)) if file else {},
         _from_environment(environment),
-        _converted({_readable_settings()[key].flag: (key, value) for key, value in options.items()}),
+        _converted({all_settings()[key].flag: (key, value) for key, value in options.items()}),
     ]
     values = _from_pod(environment)
-    warnings = []
     for source in sources:
-        current, about_source = use_current_names(source)
-        values |= current
-        warnings += about_source
-    warnings += replace_birth(values)
-    return AgentConfig(**values, warnings=tuple(warnings))
+        values |= source
+    return AgentConfig(**values)
 
 
 def _parse_options(arguments: Sequence[str]) -> dict[str, Any]:
@@ -190,8 +176,6 @@ def build_parser() -> argparse.ArgumentParser:
             section.add_argument(
                 setting.flag, dest=setting.key, metavar=setting.metavar, help=setting.description + default
             )
-    for key in _readable_settings().keys() - settings.keys():
-        parser.add_argument(_readable_settings()[key].flag, dest=key, help=argparse.SUPPRESS)
     return parser
 
 
@@ -240,7 +224,7 @@ def _from_file(path: Path) -> dict[str, Any]:
             "single string or number"
         )
     for key in table:
-        if key not in _readable_settings():
+        if key not in all_settings():
             raise ConfigError(f"settings file {path}: unknown setting {key}{suggest(key, all_settings())}")
     return _converted({f"settings file {path}: {key}": (key, value) for key, value in table.items()})
 
@@ -254,14 +238,13 @@ def _is_nested_deeper(value: object, levels: int) -> bool:
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
-    settings = {setting.variable: setting for setting in _readable_settings().values()}
+    settings = {setting.variable: setting for setting in all_settings().values()}
     found: dict[str, tuple[str, Any]] = {}
     for variable, value in ((trim(variable), trim(value)) for variable, value in environment.items()):
         if not variable.startswith(PREFIX) or variable in _OTHER_VARIABLES or _is_service_link(variable, value):
             continue
         if variable not in settings:
-            current = [setting.variable for setting in all_settings().values()]
-            raise ConfigError(f"unknown setting {variable} in the environment{suggest(variable, current)}")
+            raise ConfigError(f"unknown setting {variable} in the environment{suggest(variable, settings)}")
         if value:
             found[variable] = (settings[variable].key, value)
     return _converted(found)
@@ -280,7 +263,7 @@ def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
     `given` maps the origin of each value, such as `--raft-port`, to `(key, value)`. Strings are parsed, and other
     values must already have the correct type. An invalid value raises a `ConfigError` that includes its origin.
     """
-    settings = _readable_settings()
+    settings = all_settings()
     values = {}
     for origin, (key, value) in given.items():
         if isinstance(value, str):

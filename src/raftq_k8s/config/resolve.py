@@ -112,7 +112,7 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
     kubernetes = config.kubernetes == "on" or (config.kubernetes == "auto" and (SERVICE_ACCOUNT / "token").is_file())
     if config.auth_secret and not kubernetes:
         raise ConfigError("auth_secret requires the Kubernetes API: set kubernetes to on, or remove auth_secret")
-    warnings = list(config.warnings)
+    warnings = []
     if len(members) % 2 == 0:
         warnings.append(
             f"the initial cluster size is {len(members)}, which tolerates no more failures than a size of "

@@ -620,9 +620,6 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ),
     ] = ""
 
-    warnings: tuple[str, ...] = ()
-    """Warnings about the deprecated settings that the user specified. This field is not itself a setting."""
-
 
 _FIRST_SETTINGS = {
     "Member": "name",
@@ -637,9 +634,9 @@ _FIRST_SETTINGS = {
     "Logs": "log_format",
 }
 _KEYS = AgentConfig.__struct_fields__
+_BOUNDS = [*map(_KEYS.index, _FIRST_SETTINGS.values()), len(_KEYS)]
 SECTIONS: Mapping[str, tuple[str, ...]] = {
-    title: _KEYS[_KEYS.index(first) : _KEYS.index(end)]
-    for title, (first, end) in zip(_FIRST_SETTINGS, pairwise([*_FIRST_SETTINGS.values(), "warnings"]), strict=True)
+    title: _KEYS[first:end] for title, (first, end) in zip(_FIRST_SETTINGS, pairwise(_BOUNDS), strict=True)
 }
 """The settings in each section of the help and the documentation, by section title."""
 
@@ -652,5 +649,5 @@ def describe_settings(config: AgentConfig) -> dict[str, Any]:
     return {
         key: "(set)" if key in _MAY_BE_SECRET else value
         for key, value in msgspec.structs.asdict(config).items()
-        if value != defaults[key] and key != "warnings"
+        if value != defaults[key]
     }
