@@ -90,10 +90,6 @@ class LeaderStatus(msgspec.Struct, frozen=True):
 class MemberReport(MemberStatus, frozen=True, kw_only=True):
     """One member, as seen by the agent that responds."""
 
-    heard_ms: Annotated[
-        Milliseconds | None,
-        msgspec.Meta(description="Deprecated: use `last_seen_ms` instead", extra_json_schema={"deprecated": True}),
-    ]
     pod_ip: str | None = None
     """IP address of the member's pod. `None` outside of Kubernetes, and if the member is not connected."""
     pod_ports: dict[str, int] = msgspec.field(default_factory=dict)
@@ -210,7 +206,6 @@ class ClusterApi:
         members = tuple(
             MemberReport(
                 **asdict(member),
-                heard_ms=member.last_seen_ms,
                 pod_ip=self._pod_ip(member.name) if member.connected else None,
                 pod_ports=self._pod_ports(member.name),
             )

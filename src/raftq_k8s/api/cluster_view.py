@@ -18,7 +18,7 @@ from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
-from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
+from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
@@ -28,7 +28,7 @@ from raftq_k8s.verdict.problems import find_cluster_conflict, find_routing_probl
 
 
 class StatusReport(NodeStatus, frozen=True):
-    """A member's response to `/v1/status`. Fields that an older raftq version does not send keep their defaults."""
+    """A member's response to `/v1/status`. A new field needs a default, for members of the previous release."""
 
     version: str | None = None
     """raftq version that the member runs, such as `0.14.1`."""
@@ -60,13 +60,8 @@ class StatusReport(NodeStatus, frozen=True):
     """Paths of the member's archives of rolled-back volumes. They may hold writes that the cluster lacks."""
 
 
-class _MemberReport(MemberStatus, frozen=True, kw_only=True):
-    last_seen_ms: Milliseconds | None = None
-    """Milliseconds since the leader last heard from the member. The first 0.1.0 release does not send this field."""
-
-
 class _MemberReports(msgspec.Struct, frozen=True):
-    members: tuple[_MemberReport, ...]
+    members: tuple[MemberStatus, ...]
 
 
 class _FailoverReports(msgspec.Struct, frozen=True):
@@ -200,7 +195,7 @@ def _label_seen_by_follower(status: StatusReport) -> LabelReport | None:
 
 
 def _latest_document_size(answers: Iterable[Answer]) -> DocumentSize | None:
-    """Return the size of the most recent copy. Agents before 0.9.0 report none, and one of them may be the leader."""
+    """Return the size of the most recent copy."""
     reports = [each.status for each in answers if each.status.document is not None]
     return max(reports, key=lambda status: status.applied_index).document if reports else None
 

@@ -90,7 +90,7 @@ _WRITE_RESPONSES = (
     )
     | spec.REDIRECTED
 )
-_KEY_PROBLEMS = {404: "the key does not exist", 414: spec.NEVER_RETURNED}
+_KEY_PROBLEMS = {404: "the key does not exist"}
 
 
 class ListedKey(msgspec.Struct, frozen=True):

@@ -110,7 +110,6 @@ CORE_METRICS = (
     MetricInfo(
         "raftq_invalid_frames_total", "counter", "Invalid frames and rejected connections on the Raft port", ("kind",)
     ),
-    MetricInfo("raftq_bad_frames_total", "counter", "Deprecated: use raftq_invalid_frames_total instead", ("kind",)),
     MetricInfo(
         "raftq_certificate_expiry_timestamp_seconds",
         "gauge",

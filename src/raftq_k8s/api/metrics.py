@@ -31,7 +31,6 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import ClusterApi
 from raftq_k8s.api.cluster_view import Answer, summarize
 from raftq_k8s.api.http import Route, route
-from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
 from raftq_k8s.api.metric_definitions import CORE_METRICS, MetricInfo, Readings
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.controllers.routing.label import LabelController
@@ -312,7 +311,6 @@ def _health_metrics(health: HealthReport) -> Readings:
 def _part_metrics(parts: AgentParts) -> Readings:
     if parts.transport is not None:
         yield "raftq_invalid_frames_total", parts.transport.invalid_frames
-        yield "raftq_bad_frames_total", renamed(parts.transport.invalid_frames, FRAME_KINDS)
         if (expiry := parts.transport.certificate_expiry) is not None:
             yield "raftq_certificate_expiry_timestamp_seconds", expiry.expires_at
     if parts.http_tls is not None:

@@ -42,7 +42,7 @@ def document(routes: Iterable[tuple[str, str]], *, version: str, needs_token: Ca
         "servers": [{"url": "/"}],
         "paths": paths,
         "components": {
-            "schemas": _schemas(list(structs.values())) | {"Problem": _PROBLEM, "NodeStatus": _NODE_STATUS},
+            "schemas": _schemas(list(structs.values())) | {"Problem": _PROBLEM},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
@@ -128,11 +128,6 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
     return problems
 
 
-_NODE_STATUS: Json = {
-    "$ref": "#/components/schemas/StatusReport",
-    "description": "Deprecated: the earlier name of `StatusReport`",
-    "deprecated": True,
-}
 _PROBLEM: Json = {
     "description": "Problem details (RFC 9457)",
     "type": "object",
@@ -145,11 +140,6 @@ _PROBLEM: Json = {
         "title": {"type": "string", "description": "short summary of the kind of error"},
         "status": {"type": "integer", "description": "HTTP status of the response"},
         "detail": {"type": "string", "description": "explanation of the error for people"},
-        "earlier_type": {
-            "type": "string",
-            "description": "Deprecated: the value that `type` had for this error in the first 0.1.0 release",
-            "deprecated": True,
-        },
         "limit": {"type": "string", "description": "name of the setting whose limit the request exceeds"},
         "outcome": {"const": "unknown", "description": "the request may have taken effect, or may do so later"},
         "token_kind": {"const": "pod", "description": "the request's service account token is missing or was rejected"},

@@ -10,7 +10,6 @@ from collections.abc import Mapping
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.api.legacy_names import PROBLEM_KINDS
 from raftq_k8s.node import errors
 from raftq_k8s.state import commands
 
@@ -43,8 +42,6 @@ class Problem(Exception):
         self.kind = kind
         self.headers = headers or {}
         self._body = {"type": f"urn:raftq:problem:{kind}", "title": title, "status": status, "detail": detail}
-        if kind in PROBLEM_KINDS:
-            self._body["earlier_type"] = f"urn:raftq:problem:{PROBLEM_KINDS[kind]}"
         self._body |= members or {}
         self._close = close
 

@@ -94,10 +94,8 @@ REDIRECTED: dict[int, Json] = {
         "headers": {"Location": {"description": "URL of the same request at the leader", "schema": TEXT}},
     }
 }
-NEVER_RETURNED = "never returned; listed only for compatibility with earlier versions of this API description"
 SEQUENCE_REUSED = "this Idempotency-Key was already used for a different write"
 WRITE_PROBLEMS = {
-    404: NEVER_RETURNED,
     409: "the write conflicts with the current state, for example because its session has expired or the document is "
     "not a JSON object",
     412: "a precondition was not met; nothing was changed",

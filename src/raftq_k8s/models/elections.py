@@ -6,9 +6,6 @@ import msgspec
 
 from raftq_k8s.raft.types import Milliseconds
 
-FIRST_PROTECTED: Final = "0.3.0"
-"""First version whose wrappers and agents exchange the cluster's identity."""
-
 SILENT_MS: Final = 10_000.0
 """Milliseconds after its last lease renewal at which a singleton counts as unreachable.
 
@@ -74,8 +71,6 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     """
     trials: tuple[TrialStatus, ...] = ()
     """The trials of the revisions that the holder and the standbys belong to, oldest first."""
-    unprotected_wrappers: tuple[str, ...] = ()
-    """Those of `earlier_wrappers` that are older than version 0.3.0, and could join another raftq cluster."""
 
     @property
     def full_name(self) -> str:

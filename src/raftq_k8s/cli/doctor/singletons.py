@@ -1,4 +1,4 @@
-"""Checks of singletons: failed trials, outdated wrappers, and what `--on-outage keep` needs to survive pod deletion.
+"""Checks of singletons: failed trials, and what `--on-outage keep` needs to survive pod deletion.
 
 With `keep`, a standby starts only after proof that the program has exited. Normally the wrapper reports the exit. It
 cannot if the kubelet kills it first, or if a service mesh's proxy has already stopped. The agents then take the proof
@@ -26,7 +26,7 @@ from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.termination import Unproven, check_isolation
-from raftq_k8s.models.elections import FIRST_PROTECTED, ElectionList, ElectionStatus, full_name
+from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.verdict.facts import ClusterView
 
 SINGLETONS: Final = "singletons"
@@ -63,9 +63,7 @@ async def check_singletons(
         return found
 
     def check(found: ElectionList) -> Iterator[Finding]:
-        version = next((each.version for each in view.members if each.name == view.leader), None)
         yield from check_trials(found.elections, place)
-        yield from check_wrappers(found.elections, version)
         account = pods.get((place.namespace, view.asked), {}).get("spec", {}).get("serviceAccountName")
         yield from check_keep(found.elections, pods, account and f"{place.namespace}:{account}", place)
 
@@ -96,25 +94,6 @@ def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Ite
             f"{each.full_name}: the newest revision, {revision}, has failed its trial, so its rollout has stopped",
             "\n".join(with_commands(text, map(kubectl, commands)) for text, commands in steps.items()),
         )
-
-
-def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | None) -> Iterator[Finding]:
-    """Warn about the pods whose wrappers are so old that they could join another raftq cluster."""
-    pods = {
-        full_name(each.namespace, pod)
-        for each in elections
-        # A leader of that version does not report `unprotected_wrappers`, but all earlier wrappers are unprotected.
-        for pod in (each.earlier_wrappers if leader_version == FIRST_PROTECTED else each.unprotected_wrappers)
-    }
-    if not pods:
-        return
-    found = (
-        f"raftq run has version 0.2.0 in these pods: {', '.join(sorted(pods))}. That version is not protected against "
-        "joining another raftq cluster that has taken over an agent's IP address, so two instances of the program "
-        "could run"
-    )
-    advice = f"update raftq run to version {FIRST_PROTECTED} or later: follow CHANGELOG.md#wrappers-of-version-020"
-    yield Finding.warning(SINGLETONS, found, advice)
 
 
 def check_keep(

@@ -32,8 +32,6 @@ class CopyRow(msgspec.Struct, frozen=True, kw_only=True):
     lacks_last_writes: bool
     contained_in: str | None
     """Name of the saved copy that has all writes of this one, or `None` if this copy was saved."""
-    compared: bool = True
-    """Always true. Programs for version 0.14.0 read this field."""
 
 
 class KeyGroup(msgspec.Struct, frozen=True):

@@ -153,7 +153,6 @@ class ApplicationController:
             term=phase.term if isinstance(phase, rules.ApplicationRunning) else None,
             lease_left_ms=max(0.0, lease.kill_at - now) if lease and wanted else 0.0,
             renew_deadline_ms=renew_deadline_ms,
-            ask_left_ms=renew_deadline_ms,
             healthy=self._lease.healthy,
             holder=None if holder is None else MemberId(holder.holder.partition("@")[0]),
             holder_term=None if holder is None else Term(holder.term),

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
-from typing import Annotated, Literal
+from typing import Literal
 
 import msgspec
 
@@ -129,10 +129,6 @@ class ApplicationState(msgspec.Struct, frozen=True, kw_only=True):
 
     The value is 0 while the application should not run.
     """
-    ask_left_ms: Annotated[
-        Milliseconds,
-        msgspec.Meta(description="Deprecated name of renew_deadline_ms", extra_json_schema={"deprecated": True}),
-    ]
     healthy: bool
     """Whether the application is healthy.
 

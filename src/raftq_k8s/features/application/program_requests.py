@@ -122,7 +122,7 @@ class ProgramRequests:
                 # The program may be on a machine with a slower clock.
                 return msgspec.structs.replace(state, lease_left_ms=CLOCK_RATE_MARGIN * state.lease_left_ms)
         return msgspec.structs.replace(
-            self._application.state(), wanted="stopped", lease_left_ms=0.0, renew_deadline_ms=0.0, ask_left_ms=0.0
+            self._application.state(), wanted="stopped", lease_left_ms=0.0, renew_deadline_ms=0.0
         )
 
     def _running_term(self) -> Term | None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from raftq_k8s.features.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, ElectionCoordinator, WaitingCandidate, next_candidate
 from raftq_k8s.features.singletons.trials import Trials, outcome_of, revision_of
-from raftq_k8s.models.elections import FIRST_PROTECTED, SILENT_MS, ElectionStatus, TrialStatus
+from raftq_k8s.models.elections import SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.raft.types import Milliseconds
 from raftq_k8s.release import VERSION, version_order
 from raftq_k8s.state.commands import ElectionStarting
@@ -39,8 +39,7 @@ def describe(
             waiting=_pods(waiting),
             stops_within_ms=None,
             problem=_describe_wait(coordinator.may_start_at(raft, table, name, next_lease) - raft.now),
-            earlier_wrappers=_legacy_wrappers(everyone, wrappers, VERSION),
-            unprotected_wrappers=_legacy_wrappers(everyone, wrappers, FIRST_PROTECTED),
+            earlier_wrappers=_earlier_wrappers(everyone, wrappers),
             trials=_describe_trials(trials, _pods(waiting)),
         )
     has_ended = coordinator.has_ended(raft, table, name)
@@ -59,7 +58,6 @@ def describe(
         or _describe_failed_trial(trials, (holder.pod, *_pods(waiting))),
         silent_ms=silent_ms,
         earlier_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers, VERSION),
-        unprotected_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers, FIRST_PROTECTED),
         trials=_describe_trials(trials, (holder.pod, *_pods(waiting))),
     )
 
@@ -80,8 +78,8 @@ def _describe_failed_trial(trials: Trials, pods: Sequence[str]) -> str | None:
     return None
 
 
-def _legacy_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str], before: str) -> tuple[str, ...]:
-    limit = version_order(before)
+def _earlier_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str]) -> tuple[str, ...]:
+    limit = version_order(VERSION)
     return tuple(pod for key, pod in pods.items() if key in wrappers and version_order(wrappers[key]) < limit)
 
 
