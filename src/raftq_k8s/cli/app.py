@@ -58,12 +58,11 @@ _COMMANDS = {
     "bench": ["bench"],
     "elections": ["elections"],
     "adopt.command": ["adopt"],
-    "repository_tools": ["simulate"],
 }
 """The commands that each module of this package defines, in the order in which `--help` lists them in a group."""
 
 
-_WITHOUT_CLUSTER = ("agent", "run", "sidecar", "demo", "storage", "certs", "simulate", "version")
+_WITHOUT_CLUSTER = ("agent", "run", "sidecar", "demo", "storage", "certs", "version")
 """Commands that never use the kubeconfig. Passing `--context` or another kubeconfig option to them is an error."""
 
 _IGNORE_CLUSTER = ("raftq bench", "raftq snapshot show", "raftq snapshot restore")

@@ -2,8 +2,6 @@
 
 Each client has one connection, and sends its next request as soon as it receives a response. This process generates the
 load, so it affects the results if it shares a CPU with the agent.
-
-For compatibility, `raftq bench` without `--server` runs `python -m benchmarks`, the repository's full benchmark suite.
 """
 
 import asyncio
@@ -11,7 +9,6 @@ import json as json_text
 import os
 import socket
 import ssl
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from itertools import cycle
@@ -27,7 +24,6 @@ from rich.text import Text
 
 from raftq_k8s.cli.common.client_options import AsJson, CaFile, TokenFile, find_access, find_token
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
-from raftq_k8s.cli.repository_tools import run_tool
 from raftq_k8s.client import TokenUnreadable
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
@@ -102,8 +98,6 @@ def bench(
     token_file: TokenFile = None,
     ca_file: CaFile = None,
     json: AsJson = False,
-    rounds: Annotated[int, typer.Option(hidden=True, min=1, max=1000)] = 20,
-    beside: Annotated[str, typer.Option(hidden=True)] = "all",
 ) -> None:
     """Measure the throughput and latency of writes and reads on a running cluster.
 
@@ -113,13 +107,7 @@ def bench(
     """
     # Ignore RAFTQ_SERVER, so that a cluster that is configured for other commands is never put under load by accident.
     if not server:
-        raise typer.Exit(_run_benchmarks(workloads or [], clients, seconds, rounds, beside, json))
-    if beside not in ("all", "none"):
-        print(
-            "raftq: --beside is ignored with --server; to compare raftq with other systems, run python -m "
-            f"benchmarks --peers {beside} in a clone of the raftq repository",
-            file=sys.stderr,
-        )
+        raise typer.BadParameter("give the URL of the agent to measure", param_hint="'--server'")
     wanted = workloads or list(get_args(Workload))
     if unknown := [each for each in wanted if each not in get_args(Workload)]:
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
@@ -129,19 +117,6 @@ def bench(
     except (TokenUnreadable, ValueError) as error:
         raise typer.BadParameter(str(error), param_hint="'--token-file'" if token_file else "RAFTQ_TOKEN") from error
     raise typer.Exit(_run(_server(server, authorization, ca_file), wanted, counts, seconds, json))
-
-
-def _run_benchmarks(
-    workloads: Sequence[str], clients: str, seconds: float, rounds: int, beside: str, as_json: bool
-) -> int:
-    """Run the repository's benchmark suite (`python -m benchmarks`), and return its exit code.
-
-    This handles `raftq bench` without `--server`, which earlier versions supported. The suite starts its own agents.
-    """
-    arguments = [*(workloads or ("puts", "gets", "failover"))]
-    arguments += ["--clients", clients, "--seconds", f"{seconds:g}", "--rounds", str(rounds)]
-    arguments += [] if beside == "all" else ["--peers", beside]
-    return run_tool("raftq bench without --server URL", "benchmarks", [*arguments, *(["--json"] if as_json else [])])
 
 
 def _client_counts(text: str) -> tuple[int, ...]:

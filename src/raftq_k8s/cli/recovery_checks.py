@@ -1,7 +1,6 @@
 """Finds out whether a member is a poor choice for `raftq recover`, before the command asks for confirmation.
 
-The checks run in the command line, so that they also protect a cluster of older agents. A check that gets no response
-finds nothing, because it must not prevent a recovery.
+A check that gets no response finds nothing, because it must not prevent a recovery.
 """
 
 import asyncio
@@ -62,7 +61,7 @@ async def find_warnings(client: CommandClient, chosen: AgentStatus) -> list[str]
 
 
 def has_newer_log(peer: AgentStatus, chosen: AgentStatus) -> bool:
-    """Compare two logs as a Raft election does. If an older agent omits its last term, compare only their lengths."""
+    """Compare two logs as a Raft election does. If a member has no last term, compare only their lengths."""
     if peer.last_term is None or chosen.last_term is None:
         return peer.last_index > chosen.last_index
     return (peer.last_term, peer.last_index) > (chosen.last_term, chosen.last_index)

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
-from itertools import islice
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Self, TypeAlias, TypeVar
 
@@ -146,8 +145,9 @@ class Client(WriteMethods):
         """
         query = {"prefix": prefix} if limit is None else {"prefix": prefix, "limit": str(http.valid_limit(limit))}
         found = decode((await self._read_data(http.DATA_PATH, **query, consistency=consistency)).body, _Listing)
-        oldest = islice(found.keys.items(), limit)  # agents before 0.10.0 ignore the limit
-        return models.KeyValues(found.revision, {key: Value(bytes(at.value), at.revision) for key, at in oldest})
+        return models.KeyValues(
+            found.revision, {key: Value(bytes(at.value), at.revision) for key, at in found.keys.items()}
+        )
 
     async def send(self, request: HttpRequest, server: str | None = None) -> HttpResponse:
         """Send an arbitrary request to `server`, or by default to any server that responds.

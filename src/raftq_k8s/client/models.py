@@ -146,7 +146,7 @@ class AgentStatus(NodeStatus, frozen=True):
     health: HealthStatus = HealthStatus()
     """Readiness of the agent's pod and health of its application. Values that the agent does not report are `None`."""
     document: DocumentSize | None = None
-    """Size of the agent's copy of the replicated document. `None` for agents before 0.9.0."""
+    """Size of the agent's copy of the replicated document."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True):

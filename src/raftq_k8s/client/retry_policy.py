@@ -54,7 +54,6 @@ During a Raft election, two members may redirect to each other.
 _DECIDED_BY_LOG = frozenset(
     {"precondition-failed", "not-an-object", "document-full", "patch-too-expensive", "no-such-key", "sequence-reused"}
     | {"upload-incomplete"}
-    | {"not-as-expected", "too-much-to-merge"}  # earlier names, sent by 0.1.0 servers with volume format 1
 )
 """Error types that prove that a retried write has not taken effect, even in an earlier attempt.
 

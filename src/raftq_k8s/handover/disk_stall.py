@@ -81,7 +81,7 @@ def _quick_members(configuration: Configuration, answers: Mapping[MemberId, Peer
 
 
 def _may_elect(configuration: Configuration, connected: Set[MemberId], answers: Mapping[MemberId, PeerHealth]) -> bool:
-    """Return whether the others might elect a leader. Agents before 0.11.0 report neither a volume nor a wait."""
+    """Return whether the others might elect a leader."""
     unable = {
         name
         for name, answer in answers.items()

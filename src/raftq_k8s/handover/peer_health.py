@@ -1,9 +1,8 @@
 """The response to `GET /is-application-healthy`. Before a handover, the leader requests this route from a possible
 successor.
 
-The status code shows whether the application passes its health check. The other values are in headers, so that
-agents of earlier versions still understand the response. The route needs no API token. Past events are sent as ages in
-seconds, so clocks need not be synchronized.
+The status code shows whether the application passes its health check. The other values are in headers. The route
+needs no API token. Past events are sent as ages in seconds, so clocks need not be synchronized.
 """
 
 import math
@@ -43,15 +42,15 @@ class PeerHealth(NamedTuple):
     ready_as_follower: bool = False
     """See `ReadinessHistory.ready_as_follower`."""
     listeners: Listeners = Listeners()
-    """Empty if the member does not check its ports, like all agents before 0.6.0."""
+    """Empty if the member does not check its ports."""
     disk_wait_s: float = 0.0
     """See `NodeStatus.disk_wait_ms`."""
     incarnation: str | None = None
-    """The volume with which the member can vote. Empty if it is cut off from all voters, and `None` before 0.11.0."""
+    """The volume with which the member can vote. Empty if it is cut off from all voters."""
     eligible: bool = True
-    """False if `may_lead` stays false until a restart, because of `nofailover` or a drain. True before 0.12.1."""
+    """False if `may_lead` stays false until a restart, because of `nofailover` or a drain."""
     silent_ports: frozenset[int] = frozenset()
-    """See `ListenerWatch.silent_ports`. Empty if the member does not check its ports, and before 0.12.1."""
+    """See `ListenerWatch.silent_ports`. Empty if the member does not check its ports."""
 
     def headers(self) -> dict[str, str]:
         values = {

@@ -120,7 +120,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """
     last_term: Term | None = None
     """Term of the last log entry. Of two logs, the one with the higher `last_term` is newer, and among equals the one
-    with the higher `last_index`. `None` before bootstrap, and if an older agent does not report it.
+    with the higher `last_index`. `None` before bootstrap.
     """
 
     @property

@@ -39,7 +39,7 @@ function Page() {
     setInterval(tick, 1000);
   }, []);
   const isLive = connection.state === "live" || connection.state === "polling";
-  const title = view ? `${isLive ? traffic(view).headline : "Not connected"} · raftq` : "raftq";
+  const title = view ? `${isLive ? view.traffic.headline : "Not connected"} · raftq` : "raftq";
   useEffect(() => {
     document.title = title;
   }, [title]);
@@ -93,16 +93,10 @@ function Page() {
 
 // ------------------------------------------------------------------------------------------------------------ summary
 
-/** Return the routing problems of the cluster. Agents of earlier versions do not send this field. */
-const routingProblems = (view) => view.routing_problems ?? [];
-
-/** Return the agent's verdict on the traffic. An agent of an earlier version, as in a rollback, sends none. */
-const traffic = (view) => view.traffic ?? { state: "unknown", headline: "Traffic is unknown" };
-
 /** Say whether traffic reaches a working leader, in the words of `raftq status`. */
 function Traffic({ view }) {
-  const { state, headline, outage, cause } = traffic(view);
-  const problems = routingProblems(view);
+  const { state, headline, outage, cause } = view.traffic;
+  const problems = view.routing_problems;
   const tone = TONES[state] ?? "warn";
   // Screen readers would otherwise announce the time every second.
   const time = outage && ` for ${outage.at_least ? "at least " : ""}${duration(outage.duration_s)}`;
@@ -183,7 +177,7 @@ function LabelTruth({ view }) {
 
 function judgeLabels(view) {
   const { label, leader } = view;
-  const problem = routingProblems(view).find(({ code }) => code !== "direct-route-broken");
+  const problem = view.routing_problems.find(({ code }) => code !== "direct-route-broken");
   if (view.label_holder) return ["warn", view.label_holder, "the former leader keeps the label and the traffic"];
   if (!label.leaders) return ["", "unknown", "the leader's raftq version does not report it"];
   if (label.labelled_leaders === null && label.leaders.length === 0) {
@@ -208,7 +202,7 @@ function Member({ member, view }) {
       ? { term, "leader for": duration(leaderships(view).at(-1)?.lasted ?? 0) }
       : { term: term ?? "–", "entries behind": lag ?? "–", "round trip": roundTrip };
   const absence = member.waiting_for && !member.problem ? "not voting" : "unreachable";
-  const isFailing = role === "leader" && routingProblems(view).length > 0;
+  const isFailing = role === "leader" && view.routing_problems.length > 0;
   const tone = role === "leader" ? "bad" : "warn";
   const health = {
     pod: state(member.pod_ready, "ready", "not ready", tone),

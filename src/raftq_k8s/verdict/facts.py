@@ -25,7 +25,7 @@ class LabelReport(msgspec.Struct, frozen=True):
     until the member has read the pods.
     """
     leaders: tuple[str, ...] | None = None
-    """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
+    """Names of the pods with the leader label."""
     held: bool = False
     """Whether the member no longer leads, but keeps the leader label until there is a successor."""
     bridge: bool = False

@@ -18,7 +18,6 @@ from raftq_k8s.models.outage import Outage
 from raftq_k8s.verdict.facts import ClusterView, Installation, Route
 from raftq_k8s.verdict.problems import (
     APPLICATION_UNHEALTHY,
-    NO_ENDPOINT,
     describe_clusters,
     describe_silent_ports,
     find_direct_route_fault,
@@ -164,9 +163,6 @@ def _find_endpoints(view: ClusterView) -> Sequence[str] | None:
     """Return the Ready pods with the leader label, or `None` if they are unknown."""
     if view.leader_endpoints is not None:
         return view.leader_endpoints
-    # Agents before 0.5.0 do not list the endpoints here.
-    if view.has_problem(NO_ENDPOINT):
-        return ()
     # A holder that cannot read its own pod would not notice that a successor has taken its label.
     labelled = (each for each in view.members if each.label == "leader" or each.name == view.label_holder)
     return [each.name for each in labelled if each.pod_ready] or None

@@ -233,8 +233,6 @@ async def read_elections(
     try:
         found = await client.elections(service_account_token=token)
     except errors.Unauthorized as error:
-        if error.problem.kind == "token-missing":  # agents of version 0.2.0 ignore a service account token
-            raise
         message = f"the agents rejected the token of the service account {namespace}/default: {error}"
         raise ServiceAccountRefused(message, error.problem) from error
     on_restricted(namespace)

@@ -41,7 +41,7 @@ async def _check_issuer(client: Client) -> list[Finding]:
     """Warn if the certificate of the HTTP API is its own CA."""
     try:
         tls = decode((await client.send(HttpRequest("GET", "/v1/tls"))).body, ReleaseTls)
-    except ClientError:  # older agents lack this route, and other checks report an unreachable agent
+    except ClientError:  # other checks report an unreachable agent
         return []
     found = f"the certificate of the HTTP API {SELF_SIGNED_PROBLEM}"
     return [Finding.warning("certificates", found, SELF_SIGNED_REMEDY)] if tls.self_signed else []

@@ -67,21 +67,21 @@ class MemberTiming(NamedTuple):
 
     clock_ahead_s: float
     """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
-    stalled_s_ago: float | None = math.inf
-    """Seconds since the latest stall, or infinity if none followed the start. `None` if an agent only counts them."""
+    stalled_s_ago: float = math.inf
+    """Seconds since the latest stall, or infinity if none followed the start."""
     election_timeout_s: float | None = None
     """The member's minimum election timeout, or `None` if its metrics are unreadable."""
     refused_s_ago: float = math.inf
-    """Seconds since a write was refused for its token. Infinity if none was, or if the agent is older than 0.10.0."""
+    """Seconds since a write was refused for its token. Infinity if none was."""
 
     @property
     def has_fast_timeouts(self) -> bool:
         return self.election_timeout_s == PROFILES["fast"].minimum_election / 1000
 
     @property
-    def has_stalled_recently(self) -> bool | None:
-        """Whether the latest stall is recent enough for a warning, or `None` if its time is unknown."""
-        return None if self.stalled_s_ago is None else self.stalled_s_ago < _RECENT_STALL_S
+    def has_stalled_recently(self) -> bool:
+        """Whether the latest stall is recent enough for a warning."""
+        return self.stalled_s_ago < _RECENT_STALL_S
 
 
 async def fetch_view(client: Client, remote: "RemoteCluster | None" = None) -> ClusterView | Finding:
@@ -181,13 +181,12 @@ async def fetch_timing(client: Client, member: MemberView) -> MemberTiming | Non
 def read_timing(status: StatusReport, metrics: str, clock_ahead_s: float, date_s: float) -> MemberTiming:
     """Read a member's timing from its status and its `/metrics`. `date_s` is the status's time on its own clock."""
     values = {name: float(value) for name, value in re.findall(r"(?m)^(\w+) (\d+\.?\d*(?:e[+-]\d+)?)$", metrics)}
-    if status.stalled_s_ago is None:
-        has_stalled = bool(values.get("raftq_event_loop_stalls_total"))
-    else:
-        has_stalled = date_s - status.stalled_s_ago > values.get("process_start_time_seconds", -math.inf) + _STARTUP_S
+    stalled_s_ago = math.inf if status.stalled_s_ago is None else status.stalled_s_ago
+    if date_s - stalled_s_ago <= values.get("process_start_time_seconds", -math.inf) + _STARTUP_S:
+        stalled_s_ago = math.inf
     timeout_s = values.get("raftq_minimum_election_timeout_seconds")
     refused_s_ago = values.get("raftq_unauthorized_write_age_seconds", math.inf)
-    return MemberTiming(clock_ahead_s, status.stalled_s_ago if has_stalled else math.inf, timeout_s, refused_s_ago)
+    return MemberTiming(clock_ahead_s, stalled_s_ago, timeout_s, refused_s_ago)
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
@@ -462,7 +461,7 @@ def _advise_on_absence(away: list[MemberId], cluster: ClusterView, place: KubeCo
     foreign = [name for name in away if name in cluster.other_clusters]
     if foreign:
         advice.append(f"another cluster has {', '.join(foreign)}, so see the check clusters")
-    # A leader's hung disk counts only as slow for its first 10 seconds, and in agents before 0.11.0.
+    # A leader's hung disk counts only as slow for its first 10 seconds.
     has_hung_disk = bool(cluster.stalled_disks) or any(
         each.role == "leader" and each.slow_sync_ms for each in cluster.members
     )
@@ -528,15 +527,12 @@ def _check_refused_writes(reports: Mapping[MemberId, MemberTiming]) -> Iterator[
 
 def _check_stalls(reports: Mapping[MemberId, MemberTiming]) -> Iterator[Finding]:
     if stalled := {name: each for name, each in reports.items() if each.has_stalled_recently}:
-        times = (f"{name} ({format_seconds(each.stalled_s_ago or 0)} ago)" for name, each in stalled.items())
+        times = (f"{name} ({format_seconds(each.stalled_s_ago)} ago)" for name, each in stalled.items())
         found = f"the event loop has stalled in {', '.join(times)}; a long stall makes a leader lose its leadership"
         advice = "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent"
         if any(each.has_fast_timeouts for each in stalled.values()):
             advice += "; you can also switch to the steady profile, which has longer timeouts"
         yield Finding.warning("stalls", found, advice)
-    if older := [name for name, each in reports.items() if each.has_stalled_recently is None]:
-        found = f"the event loop has stalled in {', '.join(older)}, but only the log of these older agents shows when"
-        yield Finding.skipped("stalls", found)
 
 
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:

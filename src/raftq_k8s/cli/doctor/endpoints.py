@@ -270,7 +270,7 @@ def _describe_direct_ports(service: ServiceEndpoints, place: KubeContext) -> Fin
         place.kubectl(f"describe service {service.name}"),
         place.kubectl(f"describe endpointslices --selector {SERVICE_LABEL}={service.name}"),
     ]
-    requirement = "the agents have version 0.6.0 or later and the permission to list Services"
+    requirement = "the agents have the permission to list Services"
     if missing := sorted(service.ports.keys() - service.published_ports):
         names = ", ".join(name or "(unnamed)" for name in missing)
         found = f"the direct route {service.name} has no endpoint for these ports: {names}"

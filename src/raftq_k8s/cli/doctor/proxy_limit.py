@@ -44,8 +44,8 @@ def check_limit(pod: str, metrics: str) -> Iterator[Finding]:
 
     refused = total(r'failures_total\{.*reason="limit"\}')
     connections = total(r"connections\{.*\}")
-    limit = total("connection_limit")  # proxies before 0.7.0 do not report it
-    if refused and limit and connections >= _NEARLY_FULL * limit:
+    limit = total("connection_limit")
+    if refused and connections >= _NEARLY_FULL * limit:
         found = (
             f"the proxy in {pod} is refusing clients: it holds {connections:,} of at most {limit:,} connections, and "
             f"has refused {refused:,} since it started"

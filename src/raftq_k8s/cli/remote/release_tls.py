@@ -36,7 +36,7 @@ class ReleaseTls(msgspec.Struct, frozen=True):
     ca: str | None = None
     """The CA certificates in PEM format, or `None` if the system's CAs verify the agents."""
     self_signed: bool = False
-    """Whether the agents' certificate is its own CA. Agents before version 0.4.0 do not report this."""
+    """Whether the agents' certificate is its own CA."""
 
 
 def may_serve_tls(pod: Pod) -> bool:
@@ -110,6 +110,4 @@ async def _ask(http: HttpTransport, pod: str, listen: Callable[[str], Awaitable[
     except ClientError as error:
         return str(error)
     problem = parse_problem(response)
-    if response.status == HTTPStatus.NOT_FOUND and problem.kind:  # an agent of version 0.2.0 or earlier
-        return ReleaseTls()
     return problem.detail.removeprefix(f"{pod}: ") if problem.kind else f"status {response.status}"

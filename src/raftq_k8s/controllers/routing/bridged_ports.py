@@ -11,8 +11,8 @@ Rules:
     anyway, so a change restarts no pod, and a failover waits for no further request.
  3. *A leader never gives the slice up during its term,* because some readers drop an address as soon as any slice loses
     it (see `bridge_rules.py`). Otherwise, the address goes only when the direct route loses it.
- 4. *The slice is one of the bridge's pool.* A leader without such ports, even of version 0.5.0, therefore empties it,
-    and every version of the bridge's Role and of the admission policies covers it.
+ 4. *The slice is one of the bridge's pool.* A leader without such ports therefore empties it, and the bridge's Role
+    and the admission policies cover it.
 """
 
 import re

@@ -155,7 +155,7 @@ class EndpointCheck:
         """Return the agents' pods that Kubernetes has published for each Service that selects the label."""
         try:
             names = [each.metadata.name for each in await self._services.list(max_age_s=RECENT_S)]
-        except KubeRejected:  # a Role that was written for version 0.4.0 or earlier does not allow this
+        except KubeRejected:  # a Role that the user has written may not allow this
             names = [object_names.leader_service(self._statefulset)]
         routed: dict[str | None, set[Uid]] = {}
         for each in await self._services.list_slices(names):

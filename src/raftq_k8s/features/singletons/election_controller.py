@@ -282,7 +282,7 @@ class Elections:
         if members.version >= ELECTION_VERSION or await members.raise_version(ELECTION_VERSION, _VERSION_TIMEOUT_S):
             return
         raise Refused(
-            "singletons cannot be enabled yet. All agents must be reachable and run version 0.2.0 or later, and the "
+            "singletons cannot be enabled yet. All agents must be reachable, and the "
             "cluster must not be paused. The leader then enables singletons automatically"
         )
 
