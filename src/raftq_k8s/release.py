@@ -9,6 +9,8 @@ from functools import cache
 from pathlib import Path
 
 VERSION = "0.14.1"
+OLDEST_SUPPORTED = "0.14.1"
+"""The oldest version from which you can upgrade, and the oldest whose wrapper `raftq adopt` installs."""
 
 _SHORT = 7
 """Number of hexadecimal digits in an abbreviated commit hash."""

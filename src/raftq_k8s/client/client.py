@@ -145,9 +145,8 @@ class Client(WriteMethods):
         """
         query = {"prefix": prefix} if limit is None else {"prefix": prefix, "limit": str(http.valid_limit(limit))}
         found = decode((await self._read_data(http.DATA_PATH, **query, consistency=consistency)).body, _Listing)
-        return models.KeyValues(
-            found.revision, {key: Value(bytes(at.value), at.revision) for key, at in found.keys.items()}
-        )
+        values = {key: Value(bytes(at.value), at.revision) for key, at in found.keys.items()}
+        return models.KeyValues(found.revision, values)
 
     async def send(self, request: HttpRequest, server: str | None = None) -> HttpResponse:
         """Send an arbitrary request to `server`, or by default to any server that responds.

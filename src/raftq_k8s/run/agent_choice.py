@@ -10,14 +10,8 @@ therefore name their cluster in each response, and the wrapper follows these rul
  1. *`--server` defines the cluster.* Its responses are accepted whichever cluster they name, because a recovery, a
     restore and a reinstallation all create a new cluster ID.
  2. *Any other address must name the same cluster.* Otherwise its response counts as a failure, and has no other effect.
-    The request names the cluster too, so that an agent of another cluster does nothing. The ID travels in an HTTP
-    header, because agents of version 0.2.0 reject unknown JSON fields.
- 3. *Agents of version 0.2.0 name no cluster*, so IDs cannot always be compared during an upgrade or rollback. If either
-    ID is missing, an address is accepted for 2 seconds after `--server` has listed it. While the wrapper knows no ID,
-    the list of any agent that names none counts too. Other lists never count, because agents keep listing the last
-    address of a dead member, and each renewal would extend the 2 seconds. The list from `--server` can contain such an
-    address too, so this rule cannot always keep out another cluster of version 0.2.0.
- 4. *`--server` is asked again*, on a new connection, 10 seconds after the cluster ID has changed, and then whenever the
+    The request names the cluster too, so that an agent of another cluster does nothing.
+ 3. *`--server` is asked again*, on a new connection, 10 seconds after the cluster ID has changed, and then whenever the
     time since the change has doubled. The reason is that `--server` itself can lead to another cluster while a node's
     kube-proxy is out of date. A wrapper stays in that cluster at most about twice as long as `--server` was wrong.
 
@@ -36,10 +30,8 @@ from enum import Enum, auto
 
 Address = tuple[str, int]
 
-_LISTED_MS = 2000.0
-"""Milliseconds after a response for which the addresses that it lists are assumed to have the same owners (rule 3)."""
 CHECK_MS = 10_000.0
-"""Shortest time in milliseconds between two returns to `--server` (rule 4)."""
+"""Shortest time in milliseconds between two returns to `--server` (rule 3)."""
 _SILENT_MS = 3000.0
 """Milliseconds for which an address counts as having just timed out. A Raft election is normally over by then."""
 
@@ -64,18 +56,13 @@ class AgentChoice:
         self.server = self.given[0]
         """The address from `--server` that is tried first. When it fails, the next one takes its place."""
         self.cluster: str | None = None
-        """ID of the wrapper's cluster. It is `None` before the first response, and with agents of version 0.2.0."""
+        """ID of the wrapper's cluster. It is `None` until an agent at `--server` has named one."""
         self._changed_at = -math.inf
         self._check_at = math.inf
         """Time at which `--server` is to be asked again."""
         self._is_checking = False
-        self._listed: tuple[Address, ...] = ()
-        """Addresses in the latest list that counts for rule 3."""
-        self._listed_at = -math.inf
-        self._listed_by: str | None = None
-        """Cluster ID in the response that arrived at `_listed_at`."""
-        self._asks_server = self._asks_listed = False
-        """Whether rule 1 and rule 3 apply to the open request."""
+        self._asks_server = False
+        """Whether rule 1 applies to the open request."""
         self._failures: dict[Address, AgentFailure] = {}
         """Addresses that have failed in this round."""
         self._hints: set[Address] = set()
@@ -103,22 +90,16 @@ class AgentChoice:
         Such a connection is no more trustworthy than one to a member's address.
         """
         self._asks_server = self.address in self.given and is_resolved
-        self._asks_listed = self.address in self._listed and now < self._listed_at + _LISTED_MS
-        accepts_any = self._asks_server or (self._asks_listed and self._listed_by is None)
-        return None if accepts_any else self.cluster
+        return None if self._asks_server else self.cluster
 
     def accepts(self, cluster: str | None) -> bool:
         """Return whether the response to the open request may be used. `cluster` is the ID that the response names."""
-        return (
-            self._asks_server or cluster == self.cluster or (self._asks_listed and None in (cluster, self._listed_by))
-        )
+        return self._asks_server or cluster == self.cluster
 
     def learn(self, now: float, cluster: str | None, members: Sequence[Address], *, is_success: bool) -> None:
         """Record an accepted response. Unless it is a success, call `fail` or `stay` next."""
         if members:
             self.members = tuple(members)
-            if self._asks_server or (cluster is None and self.cluster is None):
-                self._listed, self._listed_at, self._listed_by = self.members, now, cluster
         # An error without an ID proves nothing, because an agent that is still starting names no cluster either.
         has_changed = cluster != self.cluster and (is_success or cluster is not None)
         if has_changed or self._check_at == math.inf:

@@ -29,11 +29,6 @@ from raftq_k8s.util.boottime import boottime
 
 CLUSTER_HEADER = "Raftq-Cluster"
 _TOKEN_PROBLEMS = (f"{PROBLEM_PREFIX}token-missing", f"{PROBLEM_PREFIX}invalid-token")
-_RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to the pod ", "this pod does not say ")
-"""Prefixes of the error messages for a rejected service account token, as sent by agents older than 0.3.0.
-
-Newer agents mark these errors with the field `token_kind` instead.
-"""
 _OTHER_SERVER = "set {server} to the address of the raftq agents, for example {scheme}://raftq.raftq:7480"
 _WRONG_CLUSTER = 421
 _NO_ROOM = (409, 429)
@@ -79,7 +74,7 @@ def _describe_refusal(answer: Mapping[str, Any], status: int, remedies: Remedies
     detail = str(answer.get("detail", status))
     if answer.get("type") == TLS_REQUIRED:
         return f"{detail} ({remedies.use_https})"
-    is_about_pod = answer.get("token_kind") == "pod" or detail.startswith(_RELEASED_POD_TOKEN_DETAILS)
+    is_about_pod = answer.get("token_kind") == "pod"
     is_about_option = answer.get("type") in _TOKEN_PROBLEMS and not is_about_pod
     return f"{detail} ({remedies.set_token})" if is_about_option else detail
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from raftq_k8s.run import image_variables, watchdog
-from raftq_k8s.run.container import IDENTITY_VARIABLE, claim_container, hold_name
+from raftq_k8s.run.container import IDENTITY_VARIABLE, claim_container
 from raftq_k8s.run.election_client import DEFAULT_LEASE_S, KEEPS_MS, LEASE_RANGE_S, check_election_name
 from raftq_k8s.run.probes import FIRST_TRIES, INTERVAL_S, TRIES, parse_probes, probes_of_health_check
 from raftq_k8s.run.stop_signal import Candidacy, parse_stop_signal
@@ -38,8 +38,6 @@ _INTERPRETER = [sys.executable, *(["-I"] if sys.flags.isolated else [])]
 The interpreter that is copied into a user's image runs in isolated mode, because the image's `PYTHON*` variables are
 meant for a different interpreter.
 """
-_MAX_SOCKET_NAME = 106
-_LOCK_RETRY_S = 0.2
 _USAGE = """raftq run [--SETTING VALUE]… [--stop-signal NAME] -- COMMAND
        raftq run --election NAME [--server URL]… [--token-file FILE]
                  [--ca-file FILE] [--lease SECONDS | --on-outage keep]
@@ -85,7 +83,7 @@ def main(arguments: Sequence[str]) -> int:
             return 2
         candidacy = "pod" if _is_in_pod() else "machine"
     elif "--server" in options:
-        controller = _sidecar_client_command(own, stop_signal)
+        controller = _sidecar_client_command(own)
     else:
         controller = [*_INTERPRETER, "-m", "raftq_k8s.cli.main", "agent", *own, "--application-watchdog"]
     return _become_watchdog(command, controller, container, variables, stop_signal, candidacy)
@@ -263,7 +261,7 @@ def _find_escapes() -> str | None:
     return None
 
 
-def _sidecar_client_command(own: list[str], stop_signal: int) -> list[str]:
+def _sidecar_client_command(own: list[str]) -> list[str]:
     parser = _Parser()
     parser.add_argument("--server", required=True)
     parser.add_argument("--token-file", default=os.environ.get("RAFTQ_TOKEN_FILE", ""))
@@ -278,7 +276,6 @@ def _sidecar_client_command(own: list[str], stop_signal: int) -> list[str]:
             "raftq run: without --election, COMMAND runs only while the agent at --server is the leader; to run it "
             "as a singleton in one of several pods, add --election NAME before --"
         )
-    _lock(options.server, stop_signal)
     return [
         *_INTERPRETER,
         "-m",
@@ -287,27 +284,6 @@ def _sidecar_client_command(own: list[str], stop_signal: int) -> list[str]:
         options.token_file,
         trim(options.ca_file),
     ]
-
-
-def _lock(server: str, stop_signal: int) -> None:
-    """Take a lock on the agent's address, waiting while another `raftq run` process holds it.
-
-    The lock applies within one network namespace. The stop signal ends the wait and this process, as SIGTERM does.
-
-    The lock keeps two programs from running at the same time if version 0.1.0 is involved. Its agents let every polling
-    program run, and its wrappers send no key by which an agent could tell them apart. Current versions do not depend on
-    the lock (`features/application/program_claim.py`).
-    """
-    reported = False
-    while not hold_name(f"raftq-run {server}"[:_MAX_SOCKET_NAME]):
-        if not reported:
-            reported = True
-            print_unless_full(
-                f"raftq run: waiting to start, because another raftq run process is using the agent at {server}"
-            )
-        # The wrapper runs only on Linux. The condition is for type checks on macOS, which has no `sigtimedwait`.
-        if sys.platform == "linux" and signal.sigtimedwait({stop_signal}, _LOCK_RETRY_S) is not None:
-            sys.exit(0)
 
 
 def _become_watchdog(

@@ -27,10 +27,7 @@ ELECTION_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9])?")
 LEASE_RANGE_S = (5.0, 60.0)
 DEFAULT_LEASE_S = 10.0
 TRIALS_HEADER = "Raftq-Trials"
-"""HTTP header with the wrapper's `TrialReport` as JSON.
-
-It is not a field of the request body, because the first 0.2.0 release rejects fields that it does not know.
-"""
+"""HTTP header with the wrapper's `TrialReport` as JSON."""
 FAILED_HEADER = "Raftq-Failed"
 """HTTP header that is `true` in the exit report of a program that has failed. The agents use it only for metrics."""
 KEEPS_MS = 10**12
@@ -211,7 +208,7 @@ class CandidateState:
         elif request.action == "join":
             self._place["namespace"] = answer["namespace"]  # the agent takes it from the pod's service account token
             self.fencing_token = answer["token"]
-            self._problem = answer.get("problem")  # older agents do not send this field
+            self._problem = answer.get("problem")
             if answer["previous"] is not None:
                 crashed = {"token": answer["previous"], **self._place}
                 self._unreported.append(ElectionRequest("stopped", crashed, _ANSWER_MS, failed=True))

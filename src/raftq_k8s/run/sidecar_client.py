@@ -195,10 +195,6 @@ class SidecarClient:
         self._order_stop()
         if self._may_run:
             return ""
-        if state["state"] == "stopping":
-            # Agents of version 0.1.0 do not track keys, and wait for this report.
-            with contextlib.suppress(ReportRefused):
-                self._agent.report(urandom(8).hex(), state="stopped", term=state["term"])
         return (
             "waiting for permission to start the program; the agent may already have allowed another program to run"
             if state["state"] in ("starting", "promoted")
@@ -216,9 +212,7 @@ class SidecarClient:
         self._kill_at = asked_at + state["lease_left_ms"]
         environment = {"RAFTQ_ROLE": "leader", "RAFTQ_TERM": str(self._term), "RAFTQ_LEADER": state["holder"] or ""}
         environment = variables_for_command() | environment
-        # Agents of the first 0.1.0 release send only `ask_left_ms`.
-        deadline = "renew_deadline_ms" if "renew_deadline_ms" in state else "ask_left_ms"
-        self._watchdog.order_run(self._start, asked_at + state[deadline], self._kill_at, environment)
+        self._watchdog.order_run(self._start, asked_at + state["renew_deadline_ms"], self._kill_at, environment)
         if self._runs and state["state"] == "starting":
             self._agent.report(self._key, state="promoted", term=self._term)
 

@@ -77,9 +77,6 @@ class TrialState:
     def answered(self, answer: Mapping[str, Any]) -> None:
         """Take the records from an agent's response to `join` or `renew`."""
         self.has_joined = True
-        if "trials" not in answer:  # agents of version 0.2.0 hold no trials
-            self._has_passed = True
-            return
         self._records = answer["trials"]
         self._revision_outcome = answer["outcome"]
         self._has_passed = self._has_passed or self._revision_outcome == "passed"

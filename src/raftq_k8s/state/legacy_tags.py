@@ -24,6 +24,10 @@ _TODAYS_TAGS: Final[Mapping[str, str]] = {
 }
 
 
+def _retagged(tag: str, *fields: object) -> list[object]:
+    return [_TODAYS_TAGS.get(tag, tag), *fields]
+
+
 def with_todays_replies(frame: bytes) -> bytes:
     """Convert a snapshot frame that the first 0.1.0 release wrote to the current format.
 
@@ -34,12 +38,7 @@ def with_todays_replies(frame: bytes) -> bytes:
     match msgspec.msgpack.decode(frame):
         case ["sessions", [*sessions]]:
             renewed = [
-                [
-                    session,
-                    used_at,
-                    highest,
-                    [[*reply, [_TODAYS_TAGS.get(tag, tag), *rest]] for *reply, (tag, *rest) in replies],
-                ]
+                [session, used_at, highest, [[*reply, _retagged(*result)] for *reply, result in replies]]
                 for session, used_at, highest, replies in sessions
             ]
             return msgspec.msgpack.encode(["sessions", renewed])

@@ -26,7 +26,7 @@ _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
 """Start of the error text that an agent's Raft port returns to plain HTTP requests.
 
-Released clients compare these bytes too, so they are a fixed marker that `transport/websocket.py` must keep sending.
+Clients compare these bytes, so they are a fixed marker that `transport/websocket.py` must keep sending.
 """
 
 

@@ -43,6 +43,7 @@ from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, is_wrapper, words_of
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.resources import AUTOSCALERS
+from raftq_k8s.release import OLDEST_SUPPORTED, version_order
 
 _REMOVAL_STEPS: Final = (
     "(1) Remove the Deployment's autoscaler or KEDA ScaledObject, if it has one. Scale the Deployment to 0, and wait "
@@ -89,7 +90,7 @@ def decide_update(
 
     If another tool manages the Deployment and an update is due, also returns the step that the user must take.
     """
-    _check_options(agents, stop_signal, trial_s, outage)
+    _check_version(agents)
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     assert wrapped is not None
     proposal = ProposedAdoption(found=found, original=found.deployment, container=wrapped, agents=agents)
@@ -131,13 +132,13 @@ def decide_again(
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     if wrapped is not None and (obstacle := find_tls_loss(wrapped, agents)) is not None:
         raise CannotAdopt(obstacle.removesuffix("."))
-    _check_options(agents, stop_signal, trial_s, outage)
+    _check_version(agents)
     given = AdoptedProgram(
         _choose_container(found, original, container, record), tuple(command), keeps_args, stop_signal
     )
     program = _complete_program(given, original, record)
     _check_not_nested(program.apply_to(find_container(original, program.container)))
-    if wrapped is None and not agents.is_outdated:  # otherwise the wrapper's option is more recent than the record
+    if wrapped is None:  # otherwise the wrapper's option is more recent than the record
         stop_signal = program.stop_signal
     writer = _find_writer(found, program.container)
     chosen = outage.apply_to(chosen_options(found.deployment, stop_signal, trial_s))
@@ -257,12 +258,11 @@ def _with_own_ca(agents: AgentsInfo, deployment: Manifest) -> AgentsInfo:
     return agents
 
 
-def _check_options(agents: AgentsInfo, stop_signal: str, trial_s: float | None, outage: OutageChoice) -> None:
-    given = {"--stop-signal": stop_signal, "--trial": trial_s is not None, "--on-outage keep": outage.keeps}
-    if agents.is_outdated and (option := next((name for name, value in given.items() if value), None)):
+def _check_version(agents: AgentsInfo) -> None:
+    if agents.version and version_order(agents.version) < version_order(OLDEST_SUPPORTED):
         raise CannotAdopt(
-            f"{option} needs raftq run of version 0.3.0 or later, which is "
-            "copied from the agents' image: upgrade the agents' Helm release first"
+            f"the agents have version {agents.version}, but this command needs {OLDEST_SUPPORTED} or later, because "
+            "raftq run is copied from their image: upgrade the agents' Helm release first"
         )
 
 

@@ -143,7 +143,7 @@ class SingletonGoal(NamedTuple):
         if (holder := seen.holder) is None:
             return _explain_absence(seen, self.container)
         name = holder.metadata.name
-        # Agents of version 0.2.0 have no trials, so the program is watched for the same time.
+        # Without a readiness port there are no trials, so the program is watched for the same time.
         outcome = outcomes.get(revision_of(name), "passed" if steady_s >= self.trial_s else "running")
         if outcome != "passed":
             problem = f"timed out waiting for the program in the pod {name} to stay healthy for {self.trial_s:g} s"

@@ -72,8 +72,8 @@ class AgentsInfo(msgspec.Struct, frozen=True):
     """Plain HTTP URL of the Service that routes to all agents. Without TLS, it equals `server`."""
     account: str | None = None
     """The agents' service account as `NAMESPACE:NAME`, if it is known."""
-    is_outdated: bool = False
-    """Whether the image is older than 0.3.0, and lacks trials, `--probes`, `--stop-signal` and https health checks."""
+    version: str = ""
+    """Version of raftq in the label of the agents' pods. Empty if they have no such label."""
     pull_secrets: tuple[str, ...] = ()
     """Names of the image pull secrets of the agents' pods. The Secrets are in the agents' namespace."""
     port_name: str = "http"
@@ -160,8 +160,7 @@ def wrapper_patch(
     spec = deployment["spec"]
     pod = deployment["spec"]["template"]["spec"]
     container = find_container(deployment, program.container)
-    has_trials = has_room_for_port and not agents.is_outdated
-    options = _wrapper_options(deployment, container, agents, dict(chosen), has_trials=has_trials)
+    options = _wrapper_options(deployment, container, agents, dict(chosen), has_trials=has_room_for_port)
     words = [word for option in options.items() for word in option]
     adopted: Manifest = {
         "name": program.container,
@@ -175,7 +174,7 @@ def wrapper_patch(
         adopted["args"] = None
     adopted |= {probe: None for probe in PROBES if probe in container}
     patch: Manifest = {"replicas": 2}
-    if has_trials:
+    if has_room_for_port:
         adopted |= readiness.probe_patch(pod, container, int(options["--readiness-port"]))
         patch |= readiness.deadline_patch(spec, options)
     else:
@@ -213,14 +212,10 @@ def _wrapper_options(
             chosen = {name: value for name, value in chosen.items() if name != "--readiness-port"}
     else:
         chosen = {name: value for name, value in chosen.items() if name not in _TRIAL_OPTIONS}
-    if agents.is_outdated:
-        chosen = {name: value for name, value in chosen.items() if name != "--probes"}
-        if (target := health_check(container)) is not None:
-            options["--health-check"] = target
-    elif "--health-check" not in chosen and (probes := probes_option(container)) is not None:
+    if "--health-check" not in chosen and (probes := probes_option(container)) is not None:
         options["--probes"] = probes
     options |= dict(agents_ca.path_options(container, agents_ca.choose_folder(container), agents.ca))
-    if (name := stop_signal(container, agents)) is not None:
+    if (name := stop_signal(container)) is not None:
         options["--stop-signal"] = name
     return {**options, **chosen}
 
@@ -268,10 +263,10 @@ def with_recorded_probes(container: Manifest, record: Record | None) -> Manifest
     return {field: value for field, value in container.items() if field not in PROBES} | probes
 
 
-def stop_signal(container: Mapping[str, Any], agents: AgentsInfo) -> str | None:
+def stop_signal(container: Mapping[str, Any]) -> str | None:
     """Return a container's `lifecycle.stopSignal`, or `None` if it is absent, SIGTERM or unsupported by the wrapper."""
     name = stop_signal_name((container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM")
-    return None if name == "SIGTERM" or agents.is_outdated else name
+    return None if name == "SIGTERM" else name
 
 
 def add_wrapper(deployment: Manifest, program: AdoptedProgram, patch: Manifest) -> Manifest:

@@ -1,8 +1,7 @@
 """Converts a container's probes into options of `raftq run`, and describes what is lost in the conversion.
 
 The standby does not run the program, so it would fail the program's probes. The wrapper therefore runs them instead of
-the kubelet, and only while the program runs. It gets them in `--probes`, in the format of Kubernetes. A wrapper of
-version 0.2.0 has only `--health-check`, which replaces the liveness probe.
+the kubelet, and only while the program runs. It gets them in `--probes`, in the format of Kubernetes.
 
 The kubelet expands `$(VARIABLE)` and `$$` in a container's command, and so in `--probes`. In a probe, it expands only
 the command of `exec`, and only with the literal values in `env` (`ExpandContainerCommandOnlyStatic`).
@@ -14,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.run.probes import FIRST_TRIES, INTERVAL_S, TRIES, parse_probes
+from raftq_k8s.run.probes import parse_probes
 from raftq_k8s.util.text_input import trim
 
 PROBES: Final = ("startupProbe", "livenessProbe", "readinessProbe")
@@ -83,11 +82,8 @@ def failure_s(probe: Mapping[str, Any]) -> int:
     return int(settings["periodSeconds"]) * int(settings["failureThreshold"])
 
 
-def describe_probes(container: Manifest, old_wrapper: bool) -> Iterator[str]:
+def describe_probes(container: Manifest) -> Iterator[str]:
     """Yield a warning for everything that the probes of `container` lose when the wrapper takes them over."""
-    if old_wrapper:
-        yield from _describe_health_check(container)
-        return
     for name in PROBES:
         for loss in _convert(container, name).losses:
             yield f"The {name.removesuffix('Probe')} probe {loss}"
@@ -174,11 +170,8 @@ def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
     return change(value) if isinstance(value, str) else value
 
 
-# ------------------------------------------------------------------------------------------- wrappers of version 0.2.0
-
-
 def health_check(container: Mapping[str, Any]) -> str | None:
-    """Convert a container's liveness probe into a URL or `HOST:PORT` for `--health-check` of version 0.2.0.
+    """Return the `--health-check` that `raftq adopt` 0.2.0 stored in a Deployment in place of the liveness probe.
 
     Returns `None` if there is no liveness probe. Also returns `None` if the probe runs a command, connects to another
     host, or uses an undeclared port name.
@@ -193,58 +186,3 @@ def health_check(container: Mapping[str, Any]) -> str | None:
     if not request or request.get("httpHeaders") or request.get("scheme", "HTTP") != "HTTP":
         return f"localhost:{port}"
     return f"http://localhost:{port}/{request.get('path', '/').removeprefix('/')}"
-
-
-def _describe_health_check(container: Manifest) -> Iterator[str]:
-    yield (
-        "The agents are older than version 0.3.0, so they cannot test a new revision during a rollout. A broken "
-        "revision may therefore replace the working pods. To stop such rollouts and to keep the container's probes, "
-        "upgrade the Helm release of raftq, and run raftq adopt again."
-    )
-    if container.get("readinessProbe"):
-        yield "The readiness probe will be removed without a replacement."
-    if (target := health_check(container)) is None:
-        if container.get("startupProbe"):
-            yield "The startup probe will be removed without a replacement."
-        if container.get("livenessProbe"):
-            yield (
-                "The liveness probe will be removed without a replacement, so the program will not be restarted if it "
-                "hangs. This probe cannot be converted to raftq run --health-check, which needs a local HTTP URL or "
-                "TCP port."
-            )
-        return
-    probe = container["livenessProbe"]
-    if "://" not in target and "tcpSocket" not in probe:
-        yield (
-            f"The liveness probe will only open a TCP connection to {target}, because this version of raftq run "
-            "supports neither HTTPS, gRPC nor HTTP headers. A program that hangs still passes such a probe."
-        )
-    for variable in container.get("env") or ():
-        if ((variable.get("valueFrom") or {}).get("fieldRef") or {}).get("fieldPath") == "status.podIP":
-            yield (
-                "raftq run sends its health checks to localhost. If the program listens only on the pod's IP address "
-                f"({variable['name']}), the checks will fail and the program will be restarted repeatedly. In that "
-                "case, first make the program listen on all addresses."
-            )
-    yield from _describe_timing(probe, container.get("startupProbe"))
-
-
-def _describe_timing(liveness: Manifest, startup: Manifest | None) -> Iterator[str]:
-    if (timeout_s := liveness.get("timeoutSeconds", 1)) > INTERVAL_S:
-        yield (
-            f"A health check of raftq run fails after a timeout of {INTERVAL_S:g} s. The current liveness probe allows "
-            f"{timeout_s} s."
-        )
-    allowed_s, tolerated_s = INTERVAL_S * TRIES, failure_s(liveness)
-    if tolerated_s != allowed_s:
-        yield (
-            f"raftq run will stop the program after {allowed_s:g} s of failed health checks. The current liveness "
-            f"probe allows {tolerated_s} s."
-        )
-    allowed_s = INTERVAL_S * FIRST_TRIES
-    tolerated_s = sum(each.get("initialDelaySeconds", 0) + failure_s(each) for each in (startup, liveness) if each)
-    if startup or tolerated_s > allowed_s:
-        yield (
-            f"{'The startup probe will be removed. ' if startup else ''}raftq run will stop the program if it does not "
-            f"pass a health check within {allowed_s:g} s of starting. The current probes allow {tolerated_s} s."
-        )

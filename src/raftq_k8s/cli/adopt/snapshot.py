@@ -118,7 +118,7 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
         container.get("imagePullPolicy"),
         service=server,
         account=account and f"{namespace}:{account}",
-        is_outdated=version.startswith(("0.1.", "0.2.")),
+        version=version,
         pull_secrets=tuple(each["name"] for each in pod["spec"].get("imagePullSecrets") or () if each.get("name")),
         port_name=port_names.get(AGENT_PORT) or "http",
     )

@@ -78,7 +78,7 @@ def plan_update(
         return Update(container["name"], {}, (note,) if is_due else (), has_keep(present))
     tls = _plan_tls(template, container, agents, present)
     if has_room_for_port or "--readiness-port" in dict(present):
-        trials = _plan_trials(deployment, container, agents, tls.options, trial_s)
+        trials = _plan_trials(deployment, container, tls.options, trial_s)
     else:
         note = (
             "With hostNetwork on a single node, both pods would need the same port for the readiness probe of raftq "
@@ -92,13 +92,13 @@ def plan_update(
     notes = [*tls.notes, *trials.notes, *outage.notes]
     if options != present:
         patch = combine(patch, _pod_patch(containers=[{"name": container["name"], **with_options(container, options)}]))
-        # The pods may still copy a wrapper of version 0.2.0, which rejects https and most of these options.
+        # The pods may still copy an older wrapper, which may reject these options.
         if _copies_wrapper(template):
             patch = combine(patch, _pod_patch(initContainers=[{"name": "raftq", **image_of(agents)}]))
         else:
             notes.append(
                 "The pods have no init container named raftq, so raftq run itself is not updated. Make sure that it "
-                "has version 0.3.0 or later."
+                "is as new as the agents."
             )
     if patch and not ELECTION_NAME.fullmatch(dict(present).get("--election", "")):
         patch = {}
@@ -123,20 +123,15 @@ def _copies_wrapper(template: Manifest) -> bool:
 # --------------------------------------------------------------------------------------------------------------- trials
 
 
-def _plan_trials(
-    deployment: Manifest, container: Manifest, agents: AgentsInfo, options: list[Option], trial_s: float | None
-) -> _Change:
+def _plan_trials(deployment: Manifest, container: Manifest, options: list[Option], trial_s: float | None) -> _Change:
     """Plan to add the wrapper's readiness probe if it is missing, and to set `--trial` unless `trial_s` is `None`."""
-    if agents.is_outdated:
-        note = "--trial was not set, because the agents are older than 0.3.0. Upgrade their Helm release first."
-        return _Change(options, {}, () if trial_s is None else (note,))
     if "--election" not in dict(options):
         return _Change(options, {}, () if trial_s is None else ("--trial was not set, because it needs --election.",))
     change = _Change(options, {})
     if "--readiness-port" not in dict(options):
         if (obstacle := _find_trial_obstacle(deployment, container, is_requested=trial_s is not None)) is not None:
             return _Change(options, {}, (obstacle,))
-        change = _plan_readiness(deployment, container, agents, options)
+        change = _plan_readiness(deployment, container, options)
     if trial_s is not None:
         change = change._replace(options=with_option(change.options, *trial_option(trial_s)))
     if change.options == options:
@@ -161,7 +156,7 @@ def _find_trial_obstacle(deployment: Manifest, container: Manifest, *, is_reques
     )
 
 
-def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInfo, options: list[Option]) -> _Change:
+def _plan_readiness(deployment: Manifest, container: Manifest, options: list[Option]) -> _Change:
     """Plan to add the wrapper's readiness probe, and to give the wrapper the probes from before the adoption."""
     template = deployment["spec"]["template"]
     record = read_record(deployment)
@@ -179,7 +174,7 @@ def _plan_readiness(deployment: Manifest, container: Manifest, agents: AgentsInf
     generated = [("--health-check", health_check(former)), ("--probes", probes_option(former))]
     options = [each for each in options if each not in generated]
     if not (chosen := [name for name in ("--health-check", "--probes") if name in dict(options)]):
-        notes += describe_probes(probed, agents.is_outdated)
+        notes += describe_probes(probed)
         if (probes := probes_option(probed)) is not None:
             added.append(Option("--probes", probes))
     elif any(name in probed for name in PROBES):

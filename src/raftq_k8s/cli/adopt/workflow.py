@@ -287,16 +287,9 @@ class AdoptWorkflow:
                 f"source. Those steps need the program's command, but {error}"
             ) from error
         stop_signal = choices.stop_signal or command.stop_signal
-        notes = command.notes
-        if agents.is_outdated and stop_signal != choices.stop_signal:
-            stop_signal = ""
-            notes += (
-                f"The image's stop signal is {command.stop_signal}, but raftq run does not support --stop-signal "
-                "before version 0.3.0. When the program has to move to another pod, it will get SIGTERM.",
-            )
         return make_plan(
             found, agents, container, command.words, stop_signal, choices.trial_s, command.keeps_args, choices.outage
-        ), notes
+        ), command.notes
 
     async def _advise(self, rollout: RecreateRollout, advice: Advice, notes: Sequence[str]) -> int:
         """Print the manual steps for adopting a Deployment that a tool such as Helm manages. Return the exit code 1."""

@@ -122,7 +122,7 @@ def check_keep(
             SINGLETONS,
             "the agents have not reported whether they may watch pods. They need that permission for these singletons "
             f"with --on-outage keep: {', '.join(unknown)}",
-            f"try again in a minute. Agents before version {FIRST_PROTECTED} do not watch pods",
+            "try again in a minute",
         )
     for each in keeping:
         if (pod := pods.get((each.namespace, each.holder or ""))) is not None:

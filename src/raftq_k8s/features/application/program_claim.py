@@ -13,9 +13,9 @@ curl. Each start of a program therefore identifies itself with a random key.
     treated as failed, so the leadership moves once its lease has expired. Programs that are waiting to run also poll
     continuously. If they have polled and then disappear, for example because their container is in a crash loop, the
     leadership moves without waiting for the start timeout.
- 4. *All requests without a key* count as one program. They may come from `raftq run` of version 0.1.0 or from a user's
-    own program, which may poll as rarely as it likes. The agent cannot tell which of these requests only inspect the
-    state, so programs with a key take precedence until a request without a key has reported `promoted`.
+ 4. *All requests without a key* count as one program. They may come from a user's own program, which may poll as
+    rarely as it likes. The agent cannot tell which of these requests only inspect the state, so programs with a key
+    take precedence until a request without a key has reported `promoted`.
 
 This state is lost when the agent exits. The Raft log records what the next agent process needs (`program_record.py`).
 """

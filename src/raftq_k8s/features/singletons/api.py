@@ -78,9 +78,7 @@ from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 CLUSTER_HEADER: Final = "Raftq-Cluster"
-"""The header that holds the cluster ID. It is not a JSON field, because the first 0.2.0 release rejects those that it
-does not know.
-"""
+"""The header that holds the cluster ID."""
 _MAX_VERSION: Final = 40
 """Maximum length of a candidate's stored raftq version. The version comes from the untrusted `User-Agent` header."""
 _MAX_HOLD: Final = LONGEST_LEASE / 2
@@ -520,7 +518,7 @@ def _named(request: web.BaseRequest, namespace: str) -> str:
 
 
 def _version(request: web.BaseRequest) -> str:
-    """Return the version of raftq that the candidate runs. It is empty for the first 0.2.0 release."""
+    """Return the version of raftq that the candidate runs."""
     return (
         request.headers.get(hdrs.USER_AGENT, "").removeprefix("raftq/")[:_MAX_VERSION].encode(errors="replace").decode()
     )

@@ -24,9 +24,6 @@ _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
 API token.
 
 The wrapper (`raftq run`) and `Client.lead` read this field.
-
-Wrappers of the second 0.2.0 release ignore this field and look for the word "pod" in `detail` instead, so the
-`detail` of these problems must contain that word.
 """
 
 

@@ -83,7 +83,7 @@ class SingletonCandidate(msgspec.Struct, frozen=True, omit_defaults=True):
     pod: str
     stops_within_ms: int
     version: str = ""
-    """Version of raftq that the candidate runs. Empty for the first 0.2.0 release, which does not send it."""
+    """Version of raftq that the candidate runs. Empty if it sends none."""
     report: TrialReport | None = None
     """What the wrapper knows about trials, or `None` if it takes no part in them."""
 

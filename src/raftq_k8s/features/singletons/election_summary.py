@@ -57,7 +57,7 @@ def describe(
         problem=_describe_problem(holder, waiting, has_ended=has_ended, lost_ms=silent_ms if keeps else 0.0)
         or _describe_failed_trial(trials, (holder.pod, *_pods(waiting))),
         silent_ms=silent_ms,
-        earlier_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers, VERSION),
+        earlier_wrappers=_earlier_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers),
         trials=_describe_trials(trials, (holder.pod, *_pods(waiting))),
     )
 

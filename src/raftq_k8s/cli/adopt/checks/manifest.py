@@ -72,7 +72,7 @@ def check_reserved_paths(proposal: ProposedAdoption) -> Iterator[Concern]:
 
 
 def check_name_length(proposal: ProposedAdoption) -> Iterator[Concern]:
-    if len(proposal.name) > _LONGEST_NAME and not proposal.agents.is_outdated:
+    if len(proposal.name) > _LONGEST_NAME:
         yield warning(
             f"The Deployment's name has more than {_LONGEST_NAME} characters, so the agents may be unable to tell its "
             "revisions apart. A rollout may then not stop if the new revision is broken. Use a shorter name if you "
@@ -121,18 +121,16 @@ def check_memory_limit(proposal: ProposedAdoption) -> Iterator[Concern]:
 
 
 def check_own_probes(proposal: ProposedAdoption) -> Iterator[Concern]:
-    return map(warning, describe_probes(proposal.container, proposal.agents.is_outdated))
+    return map(warning, describe_probes(proposal.container))
 
 
 def check_stop_signal(proposal: ProposedAdoption) -> Iterator[Concern]:
     container = proposal.container
-    agents = proposal.agents
     name = (container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM"
-    if name != "SIGTERM" and stop_signal(container, agents) is None and "--stop-signal" not in proposal.options:
-        reason = "before version 0.3.0" if agents.is_outdated else "with this signal"
+    if name != "SIGTERM" and stop_signal(container) is None and "--stop-signal" not in proposal.options:
         yield warning(
-            f"The container's stop signal is {name}, but raftq run does not support --stop-signal {reason}. When the "
-            "program has to move to another pod, it will get SIGTERM."
+            f"The container's stop signal is {name}, but raftq run does not support --stop-signal with this signal. "
+            "When the program has to move to another pod, it will get SIGTERM."
         )
 
 

@@ -38,7 +38,7 @@ def has_room_for_port(proposal: ProposedAdoption) -> bool:
 def find_node_limits(proposal: ProposedAdoption) -> Iterator[RoomLimit]:
     """Yield a limit for each rule that keeps the Deployment's pods apart."""
     pod = proposal.pod
-    if pod.get("hostNetwork") and not proposal.agents.is_outdated and has_room_for_port(proposal):
+    if pod.get("hostNetwork") and has_room_for_port(proposal):
         cause = "with hostNetwork, raftq run serves its readiness probe on a host port, so each pod needs its own node"
         yield RoomLimit(count_nodes(proposal), cause, "let the pods run on more nodes")
     elif ports := _host_ports(pod):

@@ -32,7 +32,7 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
         elif not (ports := _program_targets(service, proposal)):
             outage = (
                 "the program has stayed healthy for the time set by --trial, because no pod is ready before that"
-                if has_room_for_port(proposal) and not proposal.agents.is_outdated
+                if has_room_for_port(proposal)
                 else "a new pod is ready"
             )
             yield warning(

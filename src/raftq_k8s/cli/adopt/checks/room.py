@@ -46,7 +46,7 @@ def check_room(proposal: ProposedAdoption) -> Iterator[Concern]:
 
 
 def check_readiness_port(proposal: ProposedAdoption) -> Iterator[Concern]:
-    if not has_room_for_port(proposal) and not proposal.agents.is_outdated:
+    if not has_room_for_port(proposal):
         yield warning(
             "With hostNetwork on a single node, both pods would need the same port for the readiness probe of raftq "
             "run, so that probe will not be added. Without it, a rollout will not stop if the new revision is broken, "
