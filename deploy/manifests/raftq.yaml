@@ -523,8 +523,7 @@ spec:
         kubectl.kubernetes.io/default-container: agent
     spec:
       serviceAccountName: "raftq"
-      # The agent's container mounts its service account token explicitly. Other containers get no token, except after
-      # an upgrade from the first 0.1.0 release.
+      # The agent's container mounts its service account token explicitly. Other containers get no token.
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 56

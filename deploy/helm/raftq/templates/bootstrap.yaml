@@ -22,10 +22,9 @@ metadata:
 data:
   size: {{ max 1 .Values.replicaCount | quote }}
   first-ordinal: {{ .Values.ordinalsStart | quote }}
-{{- if include "raftq.isEarlier" . }}
+{{- if .Values.running.birthRecord }}
 ---
-# The bootstrap record of the first 0.1.0 release. Pods of that version write to it until they are replaced, and current
-# agents copy it to NAME-bootstrap.
+# The bootstrap record of the first 0.1.0 release. The agents copy it to NAME-bootstrap. Then you can delete it.
 apiVersion: v1
 kind: ConfigMap
 metadata:

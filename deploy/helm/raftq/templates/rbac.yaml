@@ -33,7 +33,7 @@ rules:
     verbs: [get, patch]
     resourceNames:
       - {{ printf "%s-bootstrap" $name | quote }}
-      {{- if include "raftq.isEarlier" . }}
+      {{- if .Values.running.birthRecord }}
       - {{ printf "%s-birth" $name | quote }}
       {{- end }}
   {{- if include "raftq.usesAuthSecret" . }}

@@ -48,9 +48,8 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ include "raftq.serviceAccount" . | quote }}
-      # The agent's container mounts its service account token explicitly. Other containers get no token, except after
-      # an upgrade from the first 0.1.0 release.
-      automountServiceAccountToken: {{ and .Values.extraContainers (include "raftq.isEarlier" .) | empty | not }}
+      # The agent's container mounts its service account token explicitly. Other containers get no token.
+      automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ include "raftq.gracePeriodSeconds" . }}
       {{- if .Values.podSecurityContext }}

@@ -21,12 +21,12 @@
 ) $kubernetes) -}}
 {{- end -}}
 {{- if not (or .Values.networkPolicy.enabled .Values.networkPolicy.isDeclined) -}}
-{{- fail (printf (print
+{{- fail (print
   "nodeProxy.enabled is true, but the chart would create no NetworkPolicy, so clients could bypass your policies for "
-  "the members through the node proxies. Under `networkPolicy`, set %s`allowExternal: true` to admit every client, or "
-  "%[1]s`allowExternal: false` to admit only those that your policies allow. To write all policies yourself, set "
+  "the members through the node proxies. Under `networkPolicy`, set `allowExternal: true` to admit every client, or "
+  "`allowExternal: false` to admit only those that your policies allow. To write all policies yourself, set "
   "`enabled: false` there (docs/network-policies.md#node-proxies)"
-) (include "raftq.isEarlier" . | empty | ternary "" "`enabled: true` and ")) -}}
+) -}}
 {{- end -}}
 {{- $taken := keys (include "raftq.nodeProxySelector" . | fromYaml) -}}
 {{- $taken = concat $taken (list "controller-revision-hash" "pod-template-generation") -}}

@@ -9,12 +9,12 @@ cluster into `raftq doctor`.
 {{- $name := include "raftq.name" . -}}
 {{- $service := ne $name .Release.Name | ternary (lookup "v1" "Service" .Release.Namespace (printf "%s-headless" $name)) dict -}}
 {{- $running := dict "instance" (dig "spec" "selector" "app.kubernetes.io/instance" $name $service) -}}
-{{- $record := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-birth" $name) -}}
-{{- $_ := set $running "isEarlier" (or .Values.birth .Values.token $record | empty | not) -}}
+{{- $_ := set $running "birthRecord" (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-birth" $name)) -}}
 {{- $_ := set $running "peersSecret" (lookup "v1" "Secret" .Release.Namespace (printf "%s-peers" $name)) -}}
 {{- $_ := set $running "statefulSet" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
 {{- $_ := set $running "pod" (dig "spec" "template" "spec" dict $running.statefulSet) -}}
 {{- $_ := set .Values "running" $running -}}
+{{- if $running.birthRecord }}{{ include "raftq.validateBirthRecord" . }}{{ end -}}
 {{- end -}}
 
 {{/*

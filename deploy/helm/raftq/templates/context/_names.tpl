@@ -65,8 +65,8 @@ app.kubernetes.io/instance: {{ include "raftq.instance" . | quote }}
 {{- end -}}
 
 {{/*
-Return the name of one of the chart's volumes, with the prefix `raftq-` if extraVolumes uses the same name. The first
-0.1.0 release did not reserve these names. Arguments: context, volume name.
+Return the name of one of the chart's volumes, with the prefix `raftq-` if extraVolumes uses the same name.
+Arguments: context, volume name.
 */}}
 {{- define "raftq.volume" -}}
 {{- $name := index . 1 -}}

@@ -1,10 +1,10 @@
 {{/*
 Templates that read the agent settings in extraEnv and extraArgs. They follow the rules of config/loader.py: an
-option overrides an environment variable, an empty variable counts as unset, and deprecated names still work.
+option overrides an environment variable, and an empty variable counts as unset.
 */}}
 
 {{/*
-Return the settings from extraEnv and extraArgs as a JSON object, keyed by their current names. The value of a variable
+Return the settings from extraEnv and extraArgs as a JSON object, keyed by their names. The value of a variable
 with `valueFrom` is null, because the chart cannot know it.
 */}}
 {{- define "raftq.givenSettings" -}}
@@ -31,22 +31,8 @@ with `valueFrom` is null, because the chart cannot know it.
 {{- $_ := set $options $key (trim .) -}}
 {{- end -}}
 {{- end -}}
-{{- $renamed := include "raftq.renamedSettings" . | fromYaml -}}
-{{- $settings := dict -}}
-{{- range list $variables $options -}}
-{{- range $key, $value := . }}{{ $_ := set $settings (get $renamed $key | default $key) $value }}{{ end -}}
-{{- end -}}
-{{- toJson $settings -}}
-{{- end -}}
-
-{{/*
-Return a map from the deprecated names of the agent's settings to their current names, as in config/legacy_settings.py.
-*/}}
-{{- define "raftq.renamedSettings" -}}
-application_signal: application_status_source
-birth_replicas: initial_cluster_size
-maximum_election_ms: maximum_election_timeout_ms
-minimum_election_ms: minimum_election_timeout_ms
+{{- range $key, $value := $options }}{{ $_ := set $variables $key $value }}{{ end -}}
+{{- toJson $variables -}}
 {{- end -}}
 
 {{/*
@@ -58,10 +44,7 @@ Arguments: context, name, default.
 {{- kindIs "string" $value | ternary $value (index . 2) -}}
 {{- end -}}
 
-{{/*
-Return a non-empty string if extraEnv sets a variable. The first 0.1.0 release allowed extraEnv to set some variables
-that this chart sets by default. Arguments: context, variable name.
-*/}}
+{{/* Return a non-empty string if extraEnv sets a variable. Arguments: context, variable name. */}}
 {{- define "raftq.isGiven" -}}
 {{- range (index . 0).Values.extraEnv }}{{ if eq .name (index $ 1) }}true{{ end }}{{ end -}}
 {{- end -}}

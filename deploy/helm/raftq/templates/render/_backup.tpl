@@ -84,7 +84,7 @@ volumes:
         {{ include "raftq.scheme" $ }}://{{ $name }}-{{ add $.Values.ordinalsStart . }}.{{ $name }}-headless.{{ $.Release.Namespace }}.svc:7480
         {{- end }}
     # After a stop, the missed job starts together with the agents. More retries would also repeat each failed upload,
-    # whose new files displace older backups. This is not an argument, because an image of 0.10.0 would reject that.
+    # whose new files displace older backups.
     - name: RAFTQ_BACKUP_WAIT
       value: "150"
     {{- if .Values.auth.reads }}

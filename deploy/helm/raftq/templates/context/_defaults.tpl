@@ -1,29 +1,15 @@
-{{/*
-Support for upgrades from earlier versions of this chart, whose values keep their meaning. Most of this file concerns
-the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
-*/}}
-
-{{/* Add the values that earlier versions lacked, and convert those whose name or default has changed. */}}
+{{/* Add the defaults of the values that are missing, or that depend on the running Helm release. */}}
 {{- define "raftq.completeValues" -}}
 {{- include "raftq.addMissing" (list .Values (include "raftq.laterValues" . | fromYaml)) -}}
 {{- range $key, $default := include "raftq.nodeProxyMaps" . | fromYaml -}}
 {{- if kindIs "invalid" (index $.Values.nodeProxy $key) }}{{ $_ := set $.Values.nodeProxy $key $default }}{{ end -}}
 {{- end -}}
-{{- include "raftq.earlierToken" . -}}
+{{- if kindIs "invalid" .Values.auth.enabled }}{{ $_ := set .Values.auth "enabled" true }}{{ end -}}
 {{- include "raftq.earlierPeersSecret" . -}}
 {{- $policy := .Values.networkPolicy -}}
 {{- $_ := set $policy "isRequested" (empty $policy.enabled | not) -}}
 {{- $_ := set $policy "isDeclined" (eq "false" (toString $policy.enabled)) -}}
-{{- if kindIs "invalid" $policy.enabled }}{{ $_ := set $policy "enabled" (include "raftq.isEarlier" . | empty) }}{{ end -}}
-{{- if include "raftq.isEarlier" . -}}
-{{- if gt (include "raftq.name" . | len) 49 -}}
-{{- $_ := set .Values.directRoute "enabled" false -}}{{/* NAME-leader-direct would be too long */}}
-{{- end -}}
-{{- range $own := list "leaderAnnotations" "followersAnnotations" -}}
-{{- $all := deepCopy ($.Values.service.annotations | default dict) -}}
-{{- $_ := set $.Values.service $own (mergeOverwrite $all (index $.Values.service $own | default dict)) -}}
-{{- end -}}
-{{- end -}}
+{{- if kindIs "invalid" $policy.enabled }}{{ $_ := set $policy "enabled" true }}{{ end -}}
 {{- end -}}
 
 {{/* Recursively add missing keys to a map. An existing `labels` map is left as it is. Arguments: map, defaults. */}}
@@ -91,33 +77,6 @@ backup:
 {{- define "raftq.nodeProxyMaps" -}}
 nodeSelector: {kubernetes.io/os: linux}
 resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 512Mi}}
-{{- end -}}
-
-{{/*
-Return "true" if this Helm release still has the ConfigMap NAME-birth of the first 0.1.0 release, or uses that version's
-values `birth` or `token`. Otherwise return nothing.
-*/}}
-{{- define "raftq.isEarlier" -}}
-{{- if .Values.running.isEarlier }}true{{ end -}}
-{{- end -}}
-
-{{/*
-Convert the value `token` of the first 0.1.0 release to `auth`, and set the default of auth.enabled. In that version,
-clients could write without an API token unless `token` or a setting of the agent configured one. An upgrade keeps that
-behaviour.
-*/}}
-{{- define "raftq.earlierToken" -}}
-{{- $auth := .Values.auth -}}
-{{- with .Values.token -}}
-{{- if .secretName -}}
-{{- $_ := set $auth "secretName" ($auth.secretName | default .secretName) -}}
-{{- $_ := set $auth "reads" (or $auth.reads .reads | default false) -}}
-{{- end -}}
-{{- end -}}
-{{- if kindIs "invalid" $auth.enabled -}}
-{{- $named := or $auth.secretName (include "raftq.setting" (list . "token_file" "")) (include "raftq.setting" (list . "config" "")) -}}
-{{- $_ := set $auth "enabled" (or $named (not (include "raftq.isEarlier" .)) | empty | not) -}}
-{{- end -}}
 {{- end -}}
 
 {{/*
