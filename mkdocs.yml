@@ -144,22 +144,8 @@ nav:
       - benchmarks/README.md
       - design/releasing.md
       - SECURITY.md
-# The pages in docs/ below only forward the links of earlier releases (tests/compatibility/documentation_links.txt).
 not_in_nav: |
   /examples/four_nodes/README.md
-  /failures.md
-  /hardening.md
-  /direct-route.md
-  /subchart.md
-  /application.md
-  /optional/backup.md
-  /choose-an-approach.md
-  /leader-services.md
-  /leases.md
-  /library.md
-  /security-optional.md
-  /singletons.md
-  /wrapper.md
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}

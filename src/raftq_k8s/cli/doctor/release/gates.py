@@ -29,6 +29,6 @@ def check_gates(pod: Pod) -> Issue:
     advice = (
         "the gate waits until the pod passes a load balancer's health check, which is normal for a new pod. If only "
         "the leader can pass that check, as with /is-leader, change the health check or the backend as described in "
-        "docs/route-to-leader.md#use-a-cloud-load-balancer"
+        "docs/expose.md#use-a-cloud-load-balancer"
     )
     return Issue("gate", found, advice)
