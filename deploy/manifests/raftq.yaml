@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 spec:
   podSelector:
     matchLabels:
@@ -53,7 +53,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -71,7 +71,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 # The agents' pods mount a service account token explicitly. Other pods that use this ServiceAccount get no token by
 # default.
 automountServiceAccountToken: false
@@ -87,7 +87,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 type: Opaque
 
 ---
@@ -101,7 +101,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 ---
 # The members that bootstrap a new raftq cluster. This is not in the pod template, because scaling must not restart the
 # pods.
@@ -113,7 +113,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 data:
   size: "3"
   first-ordinal: "0"
@@ -127,7 +127,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -240,7 +240,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 rules:
   # The agents need `delete` because some clusters require it to change an object's owner. OpenShift requires
   # `endpointslices/restricted`.
@@ -289,7 +289,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 rules:
   # The agents need `delete` because some clusters require it to change an object's owner. OpenShift requires
   # `endpointslices/restricted`.
@@ -314,7 +314,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -332,7 +332,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -350,7 +350,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -372,7 +372,7 @@ metadata:
     app.kubernetes.io/component: headless
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.14.1
+    app.kubernetes.io/version: 0.15.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -399,7 +399,7 @@ metadata:
     app.kubernetes.io/component: members
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.14.1
+    app.kubernetes.io/version: 0.15.0
 spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
@@ -422,7 +422,7 @@ metadata:
     app.kubernetes.io/component: leader
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.14.1
+    app.kubernetes.io/version: 0.15.0
 spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
@@ -446,7 +446,7 @@ metadata:
     app.kubernetes.io/component: followers
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.14.1
+    app.kubernetes.io/version: 0.15.0
 spec:
   type: ClusterIP
   publishNotReadyAddresses: false
@@ -472,7 +472,7 @@ metadata:
     app.kubernetes.io/component: direct
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.14.1
+    app.kubernetes.io/version: 0.15.0
 spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
@@ -495,7 +495,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.14.1"
+    app.kubernetes.io/version: "0.15.0"
 spec:
   replicas: 3
   serviceName: "raftq-headless"
@@ -564,7 +564,7 @@ spec:
             weight: 100
       containers:
         - name: agent
-          image: "localhost/raftq:0.14.1"
+          image: "localhost/raftq:0.15.0"
           args:
             - agent
           env:

@@ -1,4 +1,4 @@
-ARG RAFTQ_IMAGE=localhost/raftq:0.14.1
+ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
 ARG PYTHON_IMAGE=python:3.13-slim
 FROM ${RAFTQ_IMAGE} AS raftq
 

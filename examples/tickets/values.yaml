@@ -4,7 +4,7 @@ leaderPorts: [8080]
 extraContainers:
   - name: tickets
     # The agents' image contains Python, aiohttp and raftq's client.
-    image: localhost/raftq:0.14.1
+    image: localhost/raftq:0.15.0
     command: [/opt/raftq/bin/python, /app/server.py]
     env:
       - name: TOKEN  # has two lines during a rotation, and the client sends only the first

@@ -31,7 +31,7 @@ class StatusReport(NodeStatus, frozen=True):
     """A member's response to `/v1/status`. A new field needs a default, for members of the previous release."""
 
     version: str | None = None
-    """raftq version that the member runs, such as `0.14.1`."""
+    """raftq version that the member runs, such as `0.15.0`."""
     commit: str | None = None
     """Git commit from which the member's raftq version was built."""
     node: str | None = None
