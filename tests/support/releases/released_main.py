@@ -18,6 +18,8 @@ from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT, HISTORY
 from tools.release.archive import unpack
 
+RELEASE = "46562725"
+"""The latest release, 0.14.1."""
 RELEASED = (
     "8fbebe1",
     "530d61d",
