@@ -252,7 +252,6 @@ class FakeApplicationController:
             term=Term(7),
             lease_left_ms=4000.0,
             renew_deadline_ms=2000.0,
-            ask_left_ms=2000.0,
             healthy=True,
             holder=ME,
             holder_term=Term(7),
