@@ -1,16 +1,18 @@
-"""On untested versions of aiohttp, a busy connection is not taken for idle, and a malformed body does nothing."""
+"""With only aiohttp's public API, a busy connection is not taken for idle, and a malformed body does nothing."""
 
+import ast
 import asyncio
+import inspect
+import re
 
 import pytest
+from aiohttp import web
 from aiohttp.http_parser import HttpRequestParserPy
 
-from raftq_k8s.api.connections import MAX_HEADER_BYTES
-from raftq_k8s.api.portable_connection import IDLE_ITERATIONS
+from raftq_k8s.api.connections import IDLE_ITERATIONS, MAX_HEADER_BYTES, Connection
 from raftq_k8s.state.commands import PutKey
+from raftq_k8s.transport.listener import IncomingConnection
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.usefixtures("untested_aiohttp")
 
 PUT = b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\n"
 LAST = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -19,7 +21,7 @@ LARGE = b'"%s"' % (b"x" * MAX_HEADER_BYTES)
 
 @pytest.fixture(autouse=True)
 def no_grace(monkeypatch):
-    monkeypatch.setattr("raftq_k8s.api.portable_connection.HEADER_GRACE_S", 0)
+    monkeypatch.setattr("raftq_k8s.api.connections.HEADER_GRACE_S", 0)
 
 
 @pytest.fixture
@@ -41,6 +43,13 @@ async def connect(api):
 async def let_idle_check_run():
     for _ in range(3 * IDLE_ITERATIONS):
         await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("handler_class", [Connection, IncomingConnection])
+def test_handlers_use_no_private_attributes_of_aiohttp(handler_class):
+    nodes = ast.walk(ast.parse(inspect.getsource(handler_class)))
+    names = {node.attr for node in nodes if isinstance(node, ast.Attribute)} | set(vars(handler_class))
+    assert {name for name in names & set(dir(web.RequestHandler)) if re.match("_[a-z]", name)} == set()
 
 
 async def test_large_body_is_not_taken_for_headers(connect, raftq):
