@@ -26,7 +26,7 @@ async def sell(data: StateData, order: str) -> int:
     if ticket is None:
         last: int = await data.get("last-ticket", 0)
         if last == 0 and await data.get("ticket/1") is not None:
-            raise CounterMissing("an earlier seller has sold tickets: set the key last-ticket to the highest number")
+            raise CounterMissing("set last-ticket: see examples/tickets/README.md#set-the-counter-of-an-old-document")
         ticket = last + 1
         data.put("last-ticket", ticket)
         data.put(f"order/{order}", ticket)

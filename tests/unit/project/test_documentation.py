@@ -26,8 +26,11 @@ PAGES = [
     *(page for part in ("docs", "deploy", "examples", "simulator") for page in sorted((ROOT / part).rglob("*.md"))),
 ]
 _CODE_BLOCK = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
-_NAMED_PAGE = re.compile(r"\b((?:docs/[\w/-]+|CHANGELOG)\.md)(?:#([\w-]+))?")
-_TEXT_SUFFIXES = (".html", ".js", ".json", ".py", ".sh", ".tpl", ".txt", ".yaml")
+_NAMED_PAGE = re.compile(
+    r"\b((?:(?:benchmarks|deploy|docs|examples|simulator|tests)/[\w/-]+|CHANGELOG|CONTRIBUTING|SECURITY)\.md)"
+    r"(?:#([\w-]+))?"
+)
+_TEXT_SUFFIXES = ("", ".go", ".html", ".js", ".json", ".md", ".py", ".sh", ".tpl", ".txt", ".yaml", ".yml")
 
 
 def test_the_generated_tables_are_up_to_date() -> None:
@@ -45,14 +48,13 @@ def test_links_inside_the_project_lead_to_a_file_and_a_heading(page: Path) -> No
 
 
 def _anchors(page: Path) -> set[str]:
-    """Anchors that GitHub gives to the headings of a page, and those that are written in HTML."""
+    """Anchors that GitHub gives to the headings of a page."""
     text = _CODE_BLOCK.sub("", page.read_text())
     headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
-    written = re.findall(r'<a id="([^"]+)">', text)
-    return {*written, *(re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings)}
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("place", ["src", "deploy", "examples", "tools", "tests/compatibility/documentation_links.txt"])
+@pytest.mark.parametrize("place", ["src", "deploy", "examples", "tools", ".github", "Makefile"])
 def test_pages_that_messages_alerts_and_values_name_exist_with_their_heading(place: str) -> None:
     files = [ROOT / place, *(ROOT / place).rglob("*")]
     texts = [path.read_text() for path in files if path.is_file() and path.suffix in _TEXT_SUFFIXES]
@@ -95,8 +97,11 @@ def test_the_pages_about_http_name_every_request_and_no_other() -> None:
     assert {*re.findall(r"`([A-Z]+) (/[^`]*)`", table)} == {*routes}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize(
+    "page", [page for page in PAGES if page.name != "CHANGELOG.md"], ids=lambda page: str(page.relative_to(ROOT))
+)
 def test_every_metric_that_a_page_names_exists(page: Path) -> None:
+    """Except in the changelog, which also names removed metrics."""
     named = re.findall(r"\braftq_\w+_(?:total|seconds|info|bytes|entries|index)\b", page.read_text())
     assert {*named} <= {*METRICS, *re.findall(r"# TYPE (\w+)", render_metrics([]))}
 

@@ -19,6 +19,5 @@ def test_no_module_has_more_than_700_lines():
     assert [file for file in PACKAGE.rglob("*.py") if file.read_bytes().count(b"\n") > 700] == []
 
 
-def test_package_root_has_only_the_public_names_and_aliases():
-    aliases = {"leader_services", "leases", "programs"}
-    assert {file.stem for file in PACKAGE.glob("*.py")} - aliases == {"__init__", "library", "release"}
+def test_package_root_has_only_the_public_names():
+    assert {file.stem for file in PACKAGE.glob("*.py")} == {"__init__", "library", "release"}
