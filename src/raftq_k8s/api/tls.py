@@ -27,7 +27,7 @@ from raftq_k8s.api.http import json_response, route
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import decode_text
 from raftq_k8s.util.timestamp import rfc3339
 from raftq_k8s.util.tls_context import create_tls_context
 from raftq_k8s.util.tls_files import (
@@ -204,7 +204,7 @@ class HttpTls:
 
 def _read_authorities(path: Path) -> str:
     """Return the certificates of a PEM file. Anything else is left out, because `GET /v1/tls` publishes the result."""
-    text = to_utf8(path.read_bytes()).decode("ascii", "replace")
+    text = decode_text(path.read_bytes(), "replace")
     bodies = _CERTIFICATE.findall(text)
     if not bodies or len(bodies) != text.count(_BEGIN):
         raise UnusableFile(

@@ -32,7 +32,7 @@ from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import ConfigError
 from raftq_k8s.release import release
-from raftq_k8s.util.text_input import split_lines
+from raftq_k8s.util.text_input import decode_text, trim
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.remote.cluster import RemoteCluster
@@ -246,7 +246,7 @@ def find_secrets(token_file: Path | None) -> set[str]:
     words = set(os.environ.get("RAFTQ_TOKEN", "").split())
     for file in filter(None, files):
         with contextlib.suppress(OSError):
-            words |= set(b" ".join(split_lines(file.read_bytes())).decode(errors="replace").split())
+            words |= set(map(trim, decode_text(file.read_bytes(), "replace").split()))
     return {word for word in words if len(word) >= _MIN_SECRET_LENGTH and "-----" not in word}
 
 

@@ -61,6 +61,7 @@ def validate_document(body: bytes) -> bytes:
 
 def _validate(body: bytes, max_depth: int) -> bytes:
     try:
+        body = to_utf8(body)
         _decoder.decode(body)
     except RecursionError:
         raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels") from None
@@ -69,8 +70,6 @@ def _validate(body: bytes, max_depth: int) -> bytes:
             "a string in the JSON is not valid UTF-8, or contains an unpaired Unicode surrogate"
         ) from None
     except ValueError as error:
-        if (text := to_utf8(body)) != body:
-            return _validate(text, max_depth)
         raise InvalidJson(str(error)) from None
     if body.count(b"[") + body.count(b"{") > max_depth and _depth(body) > max_depth:
         raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels")

@@ -18,6 +18,7 @@ hello message. The secret controls who may connect. It does not protect later tr
 requires TLS.
 """
 
+import codecs
 import hmac
 import logging
 import re
@@ -34,7 +35,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.frames import CloseCode
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.util.text_input import split_lines, to_utf8
+from raftq_k8s.util.text_input import split_lines
 from raftq_k8s.util.tls_context import create_tls_context
 from raftq_k8s.util.tls_files import (
     SELF_SIGNED_PROBLEM,
@@ -321,8 +322,14 @@ def _proof(secret: bytes, side: bytes, challenges: bytes) -> bytes:
 
 
 def _read_secrets(path: Path) -> tuple[bytes, ...]:
-    """Return the shared secrets in a file. Raises `UnusableFile` if it contains none, or one that is too short."""
-    found = tuple(filter(None, map(bytes.strip, to_utf8(path.read_bytes()).split(b"\n"))))
+    """Return the shared secrets in a file. Raises `UnusableFile` if it contains none, or one that is too short.
+
+    A secret can be random bytes, so the file is not decoded.
+    """
+    content = path.read_bytes().removeprefix(codecs.BOM_UTF8)
+    if content.count(0) > len(content) / 3:  # in UTF-16, every second byte of a typed secret is zero
+        raise UnusableFile(f"{path} seems to be in UTF-16, because it has many zero bytes; save the file as UTF-8")
+    found = tuple(filter(None, map(bytes.strip, content.split(b"\n"))))
     if not found:
         raise UnusableFile(f"{path} contains no shared secret")
     if len(min(found, key=len)) < _MIN_SECRET_BYTES:

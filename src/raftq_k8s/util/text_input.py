@@ -1,11 +1,12 @@
 """Normalizes the encoding and surrounding whitespace of user input, such as settings, tokens, secrets and JSON.
 
 Editors and shells on Windows may write a byte order mark or UTF-16. A value from a file, a ConfigMap or the clipboard
-may be surrounded by spaces or line breaks. Use `to_utf8` for the content of files and request bodies, `split_lines`
-for tokens and secrets, `trim` for a single value, and `suggest` for a misspelled name.
+may be surrounded by spaces or line breaks. Use `decode_text` or `to_utf8` for the content of files and request bodies,
+`split_lines` for a file with tokens, `trim` for a single value, and `suggest` for a misspelled name.
 """
 
 import codecs
+import json
 import string
 from collections.abc import Iterable
 from pathlib import Path
@@ -14,46 +15,35 @@ _AROUND = string.whitespace + "\u00a0\u200b\ufeff"
 """Characters that `trim` removes: whitespace, the no-break space, the zero-width space and the byte order mark."""
 
 
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, and drop a byte order mark. `errors` is passed to `bytes.decode`."""
+    return data.decode(json.detect_encoding(data), errors)
+
+
 def to_utf8(data: bytes) -> bytes:
-    """Convert text to UTF-8 without a byte order mark. The input may be UTF-8 or UTF-16.
+    """Convert text to UTF-8 without a byte order mark. Raises `UnicodeError` if the conversion fails.
 
-    Other data is returned unchanged, so that the code that parses it can report any error.
+    Plain UTF-8 is returned unchecked, because a decoded copy of a large body can take four times its memory.
     """
-    try:
-        return data.decode(encoding).encode() if (encoding := _encoding_of(data)) else data
-    except UnicodeError:
-        return data
-
-
-def _encoding_of(data: bytes) -> str:
-    """Return the name of the codec that is needed to convert `data` to plain UTF-8.
-
-    Return an empty string if `data` neither has a byte order mark nor looks like UTF-16.
-    """
-    if data.startswith(codecs.BOM_UTF8):
-        return "utf-8-sig"
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    even, odd = data[0:8:2], data[1:8:2]  # every second byte of UTF-16 is zero where the text is Latin
-    if odd and all(even) and not any(odd):
-        return "utf-16-le"
-    return "utf-16-be" if odd and all(odd) and not any(even) else ""
+    return data if json.detect_encoding(data) == "utf-8" else decode_text(data).encode()
 
 
 def read_text(path: Path) -> str:
-    """Read a UTF-8 or UTF-16 file. Raises `OSError`, or `ValueError` if the file is in neither encoding."""
+    """Read a text file with `decode_text`. Raises `OSError`, or `ValueError` if the file cannot be decoded."""
     try:
-        return to_utf8(path.read_bytes()).decode()
+        return decode_text(path.read_bytes())
     except UnicodeDecodeError as error:
-        raise ValueError(f"the file is not valid UTF-8 at byte {error.start + 1}; save the file as UTF-8") from None
+        raise ValueError(
+            f"the file is not valid {error.encoding.upper()} at byte {error.start + 1}; save the file as UTF-8"
+        ) from None
 
 
 def split_lines(data: bytes) -> list[bytes]:
-    """Return the non-empty lines of a file with tokens or secrets as UTF-8, without surrounding whitespace.
+    """Return the non-empty lines of a file with tokens or secrets, without surrounding whitespace.
 
-    A line ends with LF, CRLF or CR. Any line may have a byte order mark, because the file may be a concatenation.
+    A line ends with LF, CRLF or CR. Any line may have a UTF-8 byte order mark, because the file may be a concatenation.
     """
-    lines = (line.removeprefix(codecs.BOM_UTF8).strip() for line in to_utf8(data).splitlines())
+    lines = (line.removeprefix(codecs.BOM_UTF8).strip() for line in data.splitlines())
     return list(filter(None, lines))
 
 

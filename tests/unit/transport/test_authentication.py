@@ -18,7 +18,6 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport import crash_detection, listener
 from raftq_k8s.transport.authentication import (
     DIALER,
-    LEGACY_DIALER,
     PeerTls,
     ServiceZone,
     SharedSecret,
@@ -387,25 +386,6 @@ async def test_members_with_same_secret_connect(start, tmp_path):
     await exchange_messages(a, b)
 
 
-class LegacySecret(SharedSecret):
-    """Knows only the dialer label of the first 0.1.0 release."""
-
-    def verify(self, side, challenges, proof):
-        return side != DIALER and super().verify(side, challenges, proof)
-
-    def prove(self, side, challenges):
-        return super().prove(LEGACY_DIALER if side == DIALER else side, challenges)
-
-
-@pytest.mark.parametrize("earlier_dials", [True, False])
-async def test_member_of_the_legacy_release_connects(start, tmp_path, earlier_dials):
-    today = await start(A, secret=shared_secret(tmp_path, "0123456789abcdef"))
-    earlier = await start(B, secret=LegacySecret(tmp_path / "secret"))
-    dialer, listener = (earlier, today) if earlier_dials else (today, earlier)
-    dialer.discover(listener)
-    await until(lambda: today.connected(earlier) and earlier.connected(today), "both to be connected")
-
-
 async def test_secret_and_certificates_together(start, certificates, tmp_path):
     shared = shared_secret(tmp_path, "0123456789abcdef")
     a, b = [await start(member, secret=shared, tls=certificates.tls(member)) for member in (A, B)]
@@ -574,23 +554,6 @@ async def test_unexpected_error_in_tls_handshake_does_not_end_node(start, certif
     await connect_both(a, b)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_secret_file_saved_on_windows_has_the_same_secret(tmp_path, encoding):
-    plain = shared_secret(tmp_path, "a shared secret of members")
-    (tmp_path / "other").write_bytes("a shared secret of members\r\n".encode(encoding))
-    saved = SharedSecret(tmp_path / "other")
-    assert plain.verify(DIALER, b"challenges", saved.prove(DIALER, b"challenges"))
-    assert saved.verify(DIALER, b"challenges", plain.prove(DIALER, b"challenges"))
-
-
-def test_member_of_an_earlier_release_takes_the_byte_order_mark_for_a_part_of_the_secret(tmp_path):
-    secret = "\ufeffa shared secret of members"
-    earlier = hmac.digest(secret.encode(), DIALER + b"challenges", "sha256")
-    current = shared_secret(tmp_path, secret)
-    assert current.prove(DIALER, b"challenges") == earlier
-    assert current.verify(DIALER, b"challenges", earlier)
-
-
 OLD, NEW = b"the old shared secret", b"the new shared secret"
 
 
@@ -608,22 +571,39 @@ async def test_secret_can_be_rotated_with_any_line_ending(start, tmp_path, endin
     await connect_both(await start(A, secret=first), await start(B, secret=second))
 
 
+BOM = b"\xef\xbb\xbf"
+
+
 @pytest.mark.parametrize(
-    ("content", "earlier_secret"),
+    ("content", "key"),
     [
         (OLD + b"\r", OLD),
         (OLD + b"\r\n" + NEW, OLD),
-        (OLD + b"\r" + NEW + b"\r", OLD + b"\r" + NEW),
-        (b"\xef\xbb\xbf" + OLD + b"\r" + NEW, b"\xef\xbb\xbf" + OLD + b"\r" + NEW),
+        (OLD + b"\r" + NEW + b"\r", OLD),
+        (BOM + OLD + b"\r\n", OLD),
+        (BOM + b"\r\n " + OLD + b"\r" + NEW, OLD),
         (b"\xff\r" + OLD, b"\xff\r" + OLD),
+        (b"\xff\xfe" + OLD, b"\xff\xfe" + OLD),
+        (b"\0\x80" + OLD + b"!\n", b"\0\x80" + OLD + b"!"),
+        (b"\x80\0" + OLD + b"!", b"\x80\0" + OLD + b"!"),
     ],
 )
-def test_member_of_an_earlier_release_derives_the_same_secret(tmp_path, content, earlier_secret):
-    current, challenge = secret_of(tmp_path, "secret", content), new_challenge()
-    for challenges in (b"0" * 64 + bytes.fromhex(challenge), challenge.encode() + bytes(32)):
-        earlier = hmac.digest(earlier_secret, DIALER + challenges, "sha256")
-        assert current.prove(DIALER, challenges) == earlier
-        assert current.verify(DIALER, challenges, earlier)
+def test_key_is_the_first_line_as_bytes(tmp_path, content, key):
+    """The release derives the same keys, or its members could not connect during an upgrade."""
+    secret, proof = secret_of(tmp_path, "secret", content), hmac.digest(key, DIALER + b"challenges", "sha256")
+    assert secret.prove(DIALER, b"challenges") == proof
+    assert secret.verify(DIALER, b"challenges", proof)
+
+
+def test_challenge_has_the_prefix_that_the_release_needs():
+    assert bytes.fromhex(new_challenge()).startswith(b"lines:")
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("ending", ["", "\r\n"])
+def test_secret_in_utf16_is_refused_with_its_cause(tmp_path, encoding, ending):
+    with pytest.raises(UnusableFile, match="UTF-16"):
+        secret_of(tmp_path, "secret", (OLD.decode() + ending).encode(encoding))
 
 
 def test_short_part_of_a_secret_with_a_carriage_return_is_not_accepted(tmp_path):

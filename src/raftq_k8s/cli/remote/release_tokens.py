@@ -9,7 +9,7 @@ from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import SECRETS, SERVICE_ACCOUNT_TOKENS
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.util.agent_address import current_token
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import decode_text
 
 _USERS_FOLDER, _GENERATED_FOLDER = "/etc/raftq/token", "/etc/raftq/auth"
 """Mount paths in an agent's pod: of the Secret that the user supplies, and of the chart's own Secret."""
@@ -61,7 +61,7 @@ async def read_agent_token(api: KubeApi, pods: Sequence[Pod]) -> str | None:
             if key == "token":
                 return None
             continue  # the account may be allowed to read only the Secret with the API token
-        if token := current_token(to_utf8(data.get(key, b"")).decode(errors="replace")):
+        if token := current_token(decode_text(data.get(key, b""), "replace")):
             return token
     return None
 

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import yaml
 
 from raftq_k8s.kube.yaml_text import Unquoted, as_yaml
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import decode_text
 
 Manifest: TypeAlias = dict[str, Any]
 
@@ -61,7 +61,7 @@ def read(data: bytes) -> list[Document]:
     if len(data) > MAX_BYTES:
         raise Unreadable(f"the input is larger than {MAX_BYTES >> 20} MiB")
     try:
-        stream = to_utf8(data).decode().replace("\r\n", "\n")
+        stream = decode_text(data).replace("\r\n", "\n")
     except ValueError:
         raise Unreadable("the input is not text in UTF-8") from None
     stream = stream.removesuffix("\n") + "\n"  # as kubectl does, which matters if the file ends in a block of text
