@@ -31,9 +31,9 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.util.agent_address import is_loopback
+from raftq_k8s.util.host_port import is_loopback
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
-from raftq_k8s.util.text_input import split_lines
+from raftq_k8s.util.text_input import split_lines, to_utf8
 
 TOKEN_CHECK_INTERVAL_S = 1.0
 TOKEN_PROBLEMS = ("token-missing", "invalid-token")
@@ -237,7 +237,7 @@ def _read_digests(path: Path) -> tuple[bytes, ...]:
     Digests all have the same length, so the time of a comparison reveals nothing about a token.
     """
     with path.open("rb") as file:
-        lines = split_lines(file.read(_MAX_TOKEN_FILE_BYTES))
+        lines = split_lines(to_utf8(file.read(_MAX_TOKEN_FILE_BYTES)))
     digests = tuple(sha256(line).digest() for line in lines)
     if not digests:
         raise ValueError("the file contains no token")

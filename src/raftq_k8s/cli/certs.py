@@ -6,11 +6,8 @@ The files have the same names as in a Kubernetes TLS Secret: `tls.crt`, `tls.key
 by their owner. Each file is replaced atomically, because a running agent may reload it at any time.
 """
 
-import os
 import re
-import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from shlex import quote
@@ -26,6 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from raftq_k8s.cli.common.client_options import AsJson
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.values_file import MERGE, value_lines
+from raftq_k8s.util.replace_file import replace_file
 from raftq_k8s.util.text_input import trim
 
 SHARED = "all-pods"
@@ -202,8 +200,8 @@ def load_or_create_authority(folder: Path) -> CertificateAuthority:
     certificate, key = folder / "ca.crt", folder / "ca.key"
     if not certificate.exists() and not key.exists():
         created = _create_authority()
-        _write(key, _pem(created.key), _OWNER_ONLY)
-        _write(certificate, created.certificate.public_bytes(Encoding.PEM), _READABLE)
+        replace_file(key, _pem(created.key), _OWNER_ONLY)
+        replace_file(certificate, created.certificate.public_bytes(Encoding.PEM), _READABLE)
         return created
     try:
         found = load_pem_private_key(key.read_bytes(), None)
@@ -236,9 +234,9 @@ def issue_certificate(
         .sign(authority.key, SHA256())
     )
     folder.mkdir(exist_ok=True)
-    _write(folder / "tls.key", _pem(key), _OWNER_ONLY)
-    _write(folder / "tls.crt", certificate.public_bytes(Encoding.PEM), _READABLE)
-    _write(folder / "ca.crt", authority.certificate.public_bytes(Encoding.PEM), _READABLE)
+    replace_file(folder / "tls.key", _pem(key), _OWNER_ONLY)
+    replace_file(folder / "tls.crt", certificate.public_bytes(Encoding.PEM), _READABLE)
+    replace_file(folder / "ca.crt", authority.certificate.public_bytes(Encoding.PEM), _READABLE)
     return folder
 
 
@@ -276,12 +274,3 @@ def _builder(
 
 def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-
-
-def _write(path: Path, content: bytes, mode: int) -> None:
-    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}-")
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(content)
-    with suppress(OSError):  # SMB shares often refuse chmod, and mkstemp has already made the file private
-        Path(temporary).chmod(mode)
-    Path(temporary).replace(path)

@@ -29,7 +29,7 @@ from raftq_k8s.run.agent_connection import Selector
 from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused, Remedies
 from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.run.pod_identity import find_projected_token
-from raftq_k8s.util.agent_address import parse_address, uses_tls
+from raftq_k8s.util.agent_address import SCHEME_PORTS, parse_address, uses_tls
 from raftq_k8s.util.boottime import boottime
 
 # `getaddrinfo` would import this codec in the link's thread. A process that is forked at that moment inherits the held
@@ -111,7 +111,8 @@ class ElectionLink:
     ) -> None:
         """Start the thread. Raise `ValueError` if the addresses in `servers` cannot be used for an election."""
         tls = _ClientTls(trust) if uses_tls(servers) else None
-        addresses = [parse_address(each) for each in servers]
+        default_port = SCHEME_PORTS["http" if tls is None else "https"]  # as in the client's other requests
+        addresses = [parse_address(each, default_port) for each in servers]
         self._agents = AgentsClient(addresses, election, authorize, connect_ms=connect_ms, tls=tls, remedies=_REMEDIES)
         self.when_idle: Callable[[], None] = lambda: None
         """The thread calls this once a second while it has no request, even if the event loop is blocked."""

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Se
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple, cast
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import aiohttp
 from aiohttp.abc import AbstractResolver
@@ -19,6 +19,7 @@ from yarl import URL
 
 from raftq_k8s.client.errors import TokenUnreadable, Unreachable
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
+from raftq_k8s.util.agent_address import split_url
 from raftq_k8s.util.connection_errors import describe_error
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.util.text_input import read_text, trim
@@ -32,7 +33,6 @@ UPLOAD_PATH = "/v1/upload"
 SERVICE_ACCOUNT_HEADER = "Raftq-Service-Account-Token"
 """Header for a service account token. The proxy of the Kubernetes API server removes `Authorization`."""
 
-_DEFAULT_PORT = 7480
 _CONNECT_TIMEOUT_S = 2.0
 _KEEP_ALIVE_S = 30.0
 """Seconds for which the client keeps an idle connection open.
@@ -345,28 +345,8 @@ class Endpoints:
 
 
 def normalize_endpoint(server: str, default_scheme: str = "http") -> str:
-    """Return the full URL of a server. Raises `ValueError` for an invalid address.
-
-    An address without a scheme gets `default_scheme`. If it also has no port, it gets port 7480.
-    """
-    scheme, separator, rest = trim(server).partition("://")
-    if not separator:
-        has_port = ":" in scheme.rpartition("]")[2]  # the colons of an IPv6 address are in square brackets
-        rest = scheme if has_port or not scheme else f"{scheme}:{_DEFAULT_PORT}"
-        scheme = default_scheme
-    scheme = scheme.lower()
-    address = f"{scheme}://{rest.rstrip('/')}"
-    if scheme not in ("http", "https") or any(letter <= " " for letter in rest) or not _has_host(address):
-        raise ValueError(f"invalid server address {server!r}: expected http://HOST:PORT or https://HOST:PORT")
-    return address
-
-
-def _has_host(address: str) -> bool:
-    try:
-        parts = urlsplit(address)
-        return bool(parts.hostname) and parts.port != 0  # reading an invalid port raises
-    except ValueError:
-        return False
+    """Return the full URL of a server. Raises `ValueError` for an invalid address. See `split_url`."""
+    return split_url(server, default_scheme).geturl().rstrip("/")
 
 
 def key_path(key: str) -> str:

@@ -14,7 +14,8 @@ from raftq_k8s.client.models import KeyValues, LeaderInfo, Value, decode
 from raftq_k8s.client.retries import waits_for_server
 from raftq_k8s.client.sessions import Condition, Delete, Put
 from raftq_k8s.client.state_warnings import running_call, warn_once
-from raftq_k8s.util.agent_address import PROBLEM_PREFIX, is_loopback
+from raftq_k8s.util.agent_address import PROBLEM_PREFIX
+from raftq_k8s.util.host_port import is_loopback
 
 _COUNT_VOTERS_EVERY_S = 5.0
 """A cluster can be scaled, and a new one can start with one voter, without a change of the term."""

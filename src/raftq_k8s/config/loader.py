@@ -26,13 +26,13 @@ import msgspec
 
 from raftq_k8s.config.settings import SECTIONS, AgentConfig, ConfigError
 from raftq_k8s.util.run_options import RUN_OPTIONS
+from raftq_k8s.util.service_account import read_namespace
 from raftq_k8s.util.text_input import read_text, suggest, trim
 
 PREFIX = "RAFTQ_"
 CONFIG = "RAFTQ_CONFIG"
 _HELP_WIDTH = 100
-_MAX_NESTING = 10
-"""No setting takes an array or a table. Up to this depth, the error message still shows the setting and its value."""
+_USE_SINGLE_VALUES = "give each setting a single string or number"
 _OTHER_VARIABLES = frozenset(
     {
         CONFIG,
@@ -48,7 +48,6 @@ _OTHER_VARIABLES = frozenset(
     }
 )
 """Environment variables with the prefix `RAFTQ_` that the agent ignores when it looks for settings."""
-_NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _SERVICE_LINK = re.compile(r"(.+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)")
 _SERVICE_LINK_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
@@ -202,10 +201,8 @@ def _from_pod(environment: Mapping[str, str]) -> dict[str, Any]:
     values = {}
     if environment.get("POD_NAME"):
         values["name"] = environment["POD_NAME"]
-    if environment.get("POD_NAMESPACE"):
-        values["namespace"] = environment["POD_NAMESPACE"]
-    elif _NAMESPACE_FILE.is_file():
-        values["namespace"] = _NAMESPACE_FILE.read_text(errors="replace").strip()
+    if namespace := environment.get("POD_NAMESPACE") or read_namespace():
+        values["namespace"] = namespace
     return values
 
 
@@ -217,24 +214,13 @@ def _from_file(path: Path) -> dict[str, Any]:
     except ValueError as error:
         raise ConfigError(f"settings file {path} is not valid TOML: {error}") from error
     except RecursionError:
-        table = None
-    if table is None or _is_nested_deeper(table, _MAX_NESTING):
-        raise ConfigError(
-            f"settings file {path} nests arrays or tables more than {_MAX_NESTING} levels deep; give each setting a "
-            "single string or number"
-        )
-    for key in table:
+        raise ConfigError(f"settings file {path} has nested arrays or tables; {_USE_SINGLE_VALUES}") from None
+    for key, value in table.items():
         if key not in all_settings():
             raise ConfigError(f"settings file {path}: unknown setting {key}{suggest(key, all_settings())}")
+        if isinstance(value, dict | list):
+            raise ConfigError(f"settings file {path}: {key} is an array or a table; {_USE_SINGLE_VALUES}")
     return _converted({f"settings file {path}: {key}": (key, value) for key, value in table.items()})
-
-
-def _is_nested_deeper(value: object, levels: int) -> bool:
-    """Return whether `value` contains more than `levels` levels of arrays and tables, not counting itself."""
-    if not isinstance(value, dict | list):
-        return False
-    inner = value.values() if isinstance(value, dict) else value
-    return levels < 0 or any(_is_nested_deeper(each, levels - 1) for each in inner)
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:

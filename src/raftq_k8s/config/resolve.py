@@ -15,11 +15,11 @@ from raftq_k8s.config.settings import AgentConfig, ConfigError, Profile
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute, own_route
 from raftq_k8s.controllers.routing.bridge_rules import reserved_slice
-from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.kube.objects import EndpointPort, PodReference
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.types import MemberId, Milliseconds
-from raftq_k8s.util.host_port import HostPort
+from raftq_k8s.util.host_port import HostPort, join_address
+from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 
 _MAX_MEMBERS = 64
 """Maximum number of members with which a new cluster can be bootstrapped.
@@ -426,4 +426,4 @@ def _advertised_http(config: AgentConfig, name: MemberId, peers: Mapping[MemberI
         parse_address("advertise_http", config.advertise_http)
         return config.advertise_http
     host = peers[name].host if peers else f"{name}.{config.service}.{config.namespace}.svc"
-    return f"[{host}]:{config.http_port}" if ":" in host else f"{host}:{config.http_port}"
+    return join_address(host, config.http_port)

@@ -42,11 +42,11 @@ from raftq_k8s.kube.timeouts import (
 from raftq_k8s.kube.verbs import KubeApi, KubeRequest
 from raftq_k8s.kube.watch_events import WatchEvent, WatchFailed, read_events
 from raftq_k8s.util.control_loop import loop_time
+from raftq_k8s.util.host_port import join_address
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 from raftq_k8s.util.text_input import read_text, trim
 from raftq_k8s.util.uvloop_workaround import create_client_socket
-
-SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 _WATCH_S: Final = 30
 """Default number of seconds after which the client asks the API server to end a watch.
@@ -114,8 +114,7 @@ class KubeClientConfig(msgspec.Struct, frozen=True):
             namespace = (account / "namespace").read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
             raise NotInCluster(f"cannot read the pod's service account credentials: {error}") from None
-        bracketed = f"[{host}]" if ":" in host else host
-        return cls(f"https://{bracketed}:{port}", namespace, account / "token", account / "ca.crt")
+        return cls(f"https://{join_address(host, port)}", namespace, account / "token", account / "ca.crt")
 
 
 class KubeClient(KubeApi):

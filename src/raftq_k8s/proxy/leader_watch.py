@@ -31,6 +31,7 @@ from raftq_k8s.proxy.forwarder import Destination
 from raftq_k8s.proxy.leader_choice import LeaderChoice, ListedMember, find_foreign_member
 from raftq_k8s.proxy.running_time import TICK_S, RunningTime
 from raftq_k8s.util.control_loop import ControlLoop
+from raftq_k8s.util.host_port import join_address
 
 POLL_INTERVAL_S = 1.0
 POLL_TIMEOUT_S = 2.0
@@ -212,8 +213,8 @@ class LeaderWatch:
     def _urls(self, agent: str) -> list[str]:
         if agent in self._servers:
             return [agent]
-        hosts = (f"[{each}]" if ":" in each else each for each in self._addresses(agent))
-        return [f"{self._scheme}://{host}:{agent.rpartition(':')[2]}" for host in hosts]
+        port = agent.rpartition(":")[2]
+        return [f"{self._scheme}://{join_address(host, port)}" for host in self._addresses(agent)]
 
     def _request(self, agent: str, path: str) -> http.HttpRequest:
         headers = {}

@@ -8,6 +8,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from raftq_k8s.util.host_port import join_address
+
 MAX_RESPONSE_BYTES = 1 << 20
 _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([2-9][0-9][0-9])\b")
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
@@ -42,11 +44,6 @@ def encode_request(method: str, address: tuple[str, int], path: str, headers: Ma
 def encode_head(method: str, path: str, headers: Iterable[tuple[str, str]]) -> bytes:
     lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers), "", ""]
     return "\r\n".join(lines).encode(errors="surrogateescape")
-
-
-def join_address(host: str, port: int) -> str:
-    """Return `HOST:PORT`, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_response(received: bytes, *, is_closed: bool) -> Response | None:

@@ -10,6 +10,7 @@ from threading import Thread
 
 from raftq_k8s.run.agent_choice import CHECK_MS
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.host_port import parse_ip
 
 _CURRENT_MS = 1.5 * CHECK_MS
 """Milliseconds for which a lookup counts as current. It lasts from one return to `--server` until the next."""
@@ -31,7 +32,7 @@ class Names:
         If no address is cached or the cached ones fail, look the host up in DNS, provided that `may_wait` is set.
         Otherwise, a timeout ends the call, and the next call begins with the host's next address.
         """
-        if _is_ip_address(host):
+        if parse_ip(host) is not None:
             return socket.create_connection((host, port), timeout_s), host
         if host in self._known:
             try:
@@ -72,7 +73,7 @@ class Names:
 
     def search(self, host: str) -> None:
         """Resolve a host name in the background, and cache the result for later connections."""
-        if not _is_ip_address(host) and (host not in self._searches or not self._searches[host].is_alive()):
+        if parse_ip(host) is None and (host not in self._searches or not self._searches[host].is_alive()):
             self._searches[host] = Thread(target=self._find, args=(host,), daemon=True)
             self._searches[host].start()
 
@@ -83,10 +84,3 @@ class Names:
     def _look_up(self, host: str) -> None:
         self._known[host] = [str(each[4][0]) for each in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
         self._found_at[host] = boottime()
-
-
-def _is_ip_address(host: str) -> bool:
-    for family in (socket.AF_INET, socket.AF_INET6):
-        with contextlib.suppress(OSError):
-            return bool(socket.inet_pton(family, host))
-    return False

@@ -17,9 +17,11 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urljoin, urlsplit
 
-from raftq_k8s.run.http_messages import encode_head, join_address
+from raftq_k8s.run.http_messages import encode_head
 from raftq_k8s.run.pod_address import find_pod_address
-from raftq_k8s.run.probes import DEFAULT_PORTS, Failure, HttpGet, TcpSocket
+from raftq_k8s.run.probes import Failure, HttpGet, TcpSocket
+from raftq_k8s.util.agent_address import SCHEME_PORTS
+from raftq_k8s.util.host_port import join_address
 
 if TYPE_CHECKING:
     import ssl
@@ -73,13 +75,13 @@ def _redirected(request: HttpGet, location: str) -> HttpGet | None:
     parts = urlsplit(urljoin(f"{request.scheme}://{join_address(request.host, request.port)}{request.path}", location))
     if parts.hostname != request.host:
         return None
-    if parts.scheme not in DEFAULT_PORTS:
+    if parts.scheme not in SCHEME_PORTS:
         raise ValueError(f"the request was redirected to the unsupported scheme {parts.scheme!r}")
     headers = request.headers
     if urlsplit(location).scheme:  # only a relative redirect keeps the probe's own Host header
         headers = (("Host", parts.netloc.rpartition("@")[2]), *(each for each in headers if each[0] != "Host"))
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    port = parts.port or DEFAULT_PORTS[parts.scheme]
+    port = parts.port or SCHEME_PORTS[parts.scheme]
     return request._replace(scheme=parts.scheme, port=port, path=path, headers=headers)
 
 

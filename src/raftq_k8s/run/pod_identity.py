@@ -1,11 +1,11 @@
 """Finds out in which pod a candidate runs, and where its service account token is."""
 
-import contextlib
 import socket
 from pathlib import Path
 
+from raftq_k8s.util.service_account import read_namespace
+
 PROJECTED_TOKEN = Path("/var/run/secrets/raftq/token")
-_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 
 
 def find_projected_token() -> Path | None:
@@ -15,7 +15,4 @@ def find_projected_token() -> Path | None:
 
 def describe_place(container: str) -> dict[str, str]:
     """Return the container identity, pod name and namespace that a candidate sends to the agents."""
-    namespace = ""
-    with contextlib.suppress(OSError, UnicodeDecodeError):
-        namespace = _NAMESPACE.read_text().strip()
-    return {"container": container, "pod": socket.gethostname(), "namespace": namespace}
+    return {"container": container, "pod": socket.gethostname(), "namespace": read_namespace()}

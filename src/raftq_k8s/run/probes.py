@@ -4,15 +4,16 @@ The kubelet cannot run these probes, because the standby pod would fail them. `-
 of a container's probes in the Kubernetes API. `raftq adopt` uses this module too, so it must work on any system.
 """
 
+import contextlib
 import json
 import re
 from collections.abc import Collection
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
-from raftq_k8s.run.http_messages import join_address
 from raftq_k8s.run.pod_address import is_local
-from raftq_k8s.util.agent_address import RELEASE
+from raftq_k8s.util.agent_address import RELEASE, SCHEME_PORTS
+from raftq_k8s.util.host_port import join_address
 from raftq_k8s.util.text_input import trim
 
 INTERVAL_S = 3.0
@@ -24,7 +25,6 @@ FIRST_TRIES = 100
 
 It is higher than `TRIES` to allow for a slow start.
 """
-DEFAULT_PORTS = {"http": 80, "https": 443}
 _KUBELET_HEADERS = {"User-Agent": "kube-probe/1.0", "Accept": "*/*"}
 """The kubelet's default headers. Programs look for `kube-probe/` to skip authentication or logging."""
 _BODY_HEADERS = ("Content-Length", "Transfer-Encoding", "Trailer")
@@ -152,7 +152,7 @@ def _probe(value: object, kind: str) -> Probe:
 def _http_get(value: object, place: str) -> HttpGet:
     fields = _object(value, place, ("host", "port", "path", "scheme", "httpHeaders"))
     scheme = _string(fields.get("scheme", ""), f"{place}.scheme").lower() or "http"
-    if scheme not in DEFAULT_PORTS:
+    if scheme not in SCHEME_PORTS:
         raise ValueError(f"{place}.scheme must be HTTP or HTTPS")
     try:
         parts = urlsplit(_string(fields.get("path", ""), f"{place}.path"))
@@ -234,25 +234,27 @@ def probes_of_health_check(text: str) -> Probes:
     return Probes(startup, startup._replace(failure_threshold=TRIES, grace_s=INTERVAL_S))
 
 
-def _health_check_action(target: str) -> HttpGet | TcpSocket:
-    try:
+def split_health_check(target: str) -> SplitResult:
+    """Parse an http(s) URL, or `HOST:PORT`, which gets the scheme `tcp`. Raise `ValueError` for anything else."""
+    with contextlib.suppress(ValueError):  # its message does not include the target
         parts = urlsplit(target if "://" in target else f"tcp://{target}")
-        host, port = parts.hostname or "", parts.port
-    except ValueError:  # the original message does not include the target, so a better one is raised below
-        parts = urlsplit("")
-        host = ""
-        port = None
+        is_tcp = bool(parts.port) and parts.scheme == "tcp" and not parts.path  # reading an invalid port raises
+        if parts.hostname and (is_tcp or parts.scheme in SCHEME_PORTS):
+            return parts
+    raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
+
+
+def _health_check_action(target: str) -> HttpGet | TcpSocket:
     if not (target.isascii() and target.isprintable()) or " " in target:
         raise ValueError(f"{target!r} contains whitespace or other characters that are not allowed in a URL")
-    is_url = parts.scheme in DEFAULT_PORTS
-    if not host or not (is_url or (parts.scheme == "tcp" and port and not parts.path)):
-        raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
+    parts = split_health_check(target)
+    host = parts.hostname or ""
     if host != "localhost" and not is_local(host):
         raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod or machine")
-    port = port or DEFAULT_PORTS[parts.scheme]
-    if not is_url:
+    port = parts.port or SCHEME_PORTS[parts.scheme]
+    if parts.scheme == "tcp":
         return TcpSocket(host, port, target)
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    authority = join_address(host, port).removesuffix(f":{DEFAULT_PORTS[parts.scheme]}")
+    authority = join_address(host, port).removesuffix(f":{SCHEME_PORTS[parts.scheme]}")
     headers = (("Host", authority), ("Accept-Encoding", "identity"), *RELEASE.items())
     return HttpGet(host, port, path, parts.scheme, headers, follows_redirects=False, target=target)

@@ -6,10 +6,11 @@ file system is not, so the manifest needs no volume.
 
 import contextlib
 import json
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+
+from raftq_k8s.util.replace_file import replace_file
 
 _FOLDER = Path("/dev/shm")
 
@@ -36,9 +37,5 @@ class TrialFile:
         """Replace the file, unless it already has this value. May raise `OSError`."""
         if value == self._written:
             return
-        draft = self.path.with_name(f"{self.path.name}.new")
-        draft.unlink(missing_ok=True)
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            json.dump(value, file)
-        draft.replace(self.path)
+        replace_file(self.path, json.dumps(value).encode(), 0o600)
         self._written = value

@@ -12,7 +12,6 @@ answer. The transport requires a websocket and a hello message with the expected
 """
 
 import asyncio
-import ipaddress
 import random
 import socket
 from collections.abc import Callable, Coroutine
@@ -23,6 +22,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raftq_k8s.util.control_loop import backoff
 from raftq_k8s.util.host_port import HostPort as HostPort
+from raftq_k8s.util.host_port import parse_ip
 
 RESOLVE_TIMEOUT_S = 3.0
 MAX_ADDRESSES = 4
@@ -44,7 +44,7 @@ async def resolve_address(address: HostPort, resolver: AbstractResolver) -> list
 
     The list is empty if resolution fails or takes longer than `RESOLVE_TIMEOUT_S`.
     """
-    if _is_ip_address(address.host):
+    if parse_ip(address.host) is not None:
         return [address]
     try:
         async with asyncio.timeout(RESOLVE_TIMEOUT_S):
@@ -53,14 +53,6 @@ async def resolve_address(address: HostPort, resolver: AbstractResolver) -> list
         return []
     unique = dict.fromkeys(HostPort(result["host"], address.port) for result in results)
     return list(unique)[:MAX_ADDRESSES]
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 class UncachedResolver(AbstractResolver):

@@ -4,10 +4,10 @@ This module has few imports, all from the standard library, because every proces
 """
 
 from collections.abc import Sequence
-from ipaddress import ip_address
+from contextlib import suppress
 from os import environ
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from raftq_k8s.release import VERSION
 from raftq_k8s.util.text_input import read_text, trim
@@ -22,6 +22,7 @@ PROBLEM_PREFIX = "urn:raftq:problem:"
 """Prefix of the `type` field in the JSON error responses of an agent."""
 GATEWAY_ERRORS = (502, 503, 504)
 """Statuses with which a proxy reports that it cannot reach the server behind it."""
+SCHEME_PORTS = {"http": 80, "https": 443}
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
 """Start of the error text that an agent's Raft port returns to plain HTTP requests.
@@ -35,33 +36,31 @@ def split_addresses(text: str) -> list[str]:
     return trim(text).replace(",", " ").split()
 
 
-def parse_address(url: str) -> tuple[str, int]:
-    """Return the host and port of an agent's URL. The port defaults to 7480. Raise `ValueError` for an invalid URL."""
-    url = trim(url)
-    try:
-        parts = urlsplit(url if "//" in url else f"//{url}")
-        host, port = parts.hostname, parts.port or _DEFAULT_PORT
-    except ValueError:  # the original message does not include the address, so a better one is raised below
-        parts = urlsplit("")
-        host = None
-        port = 0
-    if not host or parts.scheme not in ("", "http", "https"):
-        raise ValueError(f"{url!r} is not of the form http://HOST:PORT or https://HOST:PORT")
+def split_url(url: str, default_scheme: str = "http") -> SplitResult:
+    """Parse an agent's URL. Raise `ValueError` if it is invalid.
+
+    An address without a scheme gets `default_scheme`. If it also has no port, it gets port 7480.
+    """
+    text = trim(url)
+    has_scheme = "://" in text
+    with suppress(ValueError):  # its message does not include the address
+        parts = urlsplit(text if has_scheme else f"{default_scheme}://{text}")
+        if parts.scheme in SCHEME_PORTS and parts.hostname and parts.port != 0 and min(text) > " ":
+            if has_scheme or parts.port:
+                return parts
+            return parts._replace(netloc=f"{parts.netloc.removesuffix(':')}:{_DEFAULT_PORT}")
+    raise ValueError(f"{text!r} is not of the form http://HOST:PORT or https://HOST:PORT")
+
+
+def parse_address(url: str, default_port: int = _DEFAULT_PORT) -> tuple[str, int]:
+    """Return the host and port of an agent's URL. Raise `ValueError` if the URL is invalid or has a path.
+
+    `default_port` applies to a URL that has a scheme and no port.
+    """
+    parts = split_url(url)
     if parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise ValueError(
-            f"{url!r} must not have a path, query or fragment: use {parts.scheme or 'http'}://{parts.netloc}"
-        )
-    return host, port
-
-
-def is_loopback(host: str) -> bool:
-    if host.lower() == "localhost":
-        return True
-    try:
-        address = ip_address(host.partition("%")[0])
-    except ValueError:
-        return False
-    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+        raise ValueError(f"{trim(url)!r} must not have a path, query or fragment: use {parts.scheme}://{parts.netloc}")
+    return parts.hostname or "", parts.port or default_port
 
 
 def uses_tls(urls: Sequence[str]) -> bool:

@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import pickle
+import socket
 import ssl
 import sys
 import threading
@@ -282,3 +283,24 @@ async def test_cancelled_standby_has_disconnected_when_lead_ends(agent, monkeypa
 
     finished.set()
     assert dropped == [False]
+
+
+@pytest.mark.parametrize(
+    ("server", "port"), [("http://127.0.0.1", 80), ("https://127.0.0.1", 443), ("127.0.0.1", 7480)]
+)
+async def test_lead_dials_the_same_port_as_other_calls(monkeypatch, server, port):
+    dialled = []
+
+    def refuse(_, address):
+        dialled.append(address[1])
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(socket.socket, "connect", refuse)
+    async with Client(server) as client:
+        for call in client.get("key"), client.lead("jobs", asyncio.sleep):
+            dialled.clear()
+            task = asyncio.ensure_future(call)
+            await until(lambda: dialled, "a connection attempt")
+            task.cancel()
+            await asyncio.wait([task])
+            assert set(dialled) == {port}

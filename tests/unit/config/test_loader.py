@@ -6,15 +6,15 @@ import tomllib
 
 import pytest
 
-from raftq_k8s.config import loader
 from raftq_k8s.config.loader import all_settings, load_config
 from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.features.application.hooks import RoleNotice, environment
+from raftq_k8s.util import service_account
 
 
 @pytest.fixture(autouse=True)
 def no_service_account(monkeypatch, tmp_path):
-    monkeypatch.setattr(loader, "_NAMESPACE_FILE", tmp_path / "none")
+    monkeypatch.setattr(service_account, "SERVICE_ACCOUNT", tmp_path / "none")
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def test_name_defaults_to_that_of_the_pod():
 
 def test_namespace_of_the_service_account(monkeypatch, tmp_path):
     (tmp_path / "namespace").write_text("here\n")
-    monkeypatch.setattr(loader, "_NAMESPACE_FILE", tmp_path / "namespace")
+    monkeypatch.setattr(service_account, "SERVICE_ACCOUNT", tmp_path)
     assert load_config([], {}).namespace == "here"
 
 
@@ -227,14 +227,9 @@ NESTINGS = {
 
 
 @pytest.mark.parametrize("kind", NESTINGS)
-def test_nesting_of_the_file_is_limited(config, kind):
-    messages = []
-    for depth in 10, 11, 1000:
-        with pytest.raises(ConfigError) as refusal:
-            load_config(["--config", config(NESTINGS[kind](depth))], {})
-        messages.append(str(refusal.value))
-    within, beyond, far_beyond = messages
-    assert ": data: " in within
-    assert beyond == far_beyond
-    assert " 10 " in beyond
-    assert "\n" not in beyond
+@pytest.mark.parametrize("depth", [1, 100, 1000])
+def test_arrays_and_tables_are_refused_in_one_short_line(config, kind, depth):
+    path = config(NESTINGS[kind](depth))
+    with pytest.raises(ConfigError, match="a single string or number") as refusal:
+        load_config(["--config", path], {})
+    assert len(str(refusal.value)) < len(path) + 120

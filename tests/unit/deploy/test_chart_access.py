@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from raftq_k8s.controllers.auth_secret import COPIES
-from raftq_k8s.kube.client import SERVICE_ACCOUNT
 from raftq_k8s.transport.authentication import ServiceZone, is_certificate_of
+from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 from tests.support.deploy.rendered_chart import Deployment, allowed, environment, selected
 
 

@@ -18,6 +18,14 @@ def test_port_is_that_of_agents_by_default(url):
 
 
 @pytest.mark.parametrize(
+    ("url", "port"),
+    [("http://raftq", 80), ("http://raftq:81", 81), ("raftq", 7480), ("raftq:", 7480), ("raftq/", 7480)],
+)
+def test_default_port_applies_only_to_a_url_with_a_scheme_and_no_port(url, port):
+    assert parse_address(url, 80) == ("raftq", port)
+
+
+@pytest.mark.parametrize(
     "url", ["ftp://raftq:7480", "http://raftq:many", "http://raftq:7480/v1", "http://raftq:7480?a=b"]
 )
 def test_other_addresses_are_refused_with_what_to_write(url, snapshot):

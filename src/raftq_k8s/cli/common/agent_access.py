@@ -6,12 +6,13 @@ agent, so that `kubectl exec raftq-0 -- raftq status` needs no option.
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from raftq_k8s.client.http import normalize_endpoint
+from raftq_k8s.util.agent_address import split_url
+from raftq_k8s.util.host_port import parse_ip
 from raftq_k8s.util.text_input import trim
 
 _THIS_MACHINE = "127.0.0.1"
@@ -64,12 +65,7 @@ def choose_access(servers: Sequence[str], ca_file: Path | None, local: LocalTls 
 
 def _is_by_address(server: str) -> bool:
     """Return whether `server` has an IP address in place of a host name. Raises `ValueError` if it is invalid."""
-    host = urlsplit(normalize_endpoint(server)).hostname or ""
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
+    return parse_ip(split_url(server).hostname or "") is not None
 
 
 def _host_of(address: str) -> str | None:

@@ -9,7 +9,7 @@ from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.routing import HTTP_PORT, METRICS_PORT, RAFT_PORT, Route
 from raftq_k8s.cli.sidecar.workload import Workload
 from raftq_k8s.controllers import object_names
-from raftq_k8s.kube.client import SERVICE_ACCOUNT
+from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 
 _READ_ONLY: Final = 0o444
 _HANDOVER_S: Final = 2

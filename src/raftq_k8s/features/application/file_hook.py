@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import os
 import re
 import time
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from raftq_k8s.features.application.hooks import Hook, HookFailed, RoleNotice
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.replace_file import replace_file
 
 
 class LeaderFile(RoleNotice, frozen=True):
@@ -95,9 +95,7 @@ class FileHook(Hook):
         if self._other_writer is not None:
             notice = msgspec.structs.replace(notice, role="follower")
             lease = None
-        temporary = self._path.with_name(f".{self._path.name}.{notice.member}.{os.getpid()}")
-        temporary.write_bytes(msgspec.json.encode(_leader_file(notice, lease)) + b"\n")
-        temporary.replace(self._path)
+        replace_file(self._path, msgspec.json.encode(_leader_file(notice, lease)) + b"\n")
         self._has_written = True
         self._serves_until = -math.inf if lease is None else lease.kill_at
 

@@ -1,12 +1,13 @@
 """Health check of the application in this agent's pod (`application_health_check`), by HTTP request or TCP connect."""
 
 import asyncio
-import ipaddress
 from collections.abc import Collection
-from urllib.parse import urlsplit
+from ipaddress import ip_address
 
 import aiohttp
 
+from raftq_k8s.run.probes import split_health_check
+from raftq_k8s.util.host_port import is_loopback, parse_ip
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 
@@ -24,17 +25,10 @@ class ApplicationHealthCheck:
         """
         self._target = target
         self._timeout_s = timeout_s
-        try:
-            parts = urlsplit(target if "://" in target else f"tcp://{target}")
-            self._host, self._port = parts.hostname or "", parts.port
-        except ValueError:  # the original message does not include the target, so a better one is raised below
-            parts = urlsplit("")
-            self._host = ""
-            self._port = None
-        self._is_url = parts.scheme in ("http", "https")
-        if not self._host or not (self._is_url or (parts.scheme == "tcp" and self._port and not parts.path)):
-            raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
-        if not _is_local(self._host, own_addresses):
+        parts = split_health_check(target)
+        self._host, self._port = parts.hostname or "", parts.port
+        self._is_url = parts.scheme != "tcp"
+        if not is_loopback(self._host) and parse_ip(self._host) not in map(ip_address, own_addresses):
             raise ValueError(
                 f"cannot check {target!r}: the host must be localhost or an address in the setting pod_ips"
             )
@@ -67,13 +61,3 @@ async def get_status(url: str) -> int:
         session.get(url, allow_redirects=False) as response,
     ):
         return response.status
-
-
-def _is_local(host: str, own_addresses: Collection[str]) -> bool:
-    if host == "localhost":
-        return True
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return address.is_loopback or address in {ipaddress.ip_address(each) for each in own_addresses}

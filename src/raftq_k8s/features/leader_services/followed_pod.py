@@ -13,6 +13,7 @@ from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, Fol
 from raftq_k8s.kube.objects import Lease, Uid
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.util.control_loop import all_completed
+from raftq_k8s.util.host_port import join_address
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 CHECK_S: Final = 1.0
@@ -45,8 +46,7 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, CandidatePod]) -> se
 
     async def poll(session: aiohttp.ClientSession, uid: Uid, candidate: CandidatePod) -> None:
         address = next(iter(candidate.addresses.values()))
-        host = f"[{address}]" if ":" in address else address
-        url = f"{check.scheme}://{host}:{check.port}{check.path}"
+        url = f"{check.scheme}://{join_address(address, check.port)}{check.path}"
         try:
             async with session.get(url, allow_redirects=False) as response:
                 if response.status == 200:

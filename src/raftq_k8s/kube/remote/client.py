@@ -27,10 +27,11 @@ from raftq_k8s.kube.errors import (
 )
 from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, User, read_kubeconfig
-from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback, parse_proxy
+from raftq_k8s.kube.remote.proxy_variables import find_proxy, parse_proxy
 from raftq_k8s.kube.resources import PODS, Resource
 from raftq_k8s.kube.verbs import KubeApi, KubeRequest
 from raftq_k8s.util.connection_errors import describe_error
+from raftq_k8s.util.host_port import is_loopback
 
 _TIMEOUT_S = 10.0
 _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}

@@ -14,9 +14,10 @@ import msgspec
 import yaml
 
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import SERVICE_ACCOUNT, KubeClientConfig, NotInCluster
+from raftq_k8s.kube.client import KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.yaml_text import Unquoted, as_yaml
+from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 
 _DEFAULT_FILE = "~/.kube/config"
 

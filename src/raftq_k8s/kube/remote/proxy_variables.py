@@ -6,9 +6,11 @@ domain may include a port. See golang.org/x/net/http/httpproxy.
 """
 
 import os
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_network
 
 from yarl import URL
+
+from raftq_k8s.util.host_port import is_loopback, parse_ip
 
 
 def find_proxy(server: URL) -> URL | None:
@@ -27,27 +29,15 @@ def parse_proxy(text: str) -> URL:
     return proxy
 
 
-def is_loopback(host: str) -> bool:
-    address = _parse_address(host)
-    return host == "localhost" or (address is not None and address.is_loopback)
-
-
 def _variable(name: str) -> str:
     return os.environ.get(name.upper()) or os.environ.get(name) or ""
 
 
 def _is_exception(host: str, port: int) -> bool:
-    address = _parse_address(host)
+    address = parse_ip(host)
     return is_loopback(host) or any(
         _matches(each.strip().lower(), host.lower(), address, port) for each in _variable("no_proxy").split(",")
     )
-
-
-def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
-    try:
-        return ip_address(text)
-    except ValueError:
-        return None
 
 
 def _matches(exception: str, host: str, address: IPv4Address | IPv6Address | None, port: int) -> bool:
@@ -58,7 +48,7 @@ def _matches(exception: str, host: str, address: IPv4Address | IPv6Address | Non
             return address is not None and address in ip_network(exception, strict=False)
         except ValueError:
             return False
-    if _parse_address(exception) is None:  # do not mistake the end of an IPv6 address for a port
+    if parse_ip(exception) is None:  # do not mistake the end of an IPv6 address for a port
         name, colon, wanted = exception.rpartition(":")
         if colon and wanted.isdecimal():
             if int(wanted) != port:
@@ -66,6 +56,6 @@ def _matches(exception: str, host: str, address: IPv4Address | IPv6Address | Non
             exception = name
     exception = exception.removeprefix("[").removesuffix("]")
     if address is not None:
-        return _parse_address(exception) == address
+        return parse_ip(exception) == address
     domain = exception.removeprefix("*")
     return host.endswith(domain if domain.startswith(".") else f".{domain}") or host == domain

@@ -25,8 +25,9 @@ from yarl import URL
 from raftq_k8s.cli.adopt.registry.logins import Login
 from raftq_k8s.cli.adopt.registry.reference import DIGEST, DOCKER_HUB, Repository
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback
+from raftq_k8s.kube.remote.proxy_variables import find_proxy
 from raftq_k8s.util.connection_errors import describe_error
+from raftq_k8s.util.host_port import is_loopback
 from raftq_k8s.util.tls_context import create_tls_context
 
 MAX_BYTES: Final = 4 * 1024 * 1024
