@@ -83,7 +83,7 @@ class AgentChoice:
         self._is_checking = True
         return True
 
-    def begin_request(self, now: float, *, is_resolved: bool = True) -> str | None:
+    def begin_request(self, *, is_resolved: bool = True) -> str | None:
         """Record that a request goes to `address`, and return the cluster ID that the request must name, if any.
 
         `is_resolved` is false if `address` has a host name that may no longer resolve to the connection's IP address.
@@ -100,9 +100,7 @@ class AgentChoice:
         """Record an accepted response. Unless it is a success, call `fail` or `stay` next."""
         if members:
             self.members = tuple(members)
-        # An error without an ID proves nothing, because an agent that is still starting names no cluster either.
-        has_changed = cluster != self.cluster and (is_success or cluster is not None)
-        if has_changed or self._check_at == math.inf:
+        if cluster is not None and cluster != self.cluster:  # an agent that is still starting names no cluster
             self.cluster = cluster
             self._changed_at = now
             self._check_at = now + CHECK_MS

@@ -192,7 +192,7 @@ class AgentsClient:
         try:
             self._connection = self._connection or self._connect(urgent)
             is_resolved = self._names.resolves_to(host, self._ip_address)
-            if (cluster := self._choice.begin_request(boottime(), is_resolved=is_resolved)) is not None:
+            if (cluster := self._choice.begin_request(is_resolved=is_resolved)) is not None:
                 headers[CLUSTER_HEADER] = cluster
             path = f"/v1/elections/{self._election}/{request.action}"
             self._connection.send("POST", path, headers, json.dumps(request.body))

@@ -71,7 +71,7 @@ def claim_container() -> str:
         if container is None:
             return ""
         identity = f"{container}/{_NETWORK.stat().st_ino}"
-        if hold_name(f"raftq {container}"):
+        if _hold_name(f"raftq {container}"):
             return identity
     except OSError:
         return ""
@@ -96,7 +96,7 @@ def find_termination_log() -> Path | None:
     return None
 
 
-def hold_name(name: str) -> bool:
+def _hold_name(name: str) -> bool:
     """Acquire a lock by binding an abstract Unix socket. The lock is held until this process exits, even across `exec`.
 
     Return whether the name was free. Raise `OSError` on any other failure, including a name longer than 107 bytes.

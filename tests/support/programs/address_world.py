@@ -59,9 +59,7 @@ class Cluster(NamedTuple):
 
 
 class Response(NamedTuple):
-    sender: str
-    """The cluster that responded. Only the model knows it."""
-    cluster: str | None
+    cluster: str
     """The cluster ID in the header."""
     members: tuple = ()
     body: tuple | None = None
@@ -101,7 +99,7 @@ class Pod:
         self.request, self.asked_at = self.wrapper.next_request(now), now
         if self.request.body.get("hold_ms"):
             self.choice.return_to_server(now)
-        self.named = self.choice.begin_request(now)
+        self.named = self.choice.begin_request()
 
     def receive(self, now, response):
         if response.body is None or not self.choice.accepts(response.cluster):
@@ -126,8 +124,8 @@ class Pod:
 
     def _close(self):
         self.request = self.asked_at = self.named = None
-        # The next request sets these again. Clearing them merges states that behave alike.
-        self.choice._asks_server = self.choice._asks_listed = False
+        # The next request sets this again. Clearing it merges states that behave alike.
+        self.choice._asks_server = False
 
 
 def _hashable(value):
@@ -150,8 +148,6 @@ class State(NamedTuple):
     """The cluster whose agent has the address `REUSED`."""
     is_listed: bool = True
     """Whether the first cluster lists `REUSED`. It lists a member's last address until the member has a new one."""
-    was_listed: bool = False
-    """Whether a wrapper has received a list with `REUSED` since the last tick. Only tracked with `waits_for_lists`."""
     done: Bounds = Bounds()
 
     @property
@@ -170,13 +166,8 @@ class State(NamedTuple):
 class World:
     """The transitions between the states of the model."""
 
-    def __init__(self, bounds, *, other_is_old=False, waits_for_lists=False):
-        """Create the model.
-
-        With `other_is_old`, the other cluster runs version 0.2.0, which ignores the cluster ID and names none. With
-        `waits_for_lists`, the address passes to it only a tick after the last list with that address has arrived.
-        """
-        self.bounds, self.other_is_old, self.waits_for_lists = bounds, other_is_old, waits_for_lists
+    def __init__(self, bounds):
+        self.bounds = bounds
         self._pods = {}
         self._changed, self._served = cache(self._change), cache(self._serve)
 
@@ -211,16 +202,13 @@ class World:
         if state.done.moves < self.bounds.moves:
             if state.owner == OTHER:
                 yield "the address passes back", state._replace(owner=FIRST, is_listed=True).counting("moves")
-            elif not (self.waits_for_lists and self._is_vouched_for(state)):
+            else:
                 yield "the address passes to the other cluster", state._replace(owner=OTHER).counting("moves")
-        if state.is_listed and (state.owner == OTHER or self.waits_for_lists):
+        if state.is_listed and state.owner == OTHER:
             yield "the first cluster stops listing the address", state._replace(is_listed=False)
 
-    def _is_vouched_for(self, state):
-        return state.is_listed or state.was_listed or any(each and REUSED in each.members for each in state.responses)
-
     def _later(self, state):
-        state = state._replace(was_listed=False).counting("ticks")
+        state = state.counting("ticks")
         for position, response in enumerate(state.responses):
             pod = self._changed(state.pods[position], Pod.wait_until, state.now)
             state = state.with_pod(position, pod, response if pod.request else None)
@@ -241,22 +229,19 @@ class World:
         if owner == FIRST and not (state.is_up and (address != REUSED or state.is_listed)):
             failed = self._changed(pod, Pod.fail, state.now, AgentFailure.NO_AGENT)
             return f"{step}, which is down", state.with_pod(position, failed)
-        identity = None if owner == OTHER and self.other_is_old else owner
-        if identity is not None and pod.named not in (None, identity):
-            return step, state.with_pod(position, pod, Response(owner, identity))
+        if pod.named not in (None, owner):
+            return step, state.with_pod(position, pod, Response(owner))
         cluster, body = self._served(getattr(state, owner), pod, state.now)
         members = (REUSED, FOREIGN) if owner == OTHER else (REUSED, KEPT)
         if not (state.is_listed if owner == FIRST else state.owner == OTHER):
             members = members[1:]
-        response = Response(owner, identity, members, body)
+        response = Response(owner, members, body)
         return step, state._replace(**{owner: cluster}).with_pod(position, pod, response)
 
     def _receive(self, state, position):
         response = state.responses[position]
         pod = self._changed(state.pods[position], Pod.receive, state.now, response)
-        if self.waits_for_lists and response.sender == FIRST and REUSED in response.members:
-            state = state._replace(was_listed=True)
-        return f"{pod.name} receives the response of the {response.sender} cluster", state.with_pod(position, pod)
+        return f"{pod.name} receives the response of the {response.cluster} cluster", state.with_pod(position, pod)
 
     # ----------------------------------------------------------------------------------------------------------- agents
 

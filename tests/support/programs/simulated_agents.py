@@ -34,11 +34,11 @@ class Finished(Exception):
 class SimulatedAgents:
     """Three agents behind a Service. This object also replaces the wrapper's clock, `select`, DNS and watchdog."""
 
-    def __init__(self, route, outage=Outage(), *, forwards=True, is_holder=True, mesh=None):  # noqa: B008 (a tuple)
+    def __init__(self, route, outage=Outage(), *, is_holder=True, mesh=None):  # noqa: B008 (a tuple)
         """Create the network. `route(now)` returns the pod to which the Service sends a new connection.
 
-        `forwards` is false for agents of version 0.2.0. `mesh` is what a proxy does with connections to pod addresses:
-        `503`, `reset`, `drop` (the connection attempt times out) or `ignore` (the request times out).
+        `mesh` is what a proxy does with connections to pod addresses: `503`, `reset`, `drop` (the connection attempt
+        times out) or `ignore` (the request times out).
         """
         self.now = 0.0
         self.requests = []
@@ -48,13 +48,7 @@ class SimulatedAgents:
         self.connect_ms = 3 * _ROUND_TRIP
         """Time that it takes to connect, including a TLS handshake."""
         self.was_stopped = False
-        self._route, self._outage, self._forwards, self._is_holder, self._mesh = (
-            route,
-            outage,
-            forwards,
-            is_holder,
-            mesh,
-        )
+        self._route, self._outage, self._is_holder, self._mesh = route, outage, is_holder, mesh
         self._terminate_at = self._until = math.inf
 
     def run(self, monkeypatch, until):
@@ -127,29 +121,21 @@ class SimulatedAgents:
             return broken_at, Response(503, {}, b"upstream reset")
         if action == "join" and self._is_holder:
             hold_ms = 0.0
-        if now + hold_ms < lost_at and (self._forwards or pod == PODS[0]):
+        if now + hold_ms < lost_at:
             return now + hold_ms, self._success(PODS[0])
         if pod == PODS[0]:
             return math.inf, None
-        if not self._forwards and now < noticed_at:
-            return now, self._not_leader(PODS[0])
         if (gives_up_at := max(now, noticed_at) + _WAITS_FOR_LEADER) < elected_at:
-            return gives_up_at, self._not_leader(None)
-        if self._forwards or pod == PODS[-1]:
-            return max(now, elected_at) + hold_ms, self._success(PODS[-1])
-        return max(now, elected_at), self._not_leader(PODS[-1])
+            return gives_up_at, self._response(503, None, {"type": "urn:raftq:problem:not-leader", "leader": None})
+        return max(now, elected_at) + hold_ms, self._success(PODS[-1])
 
     def _success(self, leader):
         answer = {"token": 7 if self._is_holder else None, "previous": None, "namespace": ""}
         return self._response(200, leader, answer | {"lease_ms": 0.9 * LEASE - _HEARTBEAT, "stop": False})
 
-    def _not_leader(self, leader):
-        return self._response(503, leader, {"type": "urn:raftq:problem:not-leader", "leader": leader})
-
     def _response(self, status, leader, answer):
         members = sorted(PODS, key=lambda each: each != leader)
-        headers = {"raftq-cluster": "a"} if self._forwards else {}
-        return Response(status, headers, json.dumps(answer | {"members": members}).encode())
+        return Response(status, {"raftq-cluster": "a"}, json.dumps(answer | {"members": members}).encode())
 
 
 class _Connection:

@@ -11,7 +11,7 @@ LATER = 5000.0
 
 def respond(choice, cluster, now=0.0, *, is_success=True, is_resolved=True):
     """Let an agent of `cluster` respond at the chosen address, and return whether its response is accepted."""
-    choice.begin_request(now, is_resolved=is_resolved)
+    choice.begin_request(is_resolved=is_resolved)
     if is_accepted := choice.accepts(cluster):
         choice.learn(now, cluster, MEMBERS, is_success=is_success)
     else:
@@ -30,17 +30,16 @@ def at_member(cluster="a"):
     return choice
 
 
-@pytest.mark.parametrize(("own", "other", "now"), [("a", "b", 0.0), ("a", None, LATER), (None, "b", LATER)])
-def test_other_cluster_at_a_members_address_is_rejected(own, other, now):
+@pytest.mark.parametrize(("own", "other"), [("a", "b"), ("a", None), (None, "b")])
+def test_other_cluster_is_rejected_even_at_an_address_that_server_has_just_listed(own, other):
     choice = at_member(own)
-    assert choice.begin_request(now) == own
-    assert not respond(choice, other, now)
+    assert choice.begin_request() == own
+    assert not respond(choice, other)
     assert (choice.cluster, choice.address) == (own, SERVER)
 
 
-@pytest.mark.parametrize("cluster", ["a", None])
-def test_own_cluster_is_accepted_at_a_members_address_for_ever(cluster):
-    assert respond(at_member(cluster), cluster, 1e9)
+def test_own_cluster_is_accepted_at_a_members_address_for_ever():
+    assert respond(at_member("a"), "a", 1e9)
 
 
 def test_address_of_another_cluster_is_forgotten():
@@ -59,81 +58,31 @@ def test_address_of_an_agent_that_names_no_cluster_is_kept():
 def test_recovered_cluster_at_the_same_addresses_is_accepted_through_server():
     choice = at_member()
     assert not respond(choice, "recovered", LATER)
-    assert choice.begin_request(LATER) is None
+    assert choice.begin_request() is None
     assert respond(choice, "recovered", LATER, is_success=False)
     assert choice.address in MEMBERS
     assert respond(choice, "recovered", 1e9)
 
 
-@pytest.mark.parametrize(("before", "after"), [("a", None), (None, "a")], ids=["rollback", "upgrade"])
-def test_member_of_another_version_is_accepted_just_after_it_was_listed(before, after):
-    choice = at_member(before)
-    assert respond(choice, after, 1500.0)
-    assert choice.cluster == after
-
-
-def test_leader_that_an_old_server_lists_may_belong_to_a_new_cluster():
+@pytest.mark.parametrize("is_success", [False, True])
+def test_response_of_server_without_an_id_does_not_end_the_protection(is_success):
     choice = AgentChoice([SERVER])
     respond(choice, "a")
-    respond(choice, None, LATER, is_success=False)
-    assert choice.begin_request(LATER) is None
-    assert respond(choice, "recovered", LATER)
-
-
-def test_error_without_an_id_does_not_end_the_protection():
-    choice = AgentChoice([SERVER])
-    respond(choice, "a")
-    respond(choice, None, is_success=False)
-    assert not respond(choice, None, LATER)
-
-
-def test_doubtful_response_does_not_prolong_the_trust_in_listed_members():
-    choice = at_member()
-    assert respond(choice, None, 1500.0, is_success=False)
-    assert not respond(choice, None, 3000.0)
-
-
-def test_renewals_at_a_members_address_do_not_prolong_the_trust_in_listed_members():
-    """Agents keep listing a dead member's address, which an agent of version 0.2.0 may have inherited long ago."""
-    choice = at_member()
-    assert respond(choice, "a", LATER, is_success=False)
-    assert choice.address == MEMBERS[1]
-    assert not respond(choice, None, LATER)
-
-
-def test_address_that_only_a_member_has_listed_must_name_the_cluster():
-    choice, other = at_member(), ("10.1.0.1", 7480)
-    choice.begin_request(0.0)
-    choice.learn(0.0, None, [other], is_success=False)
-    choice.fail(0.0, AgentFailure.DECLINED, other)
-    assert choice.address == other
+    assert respond(choice, None, is_success=is_success)
+    choice.address = MEMBERS[0]
+    assert choice.begin_request() == "a"
     assert not respond(choice, None)
 
 
-def test_members_introduce_the_first_id_without_server():
-    choice = at_member(None)
-    assert respond(choice, None, LATER, is_success=False)
-    assert respond(choice, "a", LATER)
-
-
-@pytest.mark.parametrize("behind_server", ["a", None])
-@pytest.mark.parametrize("leader", MEMBERS[1:])
-def test_leader_of_version_0_2_0_is_reached_through_server_in_the_next_round(behind_server, leader):
-    choice, now, rounds = at_member(), LATER, 0
-    while True:
-        cluster = {leader: None, SERVER: behind_server}.get(choice.address, "a")
-        choice.begin_request(now)
-        if not choice.accepts(cluster):
-            choice.reject(cluster)
-            choice.fail(now, AgentFailure.NO_AGENT)
-        elif choice.address == leader:
-            break
-        else:
-            choice.learn(now, cluster, sorted(MEMBERS, key=lambda each: each != leader), is_success=False)
-            choice.fail(now, AgentFailure.DECLINED, leader)
-        if choice.begins_round:
-            now, rounds = now + 1000.0, rounds + 1  # the longest pause between rounds
-        assert rounds <= 1
+def test_server_that_was_still_starting_introduces_the_cluster_later():
+    """An agent that belongs to no cluster yet names no ID, and lists no members."""
+    choice = AgentChoice([SERVER])
+    choice.begin_request()
+    choice.learn(0.0, None, [], is_success=False)
+    choice.fail(0.0, AgentFailure.DECLINED)
+    assert choice.address == SERVER
+    assert respond(choice, "a")
+    assert returns(choice, lambda second: "a", 30) == [10, 20]
 
 
 def test_outdated_address_of_server_introduces_no_cluster():

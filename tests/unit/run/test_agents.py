@@ -190,8 +190,7 @@ def test_refusal_names_the_reason_and_the_next_agent_is_asked(fakes):
 def test_missing_token_of_a_machine_is_named_with_its_options(fakes):
     agents = agents_at(fakes[0])
     fakes[0].status = 401
-    released = {"detail": "this pod does not say which one it is: project a service account token"}
-    for members, hints in (({}, 1), ({"token_kind": "pod"}, 0), (released, 0)):
+    for members, hints in (({}, 1), ({"token_kind": "pod"}, 0)):
         fakes[0].body = {"type": "urn:raftq:problem:token-missing", "detail": "any text", **members}
         agents.send(JOIN, urgent=False)
         with pytest.raises(ElectionRequestRefused) as refused:
@@ -342,7 +341,7 @@ def named(fakes):
     return fakes
 
 
-@pytest.mark.parametrize("headers", [{"Raftq-Cluster": "b"}, {}], ids=["current", "0.2.0"])
+@pytest.mark.parametrize("headers", [{"Raftq-Cluster": "b"}, {}], ids=["other ID", "no ID"])
 @pytest.mark.parametrize("status", [200, 403, 409, 421, 429, 503])
 def test_response_of_another_cluster_has_no_effect(named, clock, headers, status):
     agents = agents_at(named[3])

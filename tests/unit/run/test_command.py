@@ -68,16 +68,15 @@ def test_agent_gives_the_orders_by_default(executed):
     ]
 
 
-def test_sidecar_client_gives_the_orders_with_server(executed, tmp_path):
-    server = f"http://test-{tmp_path.name}:7480"
+def test_sidecar_client_gives_the_orders_with_server(executed):
+    server = "http://127.0.0.1:7480"
     with pytest.raises(SystemExit):
         run.main(["--server", server, "--token-file", "/token", "--ca-file", "/ca.crt", "--", sys.executable])
     assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.sidecar_client", server, "/token", "/ca.crt"]
 
 
 @pytest.mark.parametrize("mode", [["--election", "jobs"], ["--server", "http://127.0.0.1:1"], ["--name", "raftq-0"]])
-def test_stop_signal_reaches_only_the_watchdog_in_every_mode(executed, first_process, monkeypatch, mode):
-    monkeypatch.setattr(run, "hold_name", lambda name: True)
+def test_stop_signal_reaches_only_the_watchdog_in_every_mode(executed, first_process, mode):
     for arguments in (mode, [mode[0], mode[1], "--stop-signal", "quit"], ["--stop-signal=3", *mode]):
         with pytest.raises(SystemExit):
             run.main([*arguments, "--", sys.executable])
@@ -91,15 +90,6 @@ def test_only_a_candidate_guesses_the_stop_signal(executed, first_process, monke
         with pytest.raises(SystemExit):
             run.main([*mode, "--", sys.executable])
     assert [each["candidacy"] for each in executed] == ["pod", None]
-
-
-def test_stop_signal_ends_the_wait_for_another_wrapper(executed, monkeypatch):
-    monkeypatch.setattr(run, "hold_name", lambda name: False)
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGWINCH})  # as `cli/main.py` does
-    signal.raise_signal(signal.SIGWINCH)
-    with pytest.raises(SystemExit) as ended:
-        run.main(["--server", "http://127.0.0.1:1", "--stop-signal", "WINCH", "--", sys.executable])
-    assert (ended.value.code, executed) == (0, [])
 
 
 def test_unknown_command_is_exit_code_127(capsys, snapshot):

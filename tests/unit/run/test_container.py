@@ -113,7 +113,7 @@ def test_nobody_inherits_what_an_instance_holds(tmp_path):
 
 
 def test_longest_name_of_a_container_fits():
-    code = "from raftq_k8s.run.container import hold_name; print(hold_name('raftq ' + 36 * 'u' + '/' + 63 * 'c'))"
+    code = "from raftq_k8s.run.container import _hold_name; print(_hold_name('raftq ' + 36 * 'u' + '/' + 63 * 'c'))"
     done = processes.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     assert done.stdout == "True\n"
 

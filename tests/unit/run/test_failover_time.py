@@ -30,11 +30,11 @@ def every_routing(monkeypatch, first, outage, duration, **options):
         plans += [(*used[:position], pod) for position in range(len(plan), len(used)) for pod in PODS[1:]]
 
 
-def stops(monkeypatch, times, elections, *, forwards=True):
+def stops(monkeypatch, times, elections):
     """Generate the histories in which a healthy program is stopped."""
     for first, lost_at, (noticed, elected) in product(PODS, times, elections):
         outage = Outage(lost_at, lost_at + noticed, lost_at + elected)
-        for run in every_routing(monkeypatch, first, outage, 3000, forwards=forwards):
+        for run in every_routing(monkeypatch, first, outage, 3000):
             if run.was_stopped:
                 yield outage, run.requests[-8:]
 
@@ -43,16 +43,14 @@ AROUND_A_RENEWAL = range(1000, 1560, 40)
 AROUND_THE_RETURN_TO_SERVER = range(9600, 10_800, 40)
 
 
-@pytest.mark.parametrize("forwards", [True, False], ids=["current agents", "agents of 0.2.0"])
-def test_loss_of_the_leaders_node_stops_no_program(monkeypatch, forwards):
-    assert next(stops(monkeypatch, AROUND_A_RENEWAL, ELECTIONS, forwards=forwards), None) is None
+def test_loss_of_the_leaders_node_stops_no_program(monkeypatch):
+    assert next(stops(monkeypatch, AROUND_A_RENEWAL, ELECTIONS), None) is None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("forwards", [True, False], ids=["current agents", "agents of 0.2.0"])
-def test_loss_of_the_leaders_node_stops_no_program_at_any_moment(monkeypatch, forwards):
+def test_loss_of_the_leaders_node_stops_no_program_at_any_moment(monkeypatch):
     times = (*range(1000, 1560, 20), *AROUND_THE_RETURN_TO_SERVER)
-    assert next(stops(monkeypatch, times, ALL_ELECTIONS, forwards=forwards), None) is None
+    assert next(stops(monkeypatch, times, ALL_ELECTIONS), None) is None
 
 
 def test_connection_attempts_of_a_whole_second_would_stop_the_program(monkeypatch):
@@ -60,13 +58,12 @@ def test_connection_attempts_of_a_whole_second_would_stop_the_program(monkeypatc
     assert next(stops(monkeypatch, AROUND_A_RENEWAL, ELECTIONS), None) is not None
 
 
-@pytest.mark.parametrize("forwards", [True, False], ids=["current agents", "agents of 0.2.0"])
-def test_standby_reaches_the_new_leader_before_the_lease_of_a_lost_holder_expires(monkeypatch, forwards):
+def test_standby_reaches_the_new_leader_before_the_lease_of_a_lost_holder_expires(monkeypatch):
     for first, lost_at, (noticed, elected) in product(PODS, range(2550, 5100, 100), ELECTIONS):
         outage = Outage(lost_at, lost_at + noticed, lost_at + elected)
-        for run in every_routing(monkeypatch, first, outage, LEASE - 500, forwards=forwards, is_holder=False):
+        for run in every_routing(monkeypatch, first, outage, LEASE - 500, is_holder=False):
             _, _, pod = run.requests[-1]
-            assert pod in (PODS[1:] if forwards else PODS[-1:]), (outage, run.requests)
+            assert pod in PODS[1:], (outage, run.requests)
 
 
 @pytest.mark.parametrize("mesh", ["503", "reset", "drop", "ignore"])

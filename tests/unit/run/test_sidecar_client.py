@@ -75,16 +75,6 @@ def test_lease_counts_from_before_the_request(sockets):
     assert before + 400.0 <= order["terminate_at"] <= agent.asked_at + 400.0
 
 
-def test_deadline_from_an_agent_of_the_first_release_has_its_deprecated_name(sockets):
-    ours, watchdog = sockets
-    agent = SlowAgent()
-    agent.response["ask_left_ms"] = agent.response.pop("renew_deadline_ms")
-    before = boottime()
-    SidecarClient(agent, ours)._poll()
-    order = json.loads(watchdog.recv(PACKET_BYTES))
-    assert before + 400.0 <= order["terminate_at"] < order["kill_at"]
-
-
 def test_start_and_end_of_the_program_are_reported(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()

@@ -63,7 +63,7 @@ def test_log_that_cannot_be_written_changes_nothing(tmp_path):
     assert not (tmp_path / "missing").exists()
 
 
-def test_message_of_the_first_release_names_its_start():
+def test_recorded_message_names_its_start():
     """Wrappers are copied into users' images, so newer agents must still parse what older wrappers write."""
     message = (
         "raftq run could not report the end of the program: see the log of this container "

@@ -105,12 +105,6 @@ def test_pod_is_unready_until_its_revision_has_passed(outcome):
     assert trial.readiness.is_ready
 
 
-def test_pod_is_ready_once_it_has_joined_agents_without_trials():
-    trial = TrialState(30_000.0)
-    trial.answered({"token": None})
-    assert trial.readiness.is_ready
-
-
 def test_holder_is_unready_only_while_its_started_program_fails_the_probe():
     trial = TrialState(30_000.0)
     trial.answered(PASSED)

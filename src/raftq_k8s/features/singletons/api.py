@@ -78,7 +78,6 @@ from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 CLUSTER_HEADER: Final = "Raftq-Cluster"
-"""The header that holds the cluster ID."""
 _MAX_VERSION: Final = 40
 """Maximum length of a candidate's stored raftq version. The version comes from the untrusted `User-Agent` header."""
 _MAX_HOLD: Final = LONGEST_LEASE / 2

@@ -282,8 +282,8 @@ class Elections:
         if members.version >= ELECTION_VERSION or await members.raise_version(ELECTION_VERSION, _VERSION_TIMEOUT_S):
             return
         raise Refused(
-            "singletons cannot be enabled yet. All agents must be reachable, and the "
-            "cluster must not be paused. The leader then enables singletons automatically"
+            "singletons cannot be enabled yet. All agents must be reachable, and the cluster must not be paused. The "
+            "leader then enables singletons automatically"
         )
 
     async def _serve(self, name: str, requests: _Requests) -> None:

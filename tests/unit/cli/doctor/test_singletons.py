@@ -1,4 +1,4 @@
-"""Outdated wrappers are listed, and so is what keeps `--on-outage keep` from surviving a pod's deletion."""
+"""Failed trials are listed, and so is what keeps `--on-outage keep` from surviving a pod's deletion."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_trials, check_wrappers
+from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_trials
 from raftq_k8s.client import Client
 from raftq_k8s.models.elections import ElectionList, ElectionStatus, TrialStatus
 
@@ -28,19 +28,6 @@ def pod(*options, container=None, beside=(), **spec):
 
 
 @pytest.mark.parametrize(
-    ("leader_version", "field"), [("0.3.0", "earlier_wrappers"), ("0.4.0", "unprotected_wrappers")]
-)
-def test_unprotected_wrappers_are_named(leader_version, field):
-    [finding] = check_wrappers([replace(JOBS, **{field: ("jobs-b",)})], leader_version)
-    assert (finding.state, "shop/jobs-b" in finding.found, "jobs-a" in finding.found) == (Severity.WARNING, True, False)
-    assert "CHANGELOG.md#wrappers-of-version-020" in finding.advice
-
-
-def test_earlier_wrappers_that_are_protected_cause_no_warning():
-    assert not [*check_wrappers([replace(JOBS, earlier_wrappers=("jobs-b",))], "0.4.0")]
-
-
-@pytest.mark.parametrize(
     "election",
     [
         KEEPS,
@@ -51,7 +38,7 @@ def test_earlier_wrappers_that_are_protected_cause_no_warning():
     ids=["permitted", "no keep", "no holder", "outside Kubernetes"],
 )
 def test_singleton_that_lacks_nothing_is_not_mentioned(election):
-    assert [*check_wrappers([election], "0.3.0"), *check_keep([election], {}, None, PLACE)] == []
+    assert [*check_keep([election], {}, None, PLACE)] == []
 
 
 def test_unchecked_permission_is_not_reported_as_missing():
@@ -100,14 +87,14 @@ def test_hooks_and_proxies_matter_only_where_the_pods_status_is_no_proof(options
     assert all(value in text and "runtimeClassName" in text for value, text in zip(named, found, strict=True))
 
 
-def test_doctor_lists_an_earlier_wrapper_and_still_succeeds(raftq, monkeypatch):
+def test_doctor_lists_a_failed_trial_and_still_succeeds(raftq, monkeypatch):
     async def elections(self):
-        return ElectionList((replace(JOBS, earlier_wrappers=("jobs-b",), unprotected_wrappers=("jobs-b",)),))
+        return ElectionList((replace(JOBS, trials=(TrialStatus("jobs-new", "failed"),)),))
 
     monkeypatch.setattr(Client, "elections", elections)
     code, out, _ = raftq("doctor", "--json")
     [finding] = [each for each in json.loads(out)["findings"] if each["check"] == "singletons"]
-    assert (code, finding["state"], "shop/jobs-b" in finding["found"]) == (0, "warning", True)
+    assert (code, finding["state"], "jobs-new" in finding["found"]) == (0, "warning", True)
 
 
 async def test_failed_trial_is_reported_with_the_pod_and_the_deployment():
@@ -117,7 +104,7 @@ async def test_failed_trial_is_reported_with_the_pod_and_the_deployment():
     async def fetch():
         return ElectionList((election,))
 
-    [finding] = await check_singletons(fetch, SimpleNamespace(members=(), asked="raftq-0"), PLACE, None)
+    [finding] = await check_singletons(fetch, SimpleNamespace(asked="raftq-0"), PLACE, None)
     assert (finding.state, "my-jobs-new" in finding.found) == (Severity.WARNING, True)
     assert re.findall("kubectl --context prod --namespace shop (.*)", finding.advice) == [
         "logs my-jobs-new-c --previous --container CONTAINER",

@@ -129,7 +129,6 @@ class Agent:
             term=self.term if self.runs else None,
             lease_left_ms=max(0.0, self.lease.kill_at - self.world.now) if is_wanted else 0.0,
             renew_deadline_ms=0.0,
-            ask_left_ms=0.0,
             healthy=True,
             holder=None,
             holder_term=None,

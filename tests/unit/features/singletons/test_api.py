@@ -16,7 +16,7 @@ from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.release import VERSION
+from raftq_k8s.release import OLDEST_SUPPORTED, VERSION
 from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.util.boottime import boottime
@@ -301,14 +301,14 @@ async def test_candidates_that_wait_are_refused_before_programs_that_run(scene):
         assert (await scene.renew(token))["lease_ms"] > 0
 
 
-@pytest.mark.parametrize(("version", "unprotected"), [("0.1.9", ["orders-b"]), ("0.3.0", []), ("0.9.0", [])])
-async def test_earlier_wrappers_are_named(scene, version, unprotected):
+@pytest.mark.parametrize("version", ["0.9.0", OLDEST_SUPPORTED])
+async def test_earlier_wrappers_are_named(scene, version):
     scene.session.headers["User-Agent"] = f"raftq/{VERSION}"
     await scene.start()
     scene.session.headers["User-Agent"] = f"raftq/{version}"
     await scene.join(BERT, "orders-b", hold_ms=1.0)
     [listed] = await scene.list()
-    assert (listed["earlier_wrappers"], listed["unprotected_wrappers"]) == (["orders-b"], unprotected)
+    assert listed["earlier_wrappers"] == ["orders-b"]
 
 
 async def test_strange_user_agent_hides_no_election(scene):

@@ -7,28 +7,19 @@ first cluster stops or returns; time passes. Faults within one cluster are left 
 rates and new cluster IDs to `test_two_cluster_histories.py`.
 """
 
-import math
-
 import pytest
 
-from raftq_k8s.run import agent_choice
 from raftq_k8s.run.agent_choice import AgentChoice
 from tests.support.programs.address_world import FIRST, KEPT, OTHER, REUSED, Bounds, World
 from tests.support.programs.consensus_model import TwoAtOnce
 
-CURRENT = {}
-OLD = {"other_is_old": True, "waits_for_lists": True}
-"""The other cluster runs version 0.2.0, and the assumption of rule 3 holds: no recent list has the address."""
 
-
-def search(world, first_steps=()):
-    """Search all histories that begin with `first_steps`, and return the states.
+def search(world):
+    """Search all histories, and return the states.
 
     Raise `TwoAtOnce` with the shortest history in which two programs run together, if there is one.
     """
     begin = world.begin()
-    for step in first_steps:
-        begin = dict(world.next(begin))[step]
     origins, states = {begin: None}, [begin]
     for state in states:  # the list grows, so the search is breadth-first
         for step, after in world.next(state):
@@ -36,7 +27,7 @@ def search(world, first_steps=()):
                 origins[after] = state, step
                 states.append(after)
                 if all(pod.runs for pod in after.pods):
-                    raise TwoAtOnce("\n".join((*first_steps, *history(origins, after))))
+                    raise TwoAtOnce("\n".join(history(origins, after)))
     return states
 
 
@@ -51,12 +42,12 @@ def history(origins, state):
 
 
 def other_cluster_refuses(state):
-    return any(each and each.sender == OTHER and each.body is None for each in state.responses)
+    return any(each and each.cluster == OTHER and each.body is None for each in state.responses)
 
 
 def other_cluster_grants_while_holder_runs(state):
     response = state.responses[1]
-    return state.pods[0].runs and response and response.sender == OTHER and dict(response.body or ()).get("token")
+    return state.pods[0].runs and response and response.cluster == OTHER and dict(response.body or ()).get("token")
 
 
 def wrapper_forgets_the_address(state):
@@ -66,7 +57,7 @@ def wrapper_forgets_the_address(state):
 def address_serves_after_passing_back(state):
     asked = zip(state.pods, state.responses, strict=True)
     return state.done.moves == 2 and any(
-        pod.choice.address == REUSED and response and response.sender == FIRST for pod, response in asked
+        pod.choice.address == REUSED and response and response.cluster == FIRST for pod, response in asked
     )
 
 
@@ -83,7 +74,6 @@ def wrapper_asks_server_again(state):
 
 
 REFUSED = (other_cluster_refuses, wrapper_forgets_the_address)
-IGNORED = (other_cluster_grants_while_holder_runs,)
 STOPS = (returned_cluster_renews,)
 PASSES_BACK = (address_serves_after_passing_back,)
 EXPIRES = (standby_takes_over, wrapper_asks_server_again)
@@ -95,34 +85,19 @@ def long(*values):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("versions", "bounds", "minimum", "situations"),
+    ("bounds", "minimum", "situations"),
     [
-        (CURRENT, Bounds(moves=2, stops=1, breaks=1), 10_000, REFUSED + STOPS + PASSES_BACK),
-        (CURRENT, Bounds(ticks=1, moves=1, stops=1), 25_000, REFUSED + STOPS),
-        (CURRENT, Bounds(ticks=2, moves=2), 15_000, REFUSED + PASSES_BACK + EXPIRES),
-        (OLD, Bounds(ticks=1, moves=1, stops=1), 10_000, IGNORED + STOPS),
-        (OLD, Bounds(ticks=1, moves=2, breaks=1), 8_000, IGNORED + PASSES_BACK),
-        long(CURRENT, Bounds(ticks=1, moves=2, stops=1, breaks=1), 100_000, REFUSED + STOPS + PASSES_BACK),
-        long(CURRENT, Bounds(ticks=2, moves=2, breaks=1), 100_000, REFUSED + PASSES_BACK + EXPIRES),
-        long(OLD, Bounds(ticks=1, moves=2, stops=1, breaks=1), 100_000, IGNORED + STOPS + PASSES_BACK),
-        long(OLD, Bounds(ticks=2, moves=2, breaks=1), 100_000, IGNORED + PASSES_BACK + EXPIRES),
+        (Bounds(moves=2, stops=1, breaks=1), 10_000, REFUSED + STOPS + PASSES_BACK),
+        (Bounds(ticks=1, moves=1, stops=1), 20_000, REFUSED + STOPS),
+        (Bounds(ticks=2, moves=2), 15_000, REFUSED + PASSES_BACK + EXPIRES),
+        long(Bounds(ticks=1, moves=2, stops=1, breaks=1), 100_000, REFUSED + STOPS + PASSES_BACK),
+        long(Bounds(ticks=2, moves=2, breaks=1), 100_000, REFUSED + PASSES_BACK + EXPIRES),
     ],
 )
-def test_no_history_has_two_programs(versions, bounds, minimum, situations):
-    states = search(World(bounds, **versions))
+def test_no_history_has_two_programs(bounds, minimum, situations):
+    states = search(World(bounds))
     assert len(states) > minimum
     assert [each.__name__ for each in situations if not any(map(each, states))] == []
-
-
-@pytest.mark.xfail(strict=True, raises=TwoAtOnce, reason="rule 3 trusts any address in a recent list of members")
-@pytest.mark.parametrize(
-    "first_steps",
-    [(), ("the address passes to the other cluster", "time passes")],
-    ids=["inherited just after the list", "inherited long before the list"],
-)
-def test_no_history_has_two_programs_if_an_agent_of_0_2_0_has_a_listed_address(first_steps):
-    """Agents list a disconnected member's last address, so a list can be recent and still out of date."""
-    search(World(Bounds(ticks=1, moves=1, breaks=1), other_is_old=True), first_steps)
 
 
 # ------------------------------------------------------------------------------------------ with part of a rule removed
@@ -131,29 +106,25 @@ SMALL = Bounds(ticks=1, moves=1, breaks=1)
 _begin_request = AgentChoice.begin_request
 
 
-def names_no_cluster(choice, now):
-    _begin_request(choice, now)
+def names_no_cluster(choice):
+    _begin_request(choice)
 
 
 ACCEPTS_ANY = (AgentChoice, "accepts", lambda choice, cluster: True)
 NAMES_NONE = (AgentChoice, "begin_request", names_no_cluster)
-TRUSTS_OLD_LISTS = (agent_choice, "_LISTED_MS", math.inf)
 
 
-@pytest.mark.parametrize(
-    ("versions", "changes"), [(CURRENT, [ACCEPTS_ANY, NAMES_NONE]), (OLD, [ACCEPTS_ANY]), (OLD, [TRUSTS_OLD_LISTS])]
-)
-def test_search_finds_a_missing_part(monkeypatch, versions, changes):
-    for change in changes:
-        monkeypatch.setattr(*change)
+def test_search_finds_two_programs_without_rule_2(monkeypatch):
+    monkeypatch.setattr(*ACCEPTS_ANY)
+    monkeypatch.setattr(*NAMES_NONE)
     with pytest.raises(TwoAtOnce):
-        search(World(SMALL, **versions))
+        search(World(SMALL))
 
 
 @pytest.mark.parametrize(
     ("change", "situation"),
     [(ACCEPTS_ANY, other_cluster_refuses), (NAMES_NONE, other_cluster_grants_while_holder_runs)],
 )
-def test_either_half_of_rule_2_suffices_between_current_clusters(monkeypatch, change, situation):
+def test_either_half_of_rule_2_suffices(monkeypatch, change, situation):
     monkeypatch.setattr(*change)
     assert any(map(situation, search(World(SMALL))))

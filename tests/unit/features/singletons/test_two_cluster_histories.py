@@ -2,7 +2,7 @@
 
 Each cluster has the real election coordinators and the faults of `test_election_histories.py`. The wrappers choose
 addresses and accept responses with the real `AgentChoice`. Agents get new addresses, and their former ones go to the
-other cluster. That cluster may be of version 0.2.0, which ignores the cluster ID and names none.
+other cluster.
 """
 
 from itertools import count
@@ -18,8 +18,6 @@ from tests.support.programs.election_world import World
 pytestmark = pytest.mark.slow
 
 SERVICE = ("raftq", 7480)
-COOLDOWN = 6000.0
-"""Time after which an address is reused. It exceeds the longest delay of a response by the 2 seconds of rule 3."""
 
 
 class OtherCluster(World):
@@ -35,15 +33,13 @@ class OtherCluster(World):
 
 
 class TwoClusters(World):
-    def __init__(self, seed, *, other_is_old=False):
+    def __init__(self, seed):
         self.name = "first"
         super().__init__(seed, kill_rate=0.001)
         self.other = OtherCluster(seed + 1, kill_rate=0.0)
         self.foreign_requests = 0
-        self._other_is_old = other_is_old
         self._free = ((f"10.0.0.{number}", 7480) for number in count())
         self._addresses = [next(self._free) for _ in range(3)]
-        self._given_up_at = {}
         self.containers = [self._container(name) for name in ("uid-a/main", "uid-b/main", "uid-c/main")]
         self.other.containers = [SimulatedContainer("", self.rng, lambda: 0.0, lambda *request: None)]
 
@@ -53,9 +49,7 @@ class TwoClusters(World):
 
     def step(self):
         if self.rng.random() < 0.01:
-            position = self.rng.randrange(3)
-            self._given_up_at[self._addresses[position]] = self.now
-            self._addresses[position] = next(self._free)
+            self._addresses[self.rng.randrange(3)] = next(self._free)
         while self.other.now < self.now:
             self.other.step()
         super().step()
@@ -69,11 +63,9 @@ class TwoClusters(World):
                 choice.fail(self.now, AgentFailure.TIMEOUT)
             elif request.body.get("hold_ms"):
                 choice.return_to_server(self.now)
-            named, waits = choice.begin_request(self.now), True
-            cluster = self._owner(choice.address)
-            if cluster is None:
-                return
-            identity = None if self._other_is_old and cluster is self.other else cluster.name
+            named, waits = choice.begin_request(), True
+            cluster = self if choice.address in (SERVICE, *self._addresses) else self.other
+            identity = cluster.name
             members = list(self._addresses) if cluster is self else [("10.1.0.1", 7480)]
             self.foreign_requests += cluster is self.other
 
@@ -88,17 +80,12 @@ class TwoClusters(World):
                 else:
                     choice.reject(identity)
 
-            if identity is not None and named not in (None, identity):
+            if named not in (None, identity):
                 receive(None)
             else:
                 cluster.send(request, receive, is_open)
 
         return SimulatedContainer(name, self.rng, lambda: self.now, send)
-
-    def _owner(self, address):
-        if address in (SERVICE, *self._addresses):
-            return self
-        return self.other if self.now >= self._given_up_at.get(address, -COOLDOWN) + COOLDOWN else None
 
 
 @pytest.fixture(autouse=True)
@@ -107,22 +94,22 @@ def longest_lease(monkeypatch):
     monkeypatch.setattr(rule, "USUAL_LEASE", LEASE)
 
 
-def lived(seed, **versions):
-    world = TwoClusters(seed, **versions)
+def lived(seed):
+    world = TwoClusters(seed)
     for _ in range(2500):
         world.step()
     return world
 
 
 @pytest.mark.parametrize("seeds", [4, pytest.param(200, marks=pytest.mark.long)])
-@pytest.mark.parametrize("versions", [{}, {"other_is_old": True}], ids=["current", "other cluster of 0.2.0"])
-def test_two_programs_never_run_at_once(versions, seeds):
-    worlds = [lived(seed, **versions) for seed in range(seeds)]
+def test_two_programs_never_run_at_once(seeds):
+    worlds = [lived(seed) for seed in range(seeds)]
     assert sum(world.foreign_requests for world in worlds) > seeds  # the fault happens
     assert sum(container.starts for world in worlds for container in world.containers) > seeds
 
 
-def test_histories_reveal_a_wrapper_that_accepts_any_cluster(monkeypatch):
+def test_histories_reveal_a_wrapper_that_neither_names_nor_checks_its_cluster(monkeypatch):
     monkeypatch.setattr(AgentChoice, "accepts", lambda choice, cluster: True)
+    monkeypatch.setattr(AgentChoice, "begin_request", lambda choice: None)
     with pytest.raises(TwoAtOnce):
-        all(lived(seed, other_is_old=True) for seed in range(100))
+        all(lived(seed) for seed in range(100))
