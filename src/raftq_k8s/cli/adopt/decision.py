@@ -43,7 +43,6 @@ from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, is_wrapper, words_of
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.resources import AUTOSCALERS
-from raftq_k8s.release import OLDEST_SUPPORTED, version_order
 
 _REMOVAL_STEPS: Final = (
     "(1) Remove the Deployment's autoscaler or KEDA ScaledObject, if it has one. Scale the Deployment to 0, and wait "
@@ -90,7 +89,6 @@ def decide_update(
 
     If another tool manages the Deployment and an update is due, also returns the step that the user must take.
     """
-    _check_version(agents)
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     assert wrapped is not None
     proposal = ProposedAdoption(found=found, original=found.deployment, container=wrapped, agents=agents)
@@ -132,7 +130,6 @@ def decide_again(
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     if wrapped is not None and (obstacle := find_tls_loss(wrapped, agents)) is not None:
         raise CannotAdopt(obstacle.removesuffix("."))
-    _check_version(agents)
     given = AdoptedProgram(
         _choose_container(found, original, container, record), tuple(command), keeps_args, stop_signal
     )
@@ -256,14 +253,6 @@ def _with_own_ca(agents: AgentsInfo, deployment: Manifest) -> AgentsInfo:
         if agents.has_tls and volume["name"] == "raftq" and "projected" in volume:
             return msgspec.structs.replace(agents, ca=choose_ca(agents.ca, volume["projected"].get("sources") or ()))
     return agents
-
-
-def _check_version(agents: AgentsInfo) -> None:
-    if agents.version and version_order(agents.version) < version_order(OLDEST_SUPPORTED):
-        raise CannotAdopt(
-            f"the agents have version {agents.version}, but this command needs {OLDEST_SUPPORTED} or later, because "
-            "raftq run is copied from their image: upgrade the agents' Helm release first"
-        )
 
 
 def _check_not_paused(deployment: Manifest) -> None:

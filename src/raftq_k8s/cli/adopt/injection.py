@@ -72,8 +72,6 @@ class AgentsInfo(msgspec.Struct, frozen=True):
     """Plain HTTP URL of the Service that routes to all agents. Without TLS, it equals `server`."""
     account: str | None = None
     """The agents' service account as `NAMESPACE:NAME`, if it is known."""
-    version: str = ""
-    """Version of raftq in the label of the agents' pods. Empty if they have no such label."""
     pull_secrets: tuple[str, ...] = ()
     """Names of the image pull secrets of the agents' pods. The Secrets are in the agents' namespace."""
     port_name: str = "http"

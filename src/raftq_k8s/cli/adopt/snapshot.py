@@ -1,5 +1,6 @@
 """Reads what `raftq adopt` needs from the Kubernetes API: the Deployment, related objects, and the agents."""
 
+import re
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
@@ -36,6 +37,7 @@ from raftq_k8s.kube.resources import (
     Resource,
 )
 from raftq_k8s.kube.slice_writes import MANAGER
+from raftq_k8s.release import OLDEST_SUPPORTED, version_order
 
 _VERSION: Final = "app.kubernetes.io/version"
 _MEMBERS: Final = "app.kubernetes.io/name=raftq,app.kubernetes.io/component=members"
@@ -62,7 +64,7 @@ class Release(NamedTuple):
 async def find_release(api: RemoteClient, namespace: str | None, name: str | None) -> Release:
     """Find the Helm release of the agents. If `namespace` or `name` is given, the Helm release must match it.
 
-    Raises `KubeError` unless exactly one Helm release matches.
+    Raises `KubeError` unless exactly one Helm release matches, and `CannotAdopt` if that Helm release is too old.
     """
     try:
         services = await api.in_namespace(namespace or "").list(SERVICES, labels=_MEMBERS)
@@ -86,11 +88,25 @@ async def find_release(api: RemoteClient, namespace: str | None, name: str | Non
         raise KubeError(f"found several Helm releases of raftq ({', '.join(found)}): select one with {choice}")
     (service,) = found.values()
     release = _release_of(service)
+    _check_version(service, release)
     return Release(service.metadata.namespace, release, await _describe_agents(api, service, release))
 
 
 def _release_of(service: Service) -> str:
     return installation_of(service.metadata, service.spec.selector)
+
+
+def _check_version(service: Service, release: str) -> None:
+    """Raise `CannotAdopt` if the chart has labelled the agents' Service with a version before `OLDEST_SUPPORTED`.
+
+    A repackaged chart may have any text in that label, so a label that does not begin with a version is accepted.
+    """
+    found = re.match(r"v?(\d+\.\d+\.\d+)", service.metadata.labels.get(_VERSION, ""))
+    if found and version_order(found[1]) < version_order(OLDEST_SUPPORTED):
+        raise CannotAdopt(
+            f"the Helm release {release} has raftq {found[1]}, but this command needs {OLDEST_SUPPORTED} or later, "
+            "because raftq run is copied from the agents' image: upgrade that Helm release first (see docs/upgrade.md)"
+        )
 
 
 async def _describe_agents(api: RemoteClient, service: Service, release: str) -> AgentsInfo:
@@ -110,7 +126,6 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
     server = f"http://{service.metadata.name}.{namespace}:{port}"
     pod, container = containers[0]
     account = pod["spec"].get("serviceAccountName")
-    version = (service.metadata.labels | pod["metadata"]["labels"]).get(_VERSION, "")
     port_names = {each.get("containerPort"): each.get("name") for each in container.get("ports") or ()}
     return AgentsInfo(
         server,
@@ -118,7 +133,6 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
         container.get("imagePullPolicy"),
         service=server,
         account=account and f"{namespace}:{account}",
-        version=version,
         pull_secrets=tuple(each["name"] for each in pod["spec"].get("imagePullSecrets") or () if each.get("name")),
         port_name=port_names.get(AGENT_PORT) or "http",
     )

@@ -23,6 +23,7 @@ from raftq_k8s.cli.adopt.outage import UNCHANGED, OutageChoice, has_keep
 from raftq_k8s.cli.adopt.patches import Manifest, combine, merge
 from raftq_k8s.cli.adopt.probes import PROBES, describe_probes, health_check, probes_option
 from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_options, with_option, with_options
+from raftq_k8s.release import OLDEST_SUPPORTED
 from raftq_k8s.run.election_client import ELECTION_NAME
 from raftq_k8s.run.trial import DEFAULT_TRIAL_S
 from raftq_k8s.util.agent_address import uses_tls
@@ -98,7 +99,7 @@ def plan_update(
         else:
             notes.append(
                 "The pods have no init container named raftq, so raftq run itself is not updated. Make sure that it "
-                "is as new as the agents."
+                f"has version {OLDEST_SUPPORTED} or later."
             )
     if patch and not ELECTION_NAME.fullmatch(dict(present).get("--election", "")):
         patch = {}

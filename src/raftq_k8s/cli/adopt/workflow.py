@@ -287,9 +287,10 @@ class AdoptWorkflow:
                 f"source. Those steps need the program's command, but {error}"
             ) from error
         stop_signal = choices.stop_signal or command.stop_signal
-        return make_plan(
+        plan = make_plan(
             found, agents, container, command.words, stop_signal, choices.trial_s, command.keeps_args, choices.outage
-        ), command.notes
+        )
+        return plan, command.notes
 
     async def _advise(self, rollout: RecreateRollout, advice: Advice, notes: Sequence[str]) -> int:
         """Print the manual steps for adopting a Deployment that a tool such as Helm manages. Return the exit code 1."""

@@ -1,5 +1,6 @@
 """`raftq adopt` as people type it, against a Kubernetes API."""
 
+import copy
 import io
 import json
 import re
@@ -20,6 +21,7 @@ from raftq_k8s.cli.common.wrapper_options import read_options
 from raftq_k8s.cli.remote.cluster import RemoteCluster
 from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.kube.errors import error_for_status
+from raftq_k8s.release import OLDEST_SUPPORTED
 from raftq_k8s.util.tls_files import SELF_SIGNED_REMEDY
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
@@ -131,13 +133,9 @@ def test_command_of_the_image_is_adopted(open_shop, image, capsys):
     assert all(each in shlex.join(command_of(shop)) for each in ("--stop-signal SIGQUIT", "--trial 5"))
 
 
-@pytest.mark.parametrize(
-    ("version", "options", "signals"),
-    [*((version, ["--stop-signal", "USR1"], ["SIGUSR1"]) for version in ("0.3.0", "0.10.0")), ("0.2.0", [], [])],
-)
-def test_stop_signal_of_the_image_is_only_a_default(open_shop, image, capsys, version, options, signals):
-    shop = open_shop(deployment(container(command=None)))
-    shop.pods[0]["metadata"]["labels"]["app.kubernetes.io/version"] = version
+@pytest.mark.parametrize(("options", "signals"), [(["--stop-signal", "USR1"], ["SIGUSR1"]), ([], ["SIGQUIT"])])
+def test_stop_signal_of_the_image_is_only_a_default(open_shop, image, capsys, options, signals):
+    open_shop(deployment(container(command=None)))
     assert run(["adopt", "shop/jobs", "--print", *options]) == 0
     printed, notes = capsys.readouterr()
     assert re.findall(r"SIG\w+", printed) == signals
@@ -526,10 +524,37 @@ def test_config_map_and_signal_are_checked_first(shop, ca, capsys, is_hardened, 
     assert named in capsys.readouterr()[bool(code)]
 
 
-def test_wrapper_of_an_outdated_chart_gets_no_stop_signal(shop, capsys):
-    shop.pods[0]["metadata"]["labels"]["app.kubernetes.io/version"] = "0.2.0"
-    assert run(["adopt", "shop/jobs", "--yes", "--stop-signal", "QUIT"]) == 1
-    assert "0.3.0" in capsys.readouterr().err
+def label_version(found, version):
+    found["metadata"]["labels"] = found["metadata"].get("labels", {}) | {"app.kubernetes.io/version": version}
+
+
+@pytest.mark.parametrize("is_adopted", [False, True], ids=["first adoption", "update"])
+@pytest.mark.parametrize("options", [["--yes"], ["--yes", "--stop-signal", "QUIT"], ["--print"]], ids=" ".join)
+def test_unsupported_agents_are_refused_before_any_change(shop, capsys, is_adopted, options):
+    if is_adopted:
+        assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    before = copy.deepcopy(shop.world.deployment["spec"])
+    label_version(shop.agents[0], "0.14.0")
+    capsys.readouterr()
+    assert run(["adopt", "shop/jobs", *options]) == 1
+    printed, error = capsys.readouterr()
+    assert (printed, "0.14.0" in error, OLDEST_SUPPORTED in error) == ("", True, True)
+    assert shop.world.deployment["spec"] == before
+
+
+def test_adoption_is_undone_although_the_agents_are_unsupported(shop):
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    label_version(shop.agents[0], "0.2.0")
+    assert run(["adopt", "shop/jobs", "--remove", "--print"]) == 0
+    assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 0
+    assert shop.world.deployment["spec"] == deployment()["spec"]
+
+
+def test_version_in_the_users_pod_labels_is_not_taken_for_that_of_raftq(shop):
+    label_version(shop.agents[0], OLDEST_SUPPORTED)
+    for pod in shop.pods:
+        label_version(pod, "0.1.0")
+    assert run(["adopt", "shop/jobs", "--print"]) == 0
 
 
 @pytest.mark.parametrize(("on_outage", "may_watch_pods"), [("keep", False), ("keep", True), ("stop", False)])

@@ -176,10 +176,8 @@ def test_finished_adoption_can_be_printed_despite_a_later_obstacle():
 
 
 @pytest.mark.parametrize(("plan", "found"), [(decide, deployment()), (decide_update, decided(deployment()).adopted)])
-def test_trial_is_passed_on_unless_the_agents_are_outdated(plan, found):
+def test_trial_is_passed_on(plan, found):
     assert "'--trial', '7'" in str(plan(WorkloadSnapshot(deployment=found), AGENTS, trial_s=7))
-    with pytest.raises(CannotAdopt, match="--trial"):
-        plan(WorkloadSnapshot(deployment=found), AgentsInfo(AGENTS.server, "i", is_outdated=True), trial_s=7)
 
 
 def test_keda_is_paused_before_its_deployment_changes():

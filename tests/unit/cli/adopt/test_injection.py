@@ -234,16 +234,16 @@ def test_stop_signal_of_the_container_is_passed_on(in_manifest, chosen, passed):
     assert [value for name, value in options if name == "--stop-signal"] == passed
 
 
-def test_outdated_wrapper_gets_no_option_that_it_would_reject():
-    probe = {"httpGet": {"port": 81, "scheme": "HTTPS"}}
-    found = deployment(container(lifecycle={"stopSignal": "SIGQUIT"}, livenessProbe=probe))
-    chosen = [Option("--readiness-port", "7481"), Option("--trial", "60"), Option("--probes", "{}")]
-    assert options_for(found, replace(AGENTS, is_outdated=True), chosen)[2:] == [("--health-check", "localhost:81")]
+def test_wrapper_without_room_for_its_port_gets_no_options_for_trials():
+    original, program = KINDS["hostNetwork"]
+    chosen = [Option("--readiness-port", "7481"), Option("--trial", "60")]
+    changed = merge(original, wrapper_patch(original, program, AGENTS, chosen, has_room_for_port=False))
+    assert [name for name, _ in read_options(find_container(changed, "jobs"))] == ["--election", "--server"]
 
 
-def test_outdated_wrapper_gets_time_to_join_instead_of_a_readiness_probe():
+def test_wrapper_without_room_for_its_port_gets_time_to_join_instead_of_a_readiness_probe():
     original, program = KINDS["probes"]
-    changed = add_wrapper(original, program, wrapper_patch(original, program, replace(AGENTS, is_outdated=True)))
+    changed = add_wrapper(original, program, wrapper_patch(original, program, AGENTS, has_room_for_port=False))
     assert [field for field in find_container(changed, "jobs") if field.endswith("Probe")] == []
     assert changed["spec"]["minReadySeconds"] == 5
     assert remove_wrapper(changed, read_record(changed)) == original

@@ -116,10 +116,9 @@ def test_hook_of_unknown_duration_is_named_with_the_option_to_set():
     assert all(value in told for value in ("preStop", "--stop-timeout", "30"))
 
 
-def test_stop_signal_that_released_wrappers_reject_gets_a_warning():
-    found = deployment(container(lifecycle={"stopSignal": "SIGQUIT"}))
-    warnings = checked(found, replace(AGENTS, is_outdated=True)).warnings
-    assert ["0.3.0" in each for each in warnings if "SIGQUIT" in each] == [True]
+@pytest.mark.parametrize(("name", "expected"), [("SIGQUIT", ""), ("SIGKILL", "warning")])
+def test_only_a_stop_signal_that_the_wrapper_rejects_gets_a_warning(name, expected):
+    assert outcome(checked(deployment(container(lifecycle={"stopSignal": name}))), name) == expected
 
 
 @pytest.mark.parametrize(("ca", "expected"), [(None, "warning"), ("PEM", "")])
@@ -391,11 +390,11 @@ def test_quantities_are_parsed_with_their_suffix():
     assert {text: parse_quantity(text) for text in quantities} == quantities
 
 
-@pytest.mark.parametrize("is_outdated", [False, True])
-def test_outage_of_another_containers_service_lasts_for_a_trial_only_if_there_are_trials(is_outdated):
+@pytest.mark.parametrize("has_trials", [True, False])
+def test_outage_of_another_containers_service_lasts_for_a_trial_only_if_there_are_trials(has_trials):
     ports = [{"port": 80, "targetPort": "web"}]
     web = service() | {"spec": service()["spec"] | {"ports": ports}}
-    found = deployment(container(), container(name="web", **WEB))
-    result = checked(found, replace(AGENTS, is_outdated=is_outdated), services=[web])
+    found = deployment(container(), container(name="web", **WEB), pod={"hostNetwork": not has_trials})
+    result = checked(found, services=[web], nodes=nodes(1))
     (outage,) = [each for each in result.warnings if "neither pod" in each]
-    assert ("--trial" in outage) != is_outdated
+    assert ("--trial" in outage) == has_trials

@@ -5,13 +5,10 @@ import re
 
 import pytest
 
-from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.probes import describe_probes, edited_probes, health_check, probes_option
 from raftq_k8s.run.probes import probes_of_health_check
 from tests.support.cli.listed_deployments import LIVENESS, container
 
-AGENTS = AgentsInfo("http://raftq.raftq:7480", "localhost/raftq:0.3.0")
-OUTDATED = AgentsInfo("http://raftq.raftq:7480", "localhost/raftq:0.2.0", is_outdated=True)
 WEB = {"ports": [{"name": "web", "containerPort": 8080}]}
 HEADERS = [{"name": "Host", "value": "jobs.example.org"}]
 ENV = [
@@ -40,7 +37,7 @@ def as_received(option):
 def test_probe_reaches_the_wrapper_unchanged_and_without_a_warning(name, probe):
     found = container(env=ENV, **{name: probe})
     assert as_received(probes_option(found)) == {name: probe}
-    assert [*describe_probes(found, AGENTS.is_outdated)] == []
+    assert [*describe_probes(found)] == []
     assert edited_probes(found, probes_option(found)) == {}
 
 
@@ -79,7 +76,7 @@ def test_exec_probe_gets_only_the_variables_that_the_kubelet_gave_it(word, recei
 def test_probe_that_cannot_be_kept_gets_a_warning(probe, kept, named):
     found = container(env=ENV, livenessProbe=probe)
     assert json.loads(probes_option(found) or "{}").get("livenessProbe") == kept
-    (warning,) = describe_probes(found, AGENTS.is_outdated)
+    (warning,) = describe_probes(found)
     assert (named in warning, "cret" in warning) == (True, False)
 
 
@@ -103,27 +100,7 @@ def test_malformed_option_does_not_count_as_a_changed_probe(option):
         (None, None),
     ],
 )
-def test_liveness_probe_becomes_a_health_check_for_an_outdated_wrapper(probe, target):
+def test_health_check_that_version_0_2_0_stored_for_a_liveness_probe_is_recognized(probe, target):
     assert health_check(container(livenessProbe=probe, **WEB)) == target
     if target is not None:
         probes_of_health_check(target)
-
-
-@pytest.mark.parametrize(
-    ("fields", "named"),
-    [
-        ({}, []),
-        ({"livenessProbe": LIVENESS}, []),
-        ({"readinessProbe": LIVENESS}, ["readiness"]),
-        ({"startupProbe": LIVENESS}, ["startup"]),
-        ({"livenessProbe": {"exec": {"command": ["true"]}}}, ["--health-check"]),
-        ({"livenessProbe": {"httpGet": {"port": 81, "httpHeaders": HEADERS}}}, ["localhost:81"]),
-        ({"livenessProbe": LIVENESS | {"timeoutSeconds": 10}}, ["10 s"]),
-        ({"livenessProbe": LIVENESS | {"failureThreshold": 9}}, ["90 s"]),
-        ({"livenessProbe": LIVENESS, "env": ENV}, ["POD_IP"]),
-        ({"livenessProbe": LIVENESS, "startupProbe": LIVENESS | {"failureThreshold": 60}}, ["630 s"]),
-    ],
-)
-def test_outdated_wrapper_gets_a_warning_for_rollouts_and_for_each_loss(fields, named):
-    warnings = describe_probes(container(**fields, **WEB), OUTDATED.is_outdated)
-    assert all(value in warning for value, warning in zip(["0.3.0", *named], warnings, strict=True))

@@ -3,9 +3,11 @@
 import msgspec
 import pytest
 
+from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.adopt.snapshot import find_release, read_workload
 from raftq_k8s.kube.errors import KubeError, KubeUnreachable, error_for_status
 from raftq_k8s.kube.verbs import KubeApi
+from raftq_k8s.release import OLDEST_SUPPORTED, VERSION
 from tests.support.cli.fake_pods_api import identity
 from tests.support.cli.listed_deployments import deployment, leader_service
 from tests.support.cli.listed_neighbors import ROUTED, nodes, policy, quota, running
@@ -91,3 +93,28 @@ async def test_release_is_the_one_that_the_service_selects_even_if_argo_cd_has_r
     assert (await find_release(ListedApi(served), "raftq", name)).name == "raftq"
     with pytest.raises(KubeError, match="for the Helm release application"):
         await find_release(ListedApi(served), "raftq", "application")
+
+
+def agents_of_version(version):
+    labels = {"app.kubernetes.io/instance": "raftq"} | ({"app.kubernetes.io/version": version} if version else {})
+    metadata = identity("raftq") | {"namespace": "raftq", "labels": labels}
+    return ListedApi(
+        {
+            "services": [{"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 7480}]}}],
+            "pods": [{"metadata": metadata, "spec": {"containers": [{"name": "agent"}]}}],
+        }
+    )
+
+
+@pytest.mark.parametrize(
+    "version",
+    [OLDEST_SUPPORTED, VERSION, f"{OLDEST_SUPPORTED}-1a2b3c", f"v{VERSION}", "0.100.0", "latest", "0123abc", "0", None],
+)
+async def test_release_is_accepted_unless_its_label_names_an_unsupported_version(version):
+    assert (await find_release(agents_of_version(version), "raftq", None)).name == "raftq"
+
+
+@pytest.mark.parametrize("version", ["0.2.0", "0.9.0", "0.14.0", "v0.14.0", "0.14.0-1a2b3c"])
+async def test_release_of_an_unsupported_version_is_refused(version):
+    with pytest.raises(CannotAdopt, match=OLDEST_SUPPORTED):
+        await find_release(agents_of_version(version), "raftq", None)

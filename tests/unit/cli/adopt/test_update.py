@@ -2,6 +2,7 @@
 
 import kubernetes_validate
 import pytest
+import yaml
 from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION, ConfigMapKey
@@ -20,6 +21,7 @@ from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.plan import CannotAdopt, WorkloadSnapshot
 from raftq_k8s.cli.adopt.update import plan_update
 from raftq_k8s.cli.common.wrapper_options import Option, read_options, with_options
+from raftq_k8s.release import OLDEST_SUPPORTED
 from tests.support.cli.listed_deployments import LIVENESS, container, deployment
 
 SERVICE = "http://raftq.raftq:7480"
@@ -45,6 +47,32 @@ PROBED_RECORD_OF_0_2_0 = RECORD_OF_0_2_0.replace(
     '"delete"}],"livenessProbe":{"httpGet":{"path":"/health","port":"web","scheme":"HTTP"},"timeoutSeconds":1,'
     '"periodSeconds":10,"successThreshold":1,"failureThreshold":3},"readinessProbe":{"exec":{"command":["ready"]}}}],',
 )
+PROBED_PATCH_OF_0_2_0 = yaml.safe_load("""
+spec:
+  replicas: 2
+  minReadySeconds: 5
+  template:
+    spec:
+      initContainers:
+        - name: raftq
+          image: localhost/raftq:0.2.0
+          command: [cp, --recursive, /raftq/., /copy]
+          volumeMounts: [{mountPath: /copy, name: raftq-run}]
+          resources: {limits: {memory: 256Mi}, requests: {cpu: 100m}}
+          securityContext: {allowPrivilegeEscalation: false, runAsUser: 1000}
+      containers:
+        - name: jobs
+          command: [/raftq/raftq, run, --election, jobs, --server, "http://raftq.raftq:7480",
+                    --health-check, "http://localhost:8080/health", --, python3, -u, jobs.py]
+          volumeMounts: [{mountPath: /raftq, name: raftq-run}, {mountPath: /var/run/secrets/raftq, name: raftq}]
+          livenessProbe: null
+          readinessProbe: null
+      volumes:
+        - {name: raftq-run, emptyDir: {}}
+        - name: raftq
+          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+""")
+"""What `raftq adopt` 0.2.0 changed in `PROBED`, as recorded from that version. Such Deployments still exist."""
 
 
 def adopted(agents):
@@ -139,7 +167,7 @@ def test_wrapper_in_the_users_image_is_named_as_not_updated():
     found = merge(adopted(PLAIN), {"spec": {"template": {"spec": {"initContainers": None}}}})
     update = plan_update(found, TLS)
     assert "initContainers" not in update.patch["spec"]["template"]["spec"]
-    assert ["0.3.0" in each for each in update.notes] == [True]
+    assert [OLDEST_SUPPORTED in each for each in update.notes] == [True]
 
 
 def test_managed_deployment_gets_the_ca_in_its_steps():
@@ -151,13 +179,9 @@ def test_managed_deployment_gets_the_ca_in_its_steps():
     assert merge(found, step.patch)["spec"] == adopted(TLS)["spec"]
 
 
-@pytest.mark.parametrize(
-    ("changes", "agents", "named"),
-    [({"spec": {"paused": True}}, TLS, "rollout resume"), ({}, replace(PLAIN, is_outdated=True), "0.3.0")],
-)
-def test_update_that_cannot_work_is_refused(changes, agents, named):
-    with pytest.raises(CannotAdopt, match=named):
-        decide_update(WorkloadSnapshot(deployment=merge(adopted(PLAIN), changes)), agents, "SIGQUIT")
+def test_update_of_a_paused_deployment_is_refused():
+    with pytest.raises(CannotAdopt, match="rollout resume"):
+        decide_update(WorkloadSnapshot(deployment=merge(adopted(PLAIN), {"spec": {"paused": True}})), TLS, "SIGQUIT")
 
 
 @pytest.mark.parametrize("agents", [PLAIN, TLS], ids=["plain", "TLS"])
@@ -216,15 +240,13 @@ def test_source_without_items_does_not_displace_the_annotation():
     assert updated(with_source(adopted(TLS), own), renewed) == with_source(adopted(renewed), own)
 
 
-def wrapped(original, agents):
+def wrapped(original, agents, **room):
     program = AdoptedProgram("jobs")
-    return add_wrapper(original, program, wrapper_patch(original, program, agents))
+    return add_wrapper(original, program, wrapper_patch(original, program, agents, **room))
 
 
 def adopted_by_0_2_0():
-    found = wrapped(PROBED, replace(PLAIN, is_outdated=True))
-    changes = {"annotations": {RECORD: PROBED_RECORD_OF_0_2_0}}
-    return merge(found, {"metadata": changes, "spec": {"template": {"metadata": {"annotations": None}}}})
+    return merge(PROBED, PROBED_PATCH_OF_0_2_0 | {"metadata": {"annotations": {RECORD: PROBED_RECORD_OF_0_2_0}}})
 
 
 @pytest.mark.parametrize("agents", [replace(PLAIN, image=TLS.image), TLS], ids=["plain", "TLS"])
@@ -233,12 +255,6 @@ def test_adoption_by_version_0_2_0_gets_trials_and_its_probes_once(agents):
     assert found["spec"]["template"] == wrapped(PROBED, agents)["spec"]["template"]
     assert plan_update(found, agents)[1:3] == ({}, ())
     assert removed(found) == removed(adopted_by_0_2_0()) == PROBED
-
-
-@pytest.mark.parametrize("trial_s", [None, 60])
-def test_outdated_agents_cause_no_update_to_trials(trial_s):
-    update = plan_update(adopted_by_0_2_0(), replace(PLAIN, is_outdated=True), trial_s=trial_s)
-    assert (update.patch, len(update.notes)) == ({}, trial_s is not None)
 
 
 def test_longer_trial_is_an_update_that_also_raises_the_deadline():
@@ -289,7 +305,7 @@ def test_update_warns_of_a_strategy_that_stops_all_old_pods(strategy, is_unsafe)
 
 def test_host_port_that_an_update_has_added_is_removed():
     original = deployment(pod={"hostNetwork": True, "dnsPolicy": "ClusterFirstWithHostNet"})
-    found = updated(wrapped(original, replace(PLAIN, is_outdated=True)), PLAIN)
+    found = updated(wrapped(original, PLAIN, has_room_for_port=False), PLAIN)
     assert [each["hostPort"] for each in find_container(found, "jobs")["ports"]] == [7481]
     assert removed(found) == original
 

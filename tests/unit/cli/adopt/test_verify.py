@@ -97,7 +97,7 @@ async def test_container_that_does_not_start_is_named(status, named):
     assert world.now - began_at < 60
 
 
-@pytest.mark.parametrize("outcome", ["running", None], ids=["on trial", "outdated agents"])
+@pytest.mark.parametrize("outcome", ["running", None], ids=["on trial", "no readiness port"])
 async def test_program_that_crashes_after_seven_seconds_is_rolled_back(outcome):
     world = DeploymentWorld(deployment())
     world.trial_outcome = outcome

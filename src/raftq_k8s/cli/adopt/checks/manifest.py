@@ -129,8 +129,8 @@ def check_stop_signal(proposal: ProposedAdoption) -> Iterator[Concern]:
     name = (container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM"
     if name != "SIGTERM" and stop_signal(container) is None and "--stop-signal" not in proposal.options:
         yield warning(
-            f"The container's stop signal is {name}, but raftq run does not support --stop-signal with this signal. "
-            "When the program has to move to another pod, it will get SIGTERM."
+            f"The container's stop signal is {name}, which --stop-signal of raftq run does not support. When the "
+            "program has to move to another pod, it will get SIGTERM."
         )
 
 
