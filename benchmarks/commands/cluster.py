@@ -21,7 +21,6 @@ from benchmarks.resources import idle_pods, throttled_pods
 from benchmarks.routing import agent_services, routes, web
 from benchmarks.shared.figures import Figure
 from benchmarks.shared.stage import Stage
-from tests.soak import soak_programs
 from tests.support.cluster import cluster_access, cluster_faults
 from tests.support.cluster.cluster_access import CHART, Image
 from tests.support.cluster.raftq_release import Release, namespace
@@ -29,16 +28,11 @@ from tests.support.prerequisites import TRAEFIK
 
 _WITH_OWN_RELEASE = ("web-", "proxy-", "routes")
 """Prefixes of benchmarks that do not need the shared Helm release to be installed."""
-_REPLACED_BY_SOAK = "program-faults"
-"""A benchmark of an earlier release, which injected 20 faults for each round."""
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command, and return its exit code."""
     options = _parse(arguments)
-    if options.rows == [_REPLACED_BY_SOAK]:
-        print(f"benchmarks: {_REPLACED_BY_SOAK} has been replaced by make soak-programs", file=sys.stderr)
-        return soak_programs.main(["--faults", str(20 * options.rounds), *(["--json"] if options.json else [])])
     faults = cluster_access.missing() or cluster_faults.find()
     if isinstance(faults, str):
         print(f"benchmarks: {faults}", file=sys.stderr)
@@ -115,9 +109,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "checkout's)",
     )
     options = parser.parse_args(arguments)
-    if _REPLACED_BY_SOAK in options.rows and (len(options.rows) > 1 or options.output):
-        parser.error(f"{_REPLACED_BY_SOAK} now runs make soak-programs, so run it alone and without --output")
-    if unknown := [row for row in options.rows if row not in (*ROWS, _REPLACED_BY_SOAK)]:
+    if unknown := [row for row in options.rows if row not in ROWS]:
         parser.error(f"unknown benchmark: {unknown[0]} (choose from {', '.join(ROWS)})")
     if unknown := [event for event in options.events if event not in routes.SCENARIOS]:
         parser.error(f"unknown event: {unknown[0]} (choose from {', '.join(routes.SCENARIOS)})")

@@ -1,4 +1,4 @@
-"""Counts the failed requests through `NAME-leader` and the direct route, for this checkout and a released version.
+"""Counts the failed requests through `NAME-leader` and the direct route, for this checkout and the latest release.
 
 Both versions run the web example with `leaderPorts`, and get each event at the same time. The method is in
 docs/design/benchmark-methods.md. The command needs the test cluster.
@@ -26,11 +26,9 @@ from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, Release, names
 from tests.support.cluster.route_history import Pod
 from tests.support.cluster.web_example import CONTAINER, PORT, WebExample
 from tests.support.paths import REPOSITORY
-from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import eventually
 
-_CONTROL = "3adc9378"
-"""The last release whose `NAME-leader` depends on the label alone, and the first with `leaderPorts`."""
 _INTERVAL_S = 0.1
 _CALM_S = 2.0
 """Longer than the second for which kube-proxy holds back a change."""
@@ -156,11 +154,11 @@ def _request_deletion(release: Release) -> None:
 
 
 @contextmanager
-def installed(released: str, faults: Faults) -> Iterator[Versions]:
-    """Install this checkout and the commit `released`, each in a namespace of its own."""
+def installed(faults: Faults) -> Iterator[Versions]:
+    """Install this checkout and the latest release, each in a namespace of its own."""
     sources = {
         "this checkout": (images.current(), CHART),
-        released: (images.released(released), source_of(released) / CHART.relative_to(REPOSITORY)),
+        RELEASE: (images.released(RELEASE), source_of(RELEASE) / CHART.relative_to(REPOSITORY)),
     }
     with cluster_access.open_access() as access, ExitStack() as stack:
         releases = {}
@@ -188,16 +186,13 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.routing.failed_requests", description=__doc__)
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=list(EVENTS), help="default: all")
     parser.add_argument("--rounds", type=int, default=10, metavar="N", help="rounds of each event (default: 10)")
-    parser.add_argument(
-        "--released", choices=RELEASED[RELEASED.index(_CONTROL) :], default=_CONTROL, help=f"default: {_CONTROL}"
-    )
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument("--output", type=Path, metavar="FILE", help="also save that JSON in FILE after each round")
     options = parser.parse_args(arguments)
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
     results: dict[str, list[Failures]] = {}
-    with installed(options.released, soak_options.begin(parser.prog)) as versions:
+    with installed(soak_options.begin(parser.prog)) as versions:
         for name in options.events:
             for number in range(1, options.rounds + 1):
                 results.setdefault(name, []).append(versions.measure(EVENTS[name]))

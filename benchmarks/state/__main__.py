@@ -36,10 +36,10 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     sizes = parts.add_parser("sizes", help="memory, restart time and stalls for each number of keys (15 minutes)")
     sizes.add_argument("--keys", nargs="+", type=_key_count, help=f"numbers of keys (default: {' '.join(_SIZES)})")
     sizes.add_argument("--no-etcd", action="store_true", help="leave out etcd")
-    writes = parts.add_parser("writes", help="writes and patches beside 0.8.0, from the Git history (5 minutes)")
+    writes = parts.add_parser("writes", help="writes and patches beside the latest release (5 minutes)")
     writes.add_argument("--keys", type=_key_count, default=500_000, help="keys to patch among (default: %(default)s)")
     writes.add_argument("--rounds", type=int, default=9, help="rounds of patches (default: %(default)s)")
-    restart = parts.add_parser("restart", help="a restart beside 0.9.0, from the Git history (5 minutes)")
+    restart = parts.add_parser("restart", help="a restart beside the latest release (5 minutes)")
     restart.add_argument("--keys", type=_key_count, default="full", help="keys to load (default: %(default)s)")
     restart.add_argument("--rounds", type=int, default=3, help="restarts of each version (default: %(default)s)")
     for part in sizes, writes, restart:
@@ -88,13 +88,13 @@ async def _writes(options: argparse.Namespace) -> tuple[dict[str, ComparedFigure
     figures = await compare_small_writes(4 * options.rounds)  # these rounds are shorter, and vary more
     figures |= await compare_patches(options.rounds, options.keys)
     rows = ([name, f"{one.released:,.0f}", f"{one.current:,.0f}", f"{one.ratio:.2f}"] for name, one in figures.items())
-    return figures, _table(["", "0.8.0", "Current", "Ratio"], rows)
+    return figures, _table(["", "Released", "Current", "Ratio"], rows)
 
 
 async def _restart(options: argparse.Namespace) -> tuple[dict[str, ComparedFigure], str]:
     figures = await compare_restarts(options.rounds, options.keys)
     rows = ([name, f"{one.released:.1f}", f"{one.current:.1f}", f"{one.ratio:.2f}"] for name, one in figures.items())
-    return figures, _table(["", "0.9.0", "Current", "Ratio"], rows)
+    return figures, _table(["", "Released", "Current", "Ratio"], rows)
 
 
 def main(words: Sequence[str] | None = None) -> None:

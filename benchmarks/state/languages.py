@@ -1,24 +1,18 @@
 """Compares the ticket seller in Go with the one in Python, on three agents on loopback.
 
-The control is the Go seller of raftq 0.13.0, which sends one transaction for each sale. The sellers take short turns,
-each with an empty document. The run takes about 2 minutes, and needs the Git history and `make tools`.
+The sellers take short turns, each with an empty document. The run takes about 2 minutes, and needs `make tools`.
 """
 
 import argparse
 import asyncio
 import os
 import sys
-from functools import partial
 from statistics import quantiles
 
 from benchmarks.state import sellers
 from tests.support.prerequisites import GO
 
-_SELLERS: dict[str, sellers.Seller] = {
-    "Python": sellers.example,
-    "Go": sellers.go_example,
-    "Go with one lock": partial(sellers.go_example, release="3bf96830"),
-}
+_SELLERS: dict[str, sellers.Seller] = {"Python": sellers.example, "Go": sellers.go_example}
 _TURN_S = 0.25
 """A turn is short, so that a change of the machine's speed affects all sellers alike."""
 

@@ -1,4 +1,4 @@
-"""Compares an agent's restart with that of raftq 0.9.0, which loaded its snapshot key by key.
+"""Compares an agent's restart with that of the latest release.
 
 The two versions take turns on the same volume, so that both load the same bytes and meet the same noise.
 """
@@ -21,9 +21,7 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support.agents.agent_usage import cpu_s, peak_rss_mib
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.releases.released_main import run_by
-
-_RELEASE = "78002907"
+from tests.support.releases.released_main import RELEASE, run_by
 
 
 async def compare_restarts(rounds: int, keys: int) -> dict[str, ComparedFigure]:
@@ -35,7 +33,7 @@ async def compare_restarts(rounds: int, keys: int) -> dict[str, ComparedFigure]:
         (agent,) = cluster.agents
         say(f"storing {keys:,} keys")
         _create_volume(agent, keys)
-        turns = [(_RELEASE, released), (None, current)]
+        turns = [(RELEASE, released), (None, current)]
         for number in range(rounds):
             for release, samples in turns:
                 run_by(agent, release)

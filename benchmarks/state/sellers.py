@@ -87,9 +87,9 @@ def example(agent: LocalAgent, release: str | None = None) -> AbstractAsyncConte
 
 
 @asynccontextmanager
-async def go_example(agent: LocalAgent, release: str | None = None) -> AsyncIterator[int]:
-    """Build the Go example of a release as its Dockerfile does, run it, and yield its port."""
-    source = (source_of(release) if release else REPOSITORY) / "examples" / "tickets_go"
+async def go_example(agent: LocalAgent) -> AsyncIterator[int]:
+    """Build the Go example as its Dockerfile does, run it, and yield its port."""
+    source = REPOSITORY / "examples" / "tickets_go"
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
         program = f"{folder}/seller"
         compiler = os.environ | {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local"}

@@ -1,6 +1,6 @@
 """Measures the ticket example end to end, on three agents on loopback.
 
-The control is the example of raftq 0.9.0 with its own client. In Flask, `State.run_sync` is compared with
+The control is the latest release's example with its own client. In Flask, `State.run_sync` is compared with
 `asyncio.run`. The sellers take short turns, each with an empty document. The run takes about 5 minutes, and
 needs a C compiler, the Git history and `make tools`.
 """
@@ -22,9 +22,10 @@ from benchmarks.state import sellers
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster
 from raftq_k8s.client import Client
 from tests.support.prerequisites import WSGI_PACKAGES
+from tests.support.releases.released_main import RELEASE
 from tests.support.ticket_sales import buying
 
-_RELEASES = {"control": "78002907", "current": None}
+_RELEASES = {"control": RELEASE, "current": None}
 _FLASK_CALLS = {"control": "asyncio.run", "current": "run_sync"}
 _EXAMPLE_ROUND_S = [0.25] * 16
 """The turns of one round. They are short, so that a change of the machine's speed affects both sellers alike."""

@@ -1,7 +1,7 @@
 """Measures a busy service with listings, with one and four workers, and 3 ms between three agents on loopback.
 
-The control is raftq 0.10.0, with its own agents and client, and the two take turns. The ticket example, without that
-delay, shows the cost for a service without listings. The run takes about 6 minutes, and needs the Git history.
+The control is the latest release, with its own agents and client, and the two take turns. The ticket example, without
+that delay, shows the cost for a service without listings. The run takes about 6 minutes, and needs the Git history.
 """
 
 import argparse
@@ -18,9 +18,9 @@ from benchmarks.state import busy_worker, sellers
 from raftq_k8s.cli.bench import LoadFailed
 from raftq_k8s.client import Client
 from tests.support import processes
-from tests.support.releases.released_main import environment_of
+from tests.support.releases.released_main import RELEASE, environment_of
 
-_RELEASES = {"control": "c26f0544", "current": None}
+_RELEASES = {"control": RELEASE, "current": None}
 _BUSY_TURN_S = 20
 _SALES_TURN_S = 0.25
 _SALES_TURNS_PER_ROUND = 50

@@ -1,4 +1,4 @@
-"""Compares small writes and the largest patches with raftq 0.8.0, which kept its keys in dicts.
+"""Compares small writes and the largest patches with the latest release.
 
 The two versions take turns, so that both meet the same noise.
 """
@@ -17,8 +17,8 @@ from benchmarks.shared.progress import say
 from benchmarks.state.workload import PATIENCE_S, agents_of, fitting, take_longest_stall_ms, ticket_keys, ticket_pieces
 from raftq_k8s.cli import bench
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster
+from tests.support.releases.released_main import RELEASE
 
-_RELEASE = "a568595f"
 _PATCH_BYTES = (1 << 20) - 1024
 _PATCH_VALUES = {"changes": 1234, "deletes": None, "adds": 5678, "sets objects": {"a": 1}, "merges objects": {"a": 2}}
 """The patches of one round. Values of the same length give patches with the same keys."""
@@ -56,7 +56,7 @@ class _PairedRounds:
 
 @asynccontextmanager
 async def _both_versions(members: int, *, timed: bool) -> AsyncIterator[_PairedRounds]:
-    async with agents_of(_RELEASE, members, timed=timed) as released, agents_of(None, members, timed=timed) as current:
+    async with agents_of(RELEASE, members, timed=timed) as released, agents_of(None, members, timed=timed) as current:
         yield _PairedRounds(released, current)
 
 

@@ -25,8 +25,6 @@ from tests.support.cluster.raftq_release import Leader
         (["routes", "--events", "kill,reboot"], "unknown event: reboot (choose from transfer,"),
         (["routes", "--chart", "/nowhere"], "/nowhere is not a folder with a Chart.yaml"),
         (["routes", "kill", "--chart", "/nowhere"], "--chart applies only to the benchmark routes"),
-        (["kill", "program-faults"], "run it alone"),
-        (["program-faults", "--output", "faults.json"], "without --output"),
     ],
 )
 def test_bad_arguments_are_refused_before_any_measurement(
@@ -43,13 +41,6 @@ def test_without_a_cluster_the_missing_setting_is_named(
     monkeypatch.delenv("KUBECONFIG", raising=False)
     assert main(["cluster"]) == 1
     assert "KUBECONFIG is not set" in capsys.readouterr().err
-
-
-def test_benchmark_that_a_soak_replaced_runs_that_soak(monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = []
-    monkeypatch.setattr(cluster.soak_programs, "main", lambda arguments: calls.append(arguments) or 1)
-    assert main(["cluster", "program-faults", "--rounds", "5", "--json"]) == 1
-    assert calls == [["--faults", "100", "--json"]]
 
 
 def test_figure_shows_median_and_worst_of_all_rounds() -> None:

@@ -9,6 +9,7 @@ import pytest
 from benchmarks.state.__main__ import main
 from benchmarks.state.workload import NARROW_PREFIX, fitting, ticket_keys
 from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import RELEASE
 
 
 def test_full_document_has_no_room_for_another_key():
@@ -40,7 +41,7 @@ def test_each_phase_is_measured(capsys):
 def test_versions_restart_in_alternating_turns(capsys):
     main(["restart", "--keys", "10000", "--rounds", "2", "--json"])
     output = capsys.readouterr()
-    assert re.findall(r"of 2, (\w+):", output.err) == ["78002907", "current", "current", "78002907"]
+    assert re.findall(r"of 2, (\w+):", output.err) == [RELEASE, "current", "current", RELEASE]
     figures = json.loads(output.out)
     for version in "released", "current":
         assert figures["Processor time, s"][version] > 0

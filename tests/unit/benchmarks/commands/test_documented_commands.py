@@ -1,4 +1,4 @@
-"""Tests that every benchmark command of a release, of the manual and of the list starts. No benchmark runs."""
+"""Tests that every benchmark command of the manual and of the list starts. No benchmark runs."""
 
 import argparse
 import re
@@ -7,18 +7,16 @@ import shlex
 import signal
 import sys
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from benchmarks.commands import cluster, listing, local
-from tests.support import processes
 from tests.support.paths import REPOSITORY
 
 # Other tests have imported the modules that these tests run again.
 pytestmark = pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
 
-RELEASED_COMMANDS = (
+_WITH_ARGUMENTS = (
     "benchmarks",
     "benchmarks --against ../other-checkout",
     "benchmarks puts failover --json",
@@ -36,16 +34,13 @@ RELEASED_COMMANDS = (
     "benchmarks cluster service-kill service-node service-rollout service-many service-namespaces",
     "benchmarks cluster program-kill program-kill-tls program-kill-again program-node program-node-short",
     "benchmarks cluster program-outage program-many program-flood",
-    "benchmarks.cluster_failover --contenders raftq --events crash,process --raftq-crashes 20",
-    "benchmarks.cluster_failover --image registry.example.org/raftq:0.8.0 --output failover.json --rounds 6",
-    "benchmarks.leader_service --events without-api slow-transfer transfer",
-    "benchmarks.leader_service --events crash delete rollout lost-node slow-delete --rounds 3",
-    "benchmarks.proxy_fleet",
-    "benchmarks.proxy_speed",
-    "benchmarks.proxy_traffic --rounds 3",
-    "benchmarks.redis_failover",
+    "benchmarks.failover.comparison --contenders raftq --events crash,process --raftq-crashes 20",
+    "benchmarks.failover.comparison --image registry.example.org/raftq:dev --output failover.json --rounds 6",
+    "benchmarks.routing.failed_requests --events without-api slow-transfer transfer",
+    "benchmarks.routing.failed_requests --events crash delete rollout lost-node slow-delete --rounds 3",
+    "benchmarks.proxy.traffic --rounds 3",
 )
-"""The arguments of `python -m` that the pages, the Makefile or a help text of a release named. Never remove one."""
+"""Further arguments of `python -m`, which the help texts name."""
 _OWN_COMMANDS = [
     command for each in listing.BENCHMARKS.values() for command in each if command.startswith("benchmarks.")
 ]
@@ -85,7 +80,7 @@ def start(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], argparse.Namespace
     return run
 
 
-@pytest.mark.parametrize("command", sorted({*RELEASED_COMMANDS, *documented_commands(), *_OWN_COMMANDS}))
+@pytest.mark.parametrize("command", sorted({*_WITH_ARGUMENTS, *documented_commands(), *_OWN_COMMANDS}))
 def test_command_starts_and_knows_the_benchmarks_that_it_names(
     command: str, start: Callable[[str], argparse.Namespace]
 ) -> None:
@@ -96,14 +91,3 @@ def test_command_starts_and_knows_the_benchmarks_that_it_names(
 
 def test_commands_are_found_in_the_pages_and_in_the_makefile() -> None:
     assert {"benchmarks.proxy.speed", "benchmarks.failover.comparison"} <= set(documented_commands())
-
-
-def test_python_runs_a_moved_command_whose_former_folder_remains(tmp_path: Path) -> None:
-    """After a `git pull`, the folder remains because of its `__pycache__`. The help text has the current name."""
-    package = tmp_path / "benchmarks"
-    (package / "proxy_traffic" / "__pycache__").mkdir(parents=True)
-    for name in ("__init__.py", "proxy", "shared"):
-        (package / name).symlink_to(REPOSITORY / "benchmarks" / name)
-    command = [sys.executable, "-m", "benchmarks.proxy_traffic", "--help"]
-    done = processes.run(command, cwd=tmp_path, env={"NO_COLOR": "1"}, capture_output=True, text=True, check=True)
-    assert done.stdout.startswith("usage: python -m benchmarks.proxy.traffic")
