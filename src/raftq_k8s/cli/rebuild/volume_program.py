@@ -1,7 +1,20 @@
 """The program that reads and changes one volume, in a temporary pod.
 
-The command line sends this file's text to the pod, where it runs with the agents' image. So it may use only those parts
-of `raftq_k8s` that version 0.13.0 has. It imports them late, because reading a volume needs none of them.
+The command line sends this file's text to the pod, where it runs with the agents' image. That image can have any
+version from 0.13.0 on. So the eight modules that this program imports from `raftq_k8s` are a protocol, together with
+these names, their arguments, and the fields of their results:
+
+- `agent.startup_tasks`: `restrict_join`, `write_recovery_record`
+- `controllers.bootstrap.record`: `RecoveryRecord`
+- `node.offline_recovery`: `read_backup_header`, `read_backup_state`, `start_from_backup`
+- `release`: `VERSION`
+- `storage.offline`: `archive_volume`, `finish_archiving`, `owner_of_volume`
+- `storage.permissions`: `share_with_group`
+- `storage.schema`: `sync_path`
+- `storage.sqlite`: `SqliteVolume`
+
+Do not move or rename them, and import nothing that 0.13.0 lacks. `tests/compatibility/test_rebuild.py` runs this
+program with the source of each supported version. The imports are late, because reading a volume needs none of them.
 
 The request is one line of JSON on standard input. For the operation `stage`, a backup follows. The reply is one gzip
 stream on standard output: a line of JSON, and for `send` the files that the line lists. gzip reveals a cut-off reply.
