@@ -1,4 +1,4 @@
-"""Fixtures for tests with agents of released mains."""
+"""Fixtures for tests with agents of the latest release."""
 
 from tests.support.agents.shared_agents import forked_agents, own_ports
 

@@ -1,4 +1,4 @@
-"""Python client and commands of one main, with an agent of another."""
+"""The Python client and the commands of the latest release work with a current agent, and the other way round."""
 
 import asyncio
 import json
@@ -14,11 +14,16 @@ from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from raftq_k8s.client import Client, RequestRejected, State, StateData
 from tests.support.agents.agent_process import run_python, running_command
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, run_by, since, variables_of
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import MIXED, run_by, variables_of
 
 WAIT_S = 120.0
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("clients-of-two-releases")]
+pytestmark = [
+    HISTORY.mark,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.xdist_group("clients-of-two-releases"),
+]
 
 DOCUMENTED_CALLS = """
 import asyncio, sys
@@ -59,7 +64,7 @@ async def main():
 
 asyncio.run(main())
 """
-CALLS_SINCE_D7D610C = """
+UPLOAD_AND_ELECTIONS = """
 import asyncio, sys
 from raftq_k8s.client import Client
 
@@ -73,19 +78,12 @@ async def main():
 
 asyncio.run(main())
 """
-NAMES_OF_8FBEBE1 = {
-    "PreconditionFailed": "NotAsExpected",
-    "client.document": "client.whole",
-    "client.failover_history": "client.history",
-}
 
 
 class Pair(NamedTuple):
     program: str | None
-    """Main of the client and of the commands."""
+    """Commit of the client and of the commands, or `None` for the current code."""
     agent: LocalAgent
-    released: str
-    """The one that is not today's."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=MIXED)
@@ -95,7 +93,7 @@ async def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
     run_by(cluster.agents[0], agent_main)
     async with cluster:
         await cluster.all_ready()
-        yield Pair(program, cluster.agents[0], program or agent_main)
+        yield Pair(program, cluster.agents[0])
 
 
 async def output_of(main: str | None, *arguments: str) -> str:
@@ -106,16 +104,11 @@ async def output_of(main: str | None, *arguments: str) -> str:
 
 
 async def test_documented_calls_of_the_python_client(pair: Pair) -> None:
-    script = DOCUMENTED_CALLS
-    if pair.program == "8fbebe1":
-        for name, earlier in NAMES_OF_8FBEBE1.items():
-            script = script.replace(name, earlier)
-    await output_of(pair.program, "-c", script, f"http://{HOST}:{pair.agent.http_port}")
+    await output_of(pair.program, "-c", DOCUMENTED_CALLS, f"http://{HOST}:{pair.agent.http_port}")
 
 
-async def test_calls_since_d7d610c(pair: Pair) -> None:
-    if pair.released in WITH_ELECTIONS:
-        await output_of(pair.program, "-c", CALLS_SINCE_D7D610C, f"http://{HOST}:{pair.agent.http_port}")
+async def test_python_client_uploads_a_document_and_lists_the_elections(pair: Pair) -> None:
+    await output_of(pair.program, "-c", UPLOAD_AND_ELECTIONS, f"http://{HOST}:{pair.agent.http_port}")
 
 
 async def test_agent_never_ignores_the_term_of_a_write(pair: Pair) -> None:
@@ -125,12 +118,11 @@ async def test_agent_never_ignores_the_term_of_a_write(pair: Pair) -> None:
     assert await client.get("late") is None
 
 
-async def test_listing_keeps_its_limit_with_an_agent_that_ignores_it(pair: Pair) -> None:
+async def test_listing_keeps_its_limit(pair: Pair) -> None:
     client = Client(pair.agent.url)
     await client.patch({"job/b": 1, "job/a": 2, "job/c": 3})
     assert list((await client.keys("job/", limit=2)).keys) == ["job/b", "job/a"]
-    if pair.released in since("a568595f"):
-        assert await State(client).run(StateData.keys, "job/", limit=2) == {"job/b": 1, "job/a": 2}
+    assert await State(client).run(StateData.keys, "job/", limit=2) == {"job/b": 1, "job/a": 2}
 
 
 async def printed_by(pair: Pair, *command: str) -> str:
@@ -142,8 +134,7 @@ async def printed_by(pair: Pair, *command: str) -> str:
 async def test_commands_show_the_cluster(pair: Pair) -> None:
     assert re.search(r"raftq-0 .*leader", await printed_by(pair, "status"))  # the member and its role
     assert "raftq-0" in await printed_by(pair, "members", "list")
-    if pair.released in WITH_ELECTIONS:
-        assert "raftq run --election" in await printed_by(pair, "elections")  # the hint for an empty list
+    assert "raftq run --election" in await printed_by(pair, "elections")  # the hint for an empty list
 
 
 async def test_proxy_forwards_to_the_leader(pair: Pair) -> None:

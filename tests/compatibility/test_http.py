@@ -1,4 +1,4 @@
-"""Today's agent serves what agents of released mains serve: requests are sent to one of each, and compared."""
+"""Today's agent serves what the latest release's agent serves. Both get each request, and the results are compared."""
 
 import asyncio
 import json
@@ -11,15 +11,14 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
 
-from raftq_k8s.agent.features import METRICS
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from raftq_k8s.client.http import HttpResponse
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.documented_api import documented
-from tests.support.releases.released_main import RELEASED, in_clusters, run_by, source_of
+from tests.support.releases.documented_api import UNPROMISED_FIELDS, documented
+from tests.support.releases.released_main import RELEASE, run_by
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents-of-two-releases")]
+pytestmark = [HISTORY.mark, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents-of-two-releases")]
 
 
 class Agents(NamedTuple):
@@ -27,12 +26,12 @@ class Agents(NamedTuple):
     todays: LocalAgent
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=in_clusters())
-async def agents(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Agents]:
-    """An agent of a released main and one of today's, each the leader of its own cluster, with an application."""
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def agents(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Agents]:
+    """An agent of the latest release and one of today's, each the leader of its own cluster, with an application."""
     started = []
     async with AsyncExitStack() as stack:
-        for main in (request.param, None):
+        for main in (RELEASE, None):
             folder = tmp_path_factory.mktemp("agent")
             settings = ("--profile", "fast", "--application-file", str(folder / "leader.json"))
             cluster = PatientCluster(folder, 1, settings)
@@ -61,18 +60,6 @@ async def lets_programs_start(agent: LocalAgent) -> bool:
 async def test_all_documented_requests_and_fields_are_left(agents: Agents) -> None:
     released, todays = [json.loads((await agent.get("/v1/openapi.json")).body) for agent in agents]
     assert set(documented(released)) - set(documented(todays)) == set()
-
-
-@pytest.mark.parametrize("main", RELEASED)
-@HISTORY.mark
-async def test_all_documented_metrics_are_left(main: str) -> None:
-    docs = source_of(main) / "docs"
-    pages = (docs / "http.md", docs / "metrics.md", docs / "optional/metrics.md")
-    page = "".join(each.read_text() for each in pages if each.exists())
-    rows = re.findall(r"^\| (`raftq_[^|]*) \|", page, re.MULTILINE)
-    named = {name for row in rows for name in re.findall(r"`(raftq_[a-z_]+)", row)}
-    assert "raftq_leaderless_seconds" in named
-    assert named - METRICS.keys() == set()
 
 
 # ----------------------------------------------------------------------------------------------------------- responses
@@ -106,26 +93,20 @@ SUCCESSFUL = (
     Call("GET", "/livez"),
     Call("GET", "/startupz"),
     Call("GET", "/readyz"),
-)
-LATER = (
     Call("GET", "/v1/cluster"),
     Call("POST", "/v1/elections/jobs/join", b'{"key": "0123456789abcdef", "hold_ms": 5000}'),
     Call("GET", "/v1/elections"),
     Call("POST", "/v1/elections/jobs/renew", b'{"token": 1, "key": "0123456789abcdef"}'),
     Call("POST", "/v1/elections/jobs/stopped", b'{"token": 1, "key": "0123456789abcdef"}'),
 )
-"""Not served by the first mains."""
 
 
-@pytest.mark.parametrize("call", [*SUCCESSFUL, *LATER], ids=lambda call: f"{call.method} {call.path}")
+@pytest.mark.parametrize("call", SUCCESSFUL, ids=lambda call: f"{call.method} {call.path}")
 async def test_response_has_all_fields_and_headers(agents: Agents, call: Call) -> None:
     for agent in agents:
         assert (await send(agent, DOCUMENT)).status == 200
     released, todays = [await send(agent, call) for agent in agents]
-    assert todays.status < 300
-    if call in LATER and released.status == 404:
-        return
-    assert todays.status == released.status
+    assert todays.status == released.status < 300
     assert lowered(released) - lowered(todays) <= {"connection"}
     assert set(keys(released)) - set(keys(todays)) == set()
 
@@ -135,13 +116,14 @@ def lowered(response: HttpResponse) -> set[str]:
 
 
 def keys(response: HttpResponse) -> Iterator[str]:
-    """Paths of all fields of a JSON object."""
+    """Paths of the promised fields of a JSON object."""
 
     def of(value: object, prefix: str) -> Iterator[str]:
         if isinstance(value, dict):
             for name, field in value.items():
-                yield prefix + name
-                yield from of(field, f"{prefix}{name}.")
+                if name not in UNPROMISED_FIELDS:
+                    yield prefix + name
+                    yield from of(field, f"{prefix}{name}.")
         if isinstance(value, list):
             for item in value:
                 yield from of(item, f"{prefix}[].")
@@ -185,8 +167,8 @@ async def test_error_has_the_same_status_and_type(agents: Agents, call: Call) ->
     released, todays = [await send(agent, call) for agent in agents]
     assert todays.status == released.status >= 400
     before, now = json.loads(released.body), json.loads(todays.body)
-    assert before["type"] in (now["type"], now.get("earlier_type"))
-    assert before.keys() - now.keys() == set()
+    assert now["type"] == before["type"]
+    assert before.keys() - now.keys() <= UNPROMISED_FIELDS
 
 
 async def send(agent: LocalAgent, call: Call) -> HttpResponse:
@@ -220,16 +202,15 @@ async def read_event(stream: asyncio.StreamReader) -> list[str]:
 
 async def test_application_file_has_all_fields(agents: Agents) -> None:
     released, todays = [json.loads((agent.data.parent / "leader.json").read_text()) for agent in agents]
-    assert released.keys() - todays.keys() == set()
+    assert released.keys() - todays.keys() <= UNPROMISED_FIELDS
 
 
 async def test_metrics_have_all_series(agents: Agents) -> None:
     for agent in agents:  # problems are counted once there is one
         await agent.get("/v1/nothing")
     released, todays = [(await agent.get("/metrics")).body.decode() for agent in agents]
-    # The value of a label cannot have two names: sums would count both.
-    renamed = {'raftq_proposals_total{outcome="refused"}'}
-    assert set(series(released)) - set(series(todays)) <= renamed
+    missing = set(series(released)) - set(series(todays))
+    assert {each.partition("{")[0] for each in missing} <= {"raftq_bad_frames_total"}  # the release deprecates it
 
 
 def series(page: str) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""`Client.lead` works with the agents of every release that has elections, which know only `raftq run`."""
+"""`Client.lead` works with the agents of the latest release."""
 
 import pytest
 
@@ -7,20 +7,19 @@ from tests.support import timeouts
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
 from tests.support.programs.lead_candidates import LeadCandidates, url_of
-from tests.support.releases.released_main import WITH_ELECTIONS, run_by
+from tests.support.releases.released_main import RELEASE, run_by
 
 LEASE_S = 20.0
 """A new cluster may wait this long before the first start. A takeover in half of that time shows a handover."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("main", WITH_ELECTIONS)
 @HISTORY.mark
-async def test_work_is_moved_and_handed_over_by_released_agents(tmp_path, main):
+async def test_work_is_moved_and_handed_over_by_released_agents(tmp_path):
     """The candidates are given only a follower's address."""
     cluster = PatientCluster(tmp_path)
     for agent in cluster.agents:
-        run_by(agent, main)
+        run_by(agent, RELEASE)
     async with cluster:
         await cluster.all_ready()
         leader = await cluster.leader()

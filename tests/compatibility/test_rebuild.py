@@ -12,8 +12,12 @@ from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.storage.offline import inspect_volume
 from tests.support import processes
 from tests.support.cli.volume_copies import read_files
-from tests.support.releases.released_main import RELEASED, in_clusters, since, variables_of
-from tests.support.releases.stored_data import KEYS, MEMBER, unpack_volume
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import variables_of
+from tests.support.releases.stored_data import KEYS, MEMBER, WRITERS, since, unpack_volume
+
+OLDEST_IMAGE = "3bf96830"
+"""The release 0.13.0, whose image is the oldest that the two commands support."""
 
 START = """
 import asyncio, json, sys
@@ -59,14 +63,14 @@ def replayed(folder):
     return replay_folder("copy", folder, inspect_volume(folder))
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", WRITERS)
 def test_volume_of_released_main_is_salvaged_whole(main, tmp_path):
     copy, state = replayed(unpack_volume(main, tmp_path))
     assert json.loads(state.document.whole()[0]) == KEYS
     assert len(copy.writes) == len(KEYS)
 
 
-@pytest.mark.parametrize("main", [RELEASED[0], RELEASED[-1]], ids=["format 1", "format 2"])
+@pytest.mark.parametrize("main", [WRITERS[0], WRITERS[-1]], ids=["format 1", "format 2"])
 @pytest.mark.parametrize(
     "harm", [lambda file: file.unlink(), lambda file: file.write_text("x")], ids=["lost", "damaged"]
 )
@@ -76,14 +80,16 @@ def test_volume_of_released_main_is_salvaged_without_its_watermark(main, harm, t
     assert json.loads(replayed(tmp_path)[1].document.whole()[0]) == KEYS
 
 
-@pytest.mark.parametrize("main", in_clusters(since("3bf96830")))
+@HISTORY.mark
+@pytest.mark.parametrize("main", since(OLDEST_IMAGE))
 async def test_released_main_runs_the_volume_program_and_starts_on_its_result(main, tmp_path):
+    """No other test runs programs older than the latest release. See the protocol in `volume_program.py`."""
     data, downloaded = unpack_volume(main, tmp_path / "data"), tmp_path / "downloaded"
     files = read_files(data)
     volume = RemoteVolume(TemporaryPod(main), MEMBER, str(data))
     facts = await volume.describe()
     assert facts.folders == ["."]
-    assert main != "3bf96830" or facts.version == "0.13.0"
+    assert main != OLDEST_IMAGE or facts.version == "0.13.0"
     downloaded.mkdir()
     await volume.download(".", downloaded)
     copy, state = replayed(downloaded)

@@ -2,18 +2,17 @@
 
 import random
 import sys
-from functools import cache
 
 import msgspec
-import pytest
 
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands as c
-from raftq_k8s.state.legacy_tags import TODAYS_TAGS, retagged, with_todays_replies
 from raftq_k8s.state.machine import StateMachine
 from tests.support import processes
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, in_clusters, source_of
+from tests.support.releases.released_main import RELEASE, variables_of
+
+pytestmark = HISTORY.mark
 
 LIMIT_BYTES = 260
 KEYS = ("", "a", "colour", "é\U0001f511", "a/b", "constructor")
@@ -28,6 +27,11 @@ VALUES = (
     b'"%s"' % (b"x" * 200),
 )
 PATCHES = (*VALUES, b'{"a":null,"colour":{"x":1}}', b'{"colour":{"x":null}}', b"{}")
+RESULT_KINDS = {
+    *("applied", "transacted", "not-an-object", "too-large", "revision-mismatch", "recorded", "time-advanced"),
+    *("session-opened", "session-closed", "session-limit-reached"),
+    *("unknown-session", "reply-expired", "sequence-conflict"),
+}
 
 APPLY = """
 import sys, msgspec
@@ -35,8 +39,7 @@ from raftq_k8s.state.machine import StateMachine
 state = StateMachine(int(sys.argv[1]), 4, 1000)
 log = msgspec.msgpack.decode(sys.stdin.buffer.read())
 results = [msgspec.to_builtins(state.apply(index, command)) for index, command in enumerate(log, 1)]
-frozen = state.freeze()
-snapshot = b"".join((frozen.chunks if hasattr(frozen, "chunks") else frozen.parts)(1 << 16))
+snapshot = b"".join(state.freeze().chunks(1 << 16))
 sys.stdout.buffer.write(msgspec.msgpack.encode([results, snapshot]))
 """
 
@@ -74,37 +77,25 @@ def random_log(rng, length):
     return [*[c.encode(c.OpenSession())] * 3, *(c.encode(command()) for _ in range(length))]
 
 
-@cache
-def shared_log():
-    return random_log(random.Random(7), 4000)
+def applied_by_release(log, limit_bytes):
+    """Return the release's result of each command, and its final snapshot."""
+    program = [sys.executable, "-c", APPLY, str(limit_bytes)]
+    feed = msgspec.msgpack.encode(log)
+    done = processes.run(program, env=variables_of(RELEASE), input=feed, capture_output=True, check=True)
+    return msgspec.msgpack.decode(done.stdout)
 
 
-def frames(snapshot):
-    """Frames of a snapshot with today's tags, without the last one, which has a checksum of all bytes."""
-    while snapshot:
-        end = 4 + int.from_bytes(snapshot[:4], "big")
-        if end < len(snapshot):
-            yield with_todays_replies(snapshot[4:end])
-        snapshot = snapshot[end:]
-
-
-@pytest.mark.parametrize("main", RELEASED)
-@HISTORY.mark
-def test_released_main_applies_the_log_like_this_release(main):
-    log = shared_log()
-    program = [sys.executable, "-c", APPLY, str(LIMIT_BYTES)]
-    source = {"PYTHONPATH": str(source_of(main) / "src")}
-    theirs = processes.run(program, env=source, input=msgspec.msgpack.encode(log), capture_output=True, check=True)
-    results, snapshot = msgspec.msgpack.decode(theirs.stdout)
+def test_released_main_applies_the_log_like_this_release():
+    log = random_log(random.Random(7), 4000)
+    results, snapshot = applied_by_release(log, LIMIT_BYTES)
     state = StateMachine(LIMIT_BYTES, 4, 1000)
     kinds = set()
     for index, (command, result) in enumerate(zip(log, results, strict=True), 1):
         ours = msgspec.msgpack.decode(msgspec.msgpack.encode(state.apply(Index(index), command)))
-        assert ours == retagged(result, TODAYS_TAGS), f"{index}: {c.decode(command)}"
+        assert ours == result, f"{index}: {c.decode(command)}"
         kinds.add(ours[0])
-    assert list(frames(snapshot)) == list(frames(b"".join(state.freeze().chunks(1 << 16))))
-    expected = {*TODAYS_TAGS.values(), "applied", "transacted", "not-an-object", "session-opened", "session-closed"}
-    assert expected - kinds <= {"rejected", "patch-too-expensive"}, "the log is too simple"
+    assert b"".join(state.freeze().chunks(1 << 16)) == snapshot
+    assert kinds >= RESULT_KINDS, "the log is too simple"
 
 
 def log_with_many_keys(rng):
@@ -123,13 +114,9 @@ def log_with_many_keys(rng):
         yield c.SessionCommand(1, sequence, c.encode(c.UploadKeys(members())))
 
 
-@pytest.mark.parametrize("main", in_clusters(WITH_ELECTIONS))
-def test_nearly_full_document_has_the_snapshot_of_the_released_main(main):
+def test_nearly_full_document_has_the_snapshot_of_the_released_main():
     log = [c.encode(command) for command in log_with_many_keys(random.Random(7))]
-    program = [sys.executable, "-c", APPLY, "80000"]
-    source = {"PYTHONPATH": str(source_of(main) / "src")}
-    theirs = processes.run(program, env=source, input=msgspec.msgpack.encode(log), capture_output=True, check=True)
-    results, snapshot = msgspec.msgpack.decode(theirs.stdout)
+    results, snapshot = applied_by_release(log, 80_000)
     state = StateMachine(80_000, 4, 1000)
     ours = [state.apply(Index(index), command) for index, command in enumerate(log, 1)]
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(ours)) == results

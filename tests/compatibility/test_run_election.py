@@ -1,4 +1,4 @@
-"""`raftq run --election` of one main with agents of another, as while a cluster or an application is upgraded."""
+"""`raftq run --election` works with agents of another version, as while a cluster or an application is upgraded."""
 
 import asyncio
 import signal
@@ -14,27 +14,25 @@ from raftq_k8s.cli.demo.local_cluster import LocalCluster, free_ports
 from tests.support import processes
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import Execution, children
-from tests.support.releases.released_main import WITH_ELECTIONS, in_clusters, run_by
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import RELEASE, run_by
 from tests.support.releases.wrappers import Wrappers
 from tests.support.running_process import alive
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
+pytestmark = [
+    HISTORY.mark,
+    pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc"),
+]
 
 LEASE = ("--election", "jobs", "--lease", "30")
 """Only the first program of a new cluster waits for so long: each later one starts because the last one's end was
 reported, and `execution` waits for less than this."""
 
 
-@pytest.fixture(params=in_clusters(WITH_ELECTIONS))
-def main(request: pytest.FixtureRequest) -> str:
-    """Return the released commit whose agents and wrappers the test mixes with the current ones."""
-    return request.param
-
-
 @pytest.fixture
-def wrappers(tmp_path: Path, main: str) -> Iterator[dict[str | None, Wrappers]]:
-    """Candidates of one election, by their main."""
-    made = {each: Wrappers(each, tmp_path, *LEASE) for each in (main, None)}
+def wrappers(tmp_path: Path) -> Iterator[dict[str | None, Wrappers]]:
+    """Yield the candidates of one election, by their commit."""
+    made = {each: Wrappers(each, tmp_path, *LEASE) for each in (RELEASE, None)}
     yield made
     for each in made.values():
         each.end()
@@ -56,15 +54,15 @@ async def move(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize("agent", ["released", "current"])
-async def test_program_moves_between_wrappers_of_two_mains(
-    tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, agent: str
+async def test_program_moves_between_wrappers_of_two_versions(
+    tmp_path: Path, wrappers: dict[str | None, Wrappers], agent: str
 ) -> None:
     cluster = PatientCluster(tmp_path, members=1)
-    run_by(cluster.agents[0], main if agent == "released" else None)
+    run_by(cluster.agents[0], RELEASE if agent == "released" else None)
     async with cluster:
         await cluster.all_ready()
-        released = wrappers[main].start(cluster.agents[0])
-        first = await wrappers[main].execution(0)
+        released = wrappers[RELEASE].start(cluster.agents[0])
+        first = await wrappers[RELEASE].execution(0)
         assert runs(first, released)
 
         todays = wrappers[None].start(cluster.agents[0])
@@ -72,7 +70,7 @@ async def test_program_moves_between_wrappers_of_two_mains(
         second = await wrappers[None].execution(1)
         assert runs(second, todays)
         await move(cluster)
-        third = await wrappers[main].execution(2)
+        third = await wrappers[RELEASE].execution(2)
         assert runs(third, released)
 
         released.terminate()
@@ -82,13 +80,11 @@ async def test_program_moves_between_wrappers_of_two_mains(
         assert terms == sorted(set(terms))
 
 
-async def test_wrapper_becomes_ready_with_released_agents(tmp_path: Path, main: str) -> None:
-    """The wrapper is ready after its program's trial. If the agents have no trials, it is ready once it has joined."""
-    has_trials = main not in ("d7d610c", "dc6910b")
-    options = ("--election", "jobs", "--trial", "3") if has_trials else LEASE
+async def test_wrapper_becomes_ready_with_released_agents(tmp_path: Path) -> None:
+    """The wrapper is ready after its program's trial."""
     cluster, (port,) = PatientCluster(tmp_path, members=1), free_ports(1)
-    run_by(cluster.agents[0], main)
-    wrappers = Wrappers(None, tmp_path, *options, "--readiness-port", str(port))
+    run_by(cluster.agents[0], RELEASE)
+    wrappers = Wrappers(None, tmp_path, "--election", "jobs", "--trial", "3", "--readiness-port", str(port))
 
     async def is_ready() -> bool:
         with suppress(aiohttp.ClientConnectionError):
@@ -103,20 +99,17 @@ async def test_wrapper_becomes_ready_with_released_agents(tmp_path: Path, main: 
             await cluster.until(is_ready, "a ready wrapper")
         finally:
             wrappers.end()
-    if has_trials:
-        assert len(wrappers.journal.executions()) == 1
-    elif main != "d7d610c":  # that release starts a program in a new cluster immediately
-        assert wrappers.journal.executions() == []  # a new cluster first waits for a whole lease
+    assert len(wrappers.journal.executions()) == 1
 
 
 @pytest.mark.parametrize(
     "direction", ["upgrade", "rollback", pytest.param("upgrade after the wrappers", marks=pytest.mark.long)]
 )
 async def test_program_runs_on_while_its_agents_are_replaced(
-    tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, direction: str
+    tmp_path: Path, wrappers: dict[str | None, Wrappers], direction: str
 ) -> None:
-    before, after = (None, main) if direction == "rollback" else (main, None)
-    holder = main if direction == "upgrade" else None
+    before, after = (None, RELEASE) if direction == "rollback" else (RELEASE, None)
+    holder = RELEASE if direction == "upgrade" else None
     cluster = PatientCluster(tmp_path)
     for agent in cluster.agents:
         run_by(agent, before)

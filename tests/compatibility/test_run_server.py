@@ -1,4 +1,4 @@
-"""`raftq run --server` of one main beside agents of another, as while a pod's containers are upgraded one by one."""
+"""`raftq run --server` works beside agents of another version, as while a pod's containers are upgraded one by one."""
 
 import asyncio
 import signal
@@ -12,19 +12,23 @@ import pytest
 from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import children
-from tests.support.releases.released_main import MIXED, in_clusters, long_timeouts, run_by
+from tests.support.agents.shared_agents import LONG_TIMEOUTS
+from tests.support.prerequisites import HISTORY
+from tests.support.releases.released_main import MIXED, RELEASE, run_by
 from tests.support.releases.wrappers import Wrappers
 from tests.support.running_process import alive
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
+pytestmark = [
+    HISTORY.mark,
+    pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc"),
+]
 
 
 @asynccontextmanager
 async def agents_of(main: str | None, folder: Path, members: int) -> AsyncIterator[LocalCluster]:
     """Agents of one main, that leave an application to reports over HTTP."""
-    source = "--application-signal" if main == "8fbebe1" else "--application-status-source"
-    settings = (source, "put", "--application-stop-timeout-ms", "12000", *long_timeouts(main))
+    settings = ("--application-status-source", "put", "--application-stop-timeout-ms", "12000", *LONG_TIMEOUTS)
     cluster = PatientCluster(folder, members, settings)
     for agent in cluster.agents:
         run_by(agent, main)
@@ -56,9 +60,8 @@ async def test_program_follows_the_leader(tmp_path: Path, mains: tuple[str | Non
             wrappers.end()
 
 
-@pytest.mark.parametrize("main", in_clusters())
-async def test_wrappers_of_two_mains_take_turns_at_one_agent(tmp_path: Path, main: str) -> None:
-    released, todays = Wrappers(main, tmp_path), Wrappers(None, tmp_path)
+async def test_wrappers_of_two_versions_take_turns_at_one_agent(tmp_path: Path) -> None:
+    released, todays = Wrappers(RELEASE, tmp_path), Wrappers(None, tmp_path)
     async with agents_of(None, tmp_path, members=1) as cluster:
         try:
             process = released.start(cluster.agents[0])

@@ -1,4 +1,4 @@
-"""A cluster of a released main is upgraded, and rolled back, while clients read and write.
+"""A cluster of the latest release is upgraded, and rolled back, while clients read and write.
 
 No acknowledged write is lost or applied twice, the operations on each key are linearizable, sessions go on, no volume
 is archived, and the members have equal states in the end.
@@ -17,8 +17,9 @@ from tests.soak.torture_faults import Disks, FaultInjector
 from tests.soak.torture_history import History
 from tests.support.agents.one_way_network import OneWayNetwork
 from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.agents.shared_agents import LONG_TIMEOUTS
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import RELEASED, in_clusters, long_timeouts, run_by
+from tests.support.releases.released_main import RELEASE, run_by
 
 pytestmark = [HISTORY.mark, pytest.mark.timeout(600)]
 
@@ -77,17 +78,15 @@ class Upgrade:
         assert not [agent.name for agent in self.cluster.agents if (agent.data / ARCHIVE_FOLDER).exists()]
 
 
-@pytest.mark.parametrize("main", in_clusters())
-async def test_rolling_upgrade_loses_nothing(main, tmp_path):
-    upgrade = Upgrade(tmp_path, main)
+async def test_rolling_upgrade_loses_nothing(tmp_path):
+    upgrade = Upgrade(tmp_path, RELEASE)
     async with upgrade.cluster:
         await upgrade.clients.run_during(upgrade.replace_one_by_one(None))
         await upgrade.check()
 
 
-@pytest.mark.parametrize("main", in_clusters())
-async def test_members_that_were_killed_start_with_this_release(main, tmp_path):
-    upgrade = Upgrade(tmp_path, main)
+async def test_members_that_were_killed_start_with_this_release(tmp_path):
+    upgrade = Upgrade(tmp_path, RELEASE)
 
     async def faults():
         await upgrade.some_writes()
@@ -101,11 +100,10 @@ async def test_members_that_were_killed_start_with_this_release(main, tmp_path):
         await upgrade.check()
 
 
-@pytest.mark.parametrize("main", in_clusters(RELEASED[1:]))
-async def test_rollback_loses_nothing(main, tmp_path):
+async def test_rollback_loses_nothing(tmp_path):
     upgrade = Upgrade(tmp_path, None)
     async with upgrade.cluster:
-        await upgrade.clients.run_during(upgrade.replace_one_by_one(main))
+        await upgrade.clients.run_during(upgrade.replace_one_by_one(RELEASE))
         await upgrade.check()
 
 
@@ -119,15 +117,14 @@ async def lead(cluster, agent):
     await cluster.until(leads, f"{agent.name} to lead")
 
 
-@pytest.mark.parametrize("main", in_clusters())
 @pytest.mark.parametrize("leader", ["released", "today"])
-async def test_member_of_other_release_forwards_conditional_writes(main, leader, tmp_path):
-    cluster = Upgrade(tmp_path, main).cluster
+async def test_member_of_other_release_forwards_conditional_writes(leader, tmp_path):
+    cluster = Upgrade(tmp_path, RELEASE).cluster
     released, *today = cluster.agents
-    released.arguments += long_timeouts(main)
     for agent in today:
         run_by(agent, None)
-        agent.arguments += long_timeouts(None)
+    for agent in cluster.agents:
+        agent.arguments += LONG_TIMEOUTS
     async with cluster:
         await cluster.all_ready()
         await lead(cluster, released if leader == "released" else today[0])
@@ -139,13 +136,12 @@ async def test_member_of_other_release_forwards_conditional_writes(main, leader,
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("main", RELEASED[-1:])
 @pytest.mark.parametrize("sender", ["released", "today"])
-async def test_member_of_other_release_installs_the_leaders_snapshot(main, sender, tmp_path):
+async def test_member_of_other_release_installs_the_leaders_snapshot(sender, tmp_path):
     cluster = PatientCluster(tmp_path, arguments=("--profile", "steady"))
     *senders, receiver = cluster.agents
     for agent in senders if sender == "released" else [receiver]:
-        run_by(agent, main)
+        run_by(agent, RELEASE)
     async with cluster:
         await cluster.all_ready()
         await receiver.stop()

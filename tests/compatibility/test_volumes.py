@@ -1,4 +1,4 @@
-"""What released mains stored opens whole, and those since 530d61d open what this release stores."""
+"""What any release stored opens whole, and the latest release opens what this release stores."""
 
 import json
 import sys
@@ -14,12 +14,12 @@ from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support import processes
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, since, variables_of
-from tests.support.releases.stored_data import KEYS, MEMBER, STORED, unpack_volume
+from tests.support.releases.released_main import RELEASE, variables_of
+from tests.support.releases.stored_data import KEYS, MEMBER, STORED, WRITERS, since, unpack_volume
 
 WITH_SESSION = ("8fbebe1", "530d61d", *since("dc6910b"))
 """Mains whose volume holds a session."""
-FORMATS = dict.fromkeys(RELEASED, 2) | {"8fbebe1": 1}
+FORMATS = dict.fromkeys(WRITERS, 2) | {"8fbebe1": 1}
 """Of the volumes."""
 
 READ = """
@@ -46,7 +46,13 @@ async def opened(directory):
     return node
 
 
-@pytest.mark.parametrize("main", RELEASED)
+def test_every_stored_sample_is_tested_and_the_latest_release_has_samples():
+    patterns = ("volume-{}.tar.xz", "persisted-{}.json", "backup-{}.raftq")
+    assert {file.name for file in STORED.iterdir()} == {each.format(main) for each in patterns for main in WRITERS}
+    assert WRITERS[-1] == RELEASE
+
+
+@pytest.mark.parametrize("main", WRITERS)
 async def test_volume_of_released_main_opens_whole(main, tmp_path):
     node = await opened(unpack_volume(main, tmp_path))
     assert node.get_data() == KEYS
@@ -55,7 +61,7 @@ async def test_volume_of_released_main_opens_whole(main, tmp_path):
     await node.destroy()
 
 
-@pytest.mark.parametrize("main", WITH_ELECTIONS)
+@pytest.mark.parametrize("main", since("d7d610c"))
 async def test_volume_records_the_singleton_that_may_still_run(main, tmp_path):
     node = await opened(unpack_volume(main, tmp_path))
     (holder,) = node.state.elections.holders.values()
@@ -74,7 +80,7 @@ async def test_session_of_released_main_answers_a_repeated_command_as_before(mai
     await node.destroy()
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", WRITERS)
 def test_inspection_reads_a_volume_of_a_released_main_and_leaves_it(main, tmp_path):
     files = {path.name: path.read_bytes() for path in unpack_volume(main, tmp_path).iterdir()}
     report = inspect_volume(tmp_path)
@@ -84,27 +90,20 @@ def test_inspection_reads_a_volume_of_a_released_main_and_leaves_it(main, tmp_pa
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == files
 
 
-@pytest.mark.parametrize(
-    ("main", "reader"), [(main, reader) for reader in RELEASED[1:] for main in ("8fbebe1", reader)]
-)
+@pytest.mark.parametrize("main", [WRITERS[0], RELEASE], ids=["format 1", "format 2"])
 @HISTORY.mark
-async def test_released_main_opens_what_this_release_wrote(main, reader, tmp_path):
-    """Also where 8fbebe1 wrote the snapshot: this release soon replaces it by one that 530d61d can read."""
+async def test_released_main_opens_what_this_release_wrote(main, tmp_path):
     node = await opened(unpack_volume(main, tmp_path))
-    earlier_snapshot = node.status().snapshot_index
     await node.submit(commands.PutKey("today", b"2"), 60)
-    for _ in range(100 if main == "8fbebe1" else 0):
-        await node.submit(commands.PutKey("today", b"2"), 60)
-    assert (node.status().snapshot_index > earlier_snapshot) == (main == "8fbebe1")
     await node.destroy()
     program = await processes.create_subprocess_exec(
-        sys.executable, "-c", READ, tmp_path, MEMBER, env=variables_of(reader), stdout=PIPE
+        sys.executable, "-c", READ, tmp_path, MEMBER, env=variables_of(RELEASE), stdout=PIPE
     )
     output, _ = await program.communicate()
     assert json.loads(output) == KEYS | {"today": 2}
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", WRITERS)
 async def test_persisted_state_of_released_main_is_restored_whole(main):
     class Store:
         text = (STORED / f"persisted-{main}.json").read_text()
@@ -124,7 +123,7 @@ async def test_persisted_state_of_released_main_is_restored_whole(main):
     await node.destroy()
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", WRITERS)
 def test_backup_of_released_main_is_read_whole(main):
     verify_backup(STORED / f"backup-{main}.raftq")
     header, state = read_backup(STORED / f"backup-{main}.raftq")
@@ -133,7 +132,7 @@ def test_backup_of_released_main_is_read_whole(main):
     assert len(state.sessions) == 1
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", WRITERS)
 @pytest.mark.slow
 def test_backup_with_one_damaged_byte_is_refused(main, tmp_path):
     content = (STORED / f"backup-{main}.raftq").read_bytes()

@@ -1,4 +1,4 @@
-"""Agents end some watches when they have no leader. That must not make the watch of any release give up."""
+"""Agents end some watches when they have no leader. That must not make a released or a current watch give up."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ from tests.support import timeouts
 from tests.support.agents.agent_process import running_command
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import RELEASED, variables_of
+from tests.support.releases.released_main import RELEASE, variables_of
 
 OUTAGE_S = 90.0
 """Longer than the 60 seconds for which a watch tries to reconnect."""
@@ -34,7 +34,7 @@ async def test_released_and_current_watches_outlast_a_lost_quorum(tmp_path):
                     **variables_of(release),
                 )
             )
-            for release in (RELEASED[-1], None)
+            for release in (RELEASE, None)
             for known in ([survivor], cluster.agents)
         ]
 

@@ -11,8 +11,7 @@ from tests.support import timeouts
 from tests.support.agents.agent_process import status_of
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.stalled_disks import StalledDisks
-from tests.support.prerequisites import C_COMPILER, HISTORY
-from tests.support.releases.released_main import run_by
+from tests.support.prerequisites import C_COMPILER
 
 pytestmark = pytest.mark.slow
 
@@ -55,16 +54,11 @@ async def blocked(cluster, *, needs_snapshot=False):
 
 
 @pytest.mark.parametrize(
-    ("members", "needs_snapshot", "release"),
-    [
-        pytest.param(5, False, None, marks=pytest.mark.long),
-        pytest.param(3, True, None, marks=pytest.mark.long),
-        pytest.param(3, False, "c5b2a643", marks=HISTORY.mark),
-    ],
+    ("members", "needs_snapshot"),
+    [pytest.param(5, False, marks=pytest.mark.long), pytest.param(3, True, marks=pytest.mark.long), (3, False)],
 )
-async def test_candidate_gets_the_missed_write_and_leads(tmp_path, members, needs_snapshot, release):
+async def test_candidate_gets_the_missed_write_and_leads(tmp_path, members, needs_snapshot):
     cluster = cluster_of(tmp_path, members)
-    run_by(cluster.agents[0], release)
     async with blocked(cluster, needs_snapshot=needs_snapshot) as candidate:
         assert await cluster.leader() is candidate
         assert json.loads((await candidate.get("/v1/data/key")).body) == "missed"

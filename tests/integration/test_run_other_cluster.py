@@ -8,7 +8,6 @@ import pytest
 
 from raftq_k8s.cli.demo.local_cluster import free_ports
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.releases.released_main import WITH_ELECTIONS, in_clusters, run_by
 from tests.support.releases.wrappers import Wrappers
 from tests.support.running_process import alive
 from tests.support.waiting import until
@@ -97,10 +96,8 @@ async def test_wrapper_does_not_join_the_cluster_that_has_inherited_an_address(c
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", [None, *in_clusters(WITH_ELECTIONS)])
-async def test_program_runs_once_after_its_agents_were_stopped_and_an_address_was_reused(clusters, wrappers, version):
+async def test_program_runs_once_after_its_agents_were_stopped_and_an_address_was_reused(clusters, wrappers):
     own, other = clusters
-    run_by(other.agents[0], version)
     async with own, other, Forward(own.agents[0], *free_ports(1)) as service:
         await asyncio.gather(own.all_ready(), other.all_ready())
         wrappers.start(service)

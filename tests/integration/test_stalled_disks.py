@@ -14,8 +14,7 @@ from raftq_k8s.models.node import DISK_STALLED_S
 from tests.support.agents.agent_process import has, put, status_of
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.stalled_disks import StalledDisks
-from tests.support.prerequisites import C_COMPILER, HISTORY
-from tests.support.releases.released_main import run_by
+from tests.support.prerequisites import C_COMPILER
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, C_COMPILER.mark]
@@ -25,15 +24,13 @@ PAST_THE_RULE_S = DISK_STALLED_S + STEADY_S
 
 
 @asynccontextmanager
-async def agents(folder, releases=(None, None, None), *, stale_address=False, wrong_port=False):
+async def agents(folder, *, stale_address=False, wrong_port=False):
     """Yield the disks and three agents, of which the first one leads.
 
     With `stale_address`, the second one is not at its advertised address, like a new pod behind a DNS cache. With
     `wrong_port`, the others cannot reach its HTTP API at all.
     """
     cluster = PatientCluster(folder, arguments=("--profile", "steady"))
-    for agent, release in zip(cluster.agents, releases, strict=True):
-        run_by(agent, release)
     if stale_address:
         cluster.agents[1].arguments += ["--advertise-http", f"127.0.0.2:{cluster.agents[1].http_port}"]
     if wrong_port:
@@ -206,21 +203,3 @@ async def test_leader_with_syncs_of_3_seconds_stays_through_checkpoints_and_a_sn
 
         await until(has_snapshot, "a snapshot", within_s=270, every_s=0.5)
         assert await leadership(leader) == before
-
-
-@HISTORY.mark
-async def test_members_of_0_10_0_cause_no_handover_in_a_common_stall(tmp_path):
-    async with agents(tmp_path, (None, "c26f0544", "c26f0544")) as (disks, *members):
-        before = await leadership(*members)
-        disks.hang(*members)
-        await wait_stalled(members[0])
-        assert await leadership(*members) == before
-
-
-@HISTORY.mark
-@pytest.mark.long
-async def test_leader_of_0_10_0_skips_a_stalled_successor(tmp_path):
-    async with agents(tmp_path, ("c26f0544", None, None)) as (disks, leader, hung, healthy):
-        disks.hang(hung)
-        await wait_stalled(hung, for_s=DISK_STALLED_S)
-        assert json.loads((await transfer(leader)).body)["leader"] == healthy.name

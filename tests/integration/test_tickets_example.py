@@ -27,7 +27,7 @@ from tests.support.agents.agent_relay import relay_to
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS, repaired
 from tests.support.prerequisites import C_COMPILER, GO
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.seller_process import running_seller
 from tests.support.ticket_sales import EXAMPLE, Audit, audit, buying, replace_once, server_source
 from tests.support.waiting import until
@@ -461,7 +461,7 @@ async def test_random_go_functions_reveal_a_fault(cluster, tmp_path, fault):
 
 @GO.mark
 async def test_agent_go_replaces_the_released_file_beside_any_code(tmp_path):
-    released = source_of("11c4349d") / "examples" / "tickets_go"
+    released = source_of(RELEASE) / "examples" / "tickets_go"
     assert go_seller.package_names(go_seller.GO_EXAMPLE / "agent.go") == go_seller.package_names(released / "agent.go")
     shutil.copytree(released, tmp_path, dirs_exist_ok=True)
     shutil.copy(go_seller.GO_EXAMPLE / "agent.go", tmp_path)

@@ -35,7 +35,7 @@ from tests.support.cluster.route_history import two_addresses, two_endpoints, tw
 from tests.support.cluster.small_volumes import small_volumes
 from tests.support.cluster.web_example import PORT, WebExample
 from tests.support.paths import REPOSITORY
-from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.slice_readers import READERS
 
 _NEAR_MISS_S = 5.0
@@ -258,7 +258,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="soak-routing", description=__doc__.partition("\n\n")[2])
     parser.add_argument("--events", type=int, default=200, metavar="N", help="number of faults to inject [200]")
     parser.add_argument("--fail-fast", action="store_true", help="stop after the first round that fails")
-    parser.add_argument("--released", choices=RELEASED, help="test the chart and the image of this released commit")
+    parser.add_argument("--released", action="store_true", help="test the chart and the image of the latest release")
     parser.add_argument(
         "--output",
         type=Path,
@@ -283,8 +283,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(options: argparse.Namespace, faults: Faults) -> int:
-    image = images.released(options.released) if options.released else images.current()
-    source = source_of(options.released) if options.released else REPOSITORY
+    image = images.released(RELEASE) if options.released else images.current()
+    source = source_of(RELEASE) if options.released else REPOSITORY
     # Upgrades use a copy, so that an edit of the chart during the soak does not restart the pods.
     chart = shutil.copytree(source / CHART.relative_to(REPOSITORY), options.output / "chart")
     with (

@@ -14,12 +14,11 @@ from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, Release,
 from tests.support.cluster.route_history import EndpointSlice
 from tests.support.cluster.web_example import AGENT, PORT, PatientVisitors, WebExample
 from tests.support.paths import REPOSITORY
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)]
 
-WITHOUT_THE_ENDPOINT = "3adc9378"
 NOT_BRIDGED = ("--set-string", r"service.directAnnotations.raftq\.io/bridge-ports=false")
 
 
@@ -117,20 +116,21 @@ def test_endpoint_follows_a_removed_port_a_lost_quorum_and_scaling_to_0(
     )
 
 
-def test_upgrade_adds_the_endpoint_and_a_rollback_removes_it(
-    release: Release, image: Image, figures: list[str]
+@pytest.mark.needs_image.with_args(images.released, RELEASE)
+def test_upgrade_and_rollback_keep_the_endpoint_and_fail_no_request(
+    release: Release, image: Image, extra_image: Image, figures: list[str]
 ) -> None:
-    chart = source_of(WITHOUT_THE_ENDPOINT) / CHART.relative_to(REPOSITORY)
-    WebExample(release, images.released(WITHOUT_THE_ENDPOINT), chart=chart)
-    release.wait_settled()
+    chart = source_of(RELEASE) / CHART.relative_to(REPOSITORY)
+    WebExample(release, extra_image, chart=chart)
+    wait_published(release)
     with visited(release, BY_LABEL, DIRECT) as failures:
         release.upgrade(image)
         release.wait_rolled_out()
         wait_published(release)
         release.roll_back(1)
         release.wait_rolled_out()
-        eventually(lambda: not own_slice(release), "the leader's own endpoint to go")
-    figures.append(f"failed requests in the upgrade from {WITHOUT_THE_ENDPOINT} and the rollback: {failures}")
+        wait_published(release)
+    figures.append(f"failed requests in the upgrade from {RELEASE} and the rollback: {failures}")
     assert not any(failures.values())
 
 

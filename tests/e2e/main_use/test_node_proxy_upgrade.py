@@ -12,24 +12,23 @@ from tests.support.cluster.raftq_release import BY_LABEL, LOCAL, NAME, Release, 
 from tests.support.cluster.untuned_client import UntunedClient
 from tests.support.cluster.web_example import PORT, WebExample
 from tests.support.paths import REPOSITORY
-from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.releases.released_main import RELEASE, source_of
 
-LATEST = RELEASED[-1]
 NEW, NEW_BY_LABEL = f"new {LOCAL}:{PORT}", f"new {BY_LABEL}:{PORT}"
 WAIT = ("--wait", f"--timeout={timeouts.INSTALL_S:g}s")
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S),
-    pytest.mark.needs_image.with_args(images.released, LATEST),
+    pytest.mark.needs_image.with_args(images.released, RELEASE),
 ]
 
 
 @pytest.fixture
 def release(access: Access, extra_image: Image) -> Iterator[Release]:
     """Install the latest release with node proxies."""
-    with namespace(f"from-{LATEST}") as name, Release(access, name) as release:
-        chart = source_of(LATEST) / CHART.relative_to(REPOSITORY)
+    with namespace(f"from-{RELEASE}") as name, Release(access, name) as release:
+        chart = source_of(RELEASE) / CHART.relative_to(REPOSITORY)
         WebExample(release, extra_image, "--set=nodeProxy.enabled=true", chart=chart).wait_routed_to_leader_only()
         yield release
 

@@ -26,14 +26,12 @@ from tests.support.cluster.proxied_examples import (
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, Release, namespace
 from tests.support.cluster.tls_release import CERTIFICATE_SECRET, HardenedRelease, TlsAccess, issue_certificate
 from tests.support.paths import REPOSITORY
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import Unanswered, eventually
 
 pytestmark = pytest.mark.long
 
 SECURED = ("--set", f"auth.reads=true,tls.enabled=true,tls.only=true,tls.secretName={CERTIFICATE_SECRET}")
-WITHOUT_LEADER_PORTS = "fac4dfe9"
-"""The last release whose examples had `proxy.ports` and a Service of their own."""
 
 
 @pytest.fixture
@@ -118,29 +116,18 @@ def test_broker_clients_reach_the_new_leader_after_a_transfer_a_crash_a_deletion
 def test_service_of_the_released_redis_example_still_works_after_an_upgrade(
     access: Access, image: Image, extra_image: Image
 ) -> None:
-    released = source_of(WITHOUT_LEADER_PORTS)
+    released = source_of(RELEASE)
     example = released / REDIS.relative_to(REPOSITORY)
     with namespace("redis") as name, Release(access, name) as release:
-        release.kubectl("apply", "--filename", str(example / "service.yaml"))
+        alias = (example / "service.yaml").read_text().replace(".raftq.svc.", f".{name}.svc.")
+        release.kubectl("apply", "--filename", "-", feed=alias)
         chart = released / CHART.relative_to(REPOSITORY)
-        release.install(images.released(WITHOUT_LEADER_PORTS), *example_values(example, extra_image), chart=chart)
+        release.install(images.released(RELEASE), *example_values(example, extra_image), chart=chart)
         clients = BrokerClients(release, REDIS, extra_image, host="redis")
         clients.wait_on_leader()
 
         values = (*image.settings, *example_values(REDIS, extra_image))
         helm("upgrade", NAME, CHART, "--namespace", name, "--reset-then-reuse-values", *values)
         release.wait_rolled_out()
-        transfer(release)
-        clients.wait_on_leader()
-
-        def in_pod(*command: str) -> str:
-            return release.kubectl("exec", MEMBERS[0], "--container", "redis", "--", *command)
-
-        assert in_pod("redis-cli", "-h", BY_LABEL, "ping") == "PONG\n"
-        alias = (REDIS / "service.yaml").read_text().replace(".raftq.svc.", f".{name}.svc.")
-        release.kubectl("apply", "--filename", "-", feed=alias)
-        # DNS caches the replaced Service's address, and redis-cli waits for minutes if it connects there.
-        address = release.services[BY_LABEL].address
-        eventually(lambda: address in in_pod("getent", "ahostsv4", "redis").split(), "the alias in DNS", every_s=1)
         transfer(release)
         clients.wait_on_leader()

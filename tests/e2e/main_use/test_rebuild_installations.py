@@ -1,4 +1,4 @@
-"""`raftq salvage` and `raftq rebuild` work with TLS and a full document, earlier images, and rules of placement."""
+"""`raftq salvage` and `raftq rebuild` work with TLS and a full document, the released image, and rules of placement."""
 
 import hashlib
 import json
@@ -14,9 +14,8 @@ from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import Access, Image, kubectl, run
-from tests.support.cluster.raftq_release import MEMBERS, NAME, SEPARATE_NODES, Release, namespace
+from tests.support.cluster.raftq_release import MEMBERS, SEPARATE_NODES, Release, namespace
 from tests.support.cluster.restore_commands import (
-    REBUILD_BACKUP,
     SALVAGE,
     Terminal,
     assert_rebuilt,
@@ -31,14 +30,10 @@ from tests.support.cluster.tls_release import (
     issue_certificate,
     removing_cluster_role,
 )
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, RELEASE_VERSION, source_of
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)]
-
-OLDEST_SUPPORTED = "3bf96830"
-TOO_OLD = "dd246240"
-"""The releases 0.13.0 and 0.12.1. The tags of their images are these commits, which do not show the version."""
 
 
 @pytest.fixture
@@ -56,11 +51,6 @@ def hardened(access: Access, image: Image, tmp_path: Path) -> Iterator[HardenedR
             release.install(image, *HARDENED)
             release.wait_settled()
             yield release
-
-
-def install_released(release: Release, main: str, image: Image) -> None:
-    release.install(image, chart=source_of(main) / "deploy/helm/raftq")
-    release.wait_settled()
 
 
 def full_document() -> tuple[str, int]:
@@ -96,40 +86,21 @@ def test_full_document_is_salvaged_and_restored_with_the_hardened_values(
     figures.append(terminal.summarize("full document with TLS", range(keys)))
 
 
-@pytest.mark.needs_image.with_args(images.released, OLDEST_SUPPORTED)
-def test_volumes_of_0_13_0_are_salvaged_and_rebuilt_with_that_image(
+@pytest.mark.needs_image.with_args(images.released, RELEASE)
+def test_volumes_of_the_latest_release_are_salvaged_and_rebuilt_with_that_image(
     release: Release, extra_image: Image, tmp_path: Path, figures: list[str]
 ) -> None:
     terminal = Terminal(release, tmp_path)
-    install_released(release, OLDEST_SUPPORTED, extra_image)
+    release.install(extra_image, chart=source_of(RELEASE) / "deploy/helm/raftq")
+    release.wait_settled()
     [old] = release.clusters()
     with AcknowledgedWrites(release, "key-") as writes:
         [file] = terminal.run(SALVAGE).files
     terminal.run(rebuild_command(file))
 
     assert_rebuilt(release, writes.acknowledged, old)
-    assert {release.status(member)["version"] for member in MEMBERS} == {"0.13.0"}
-    figures.append(terminal.summarize("volumes and image of 0.13.0", writes.acknowledged))
-
-
-@pytest.mark.needs_image.with_args(images.released, TOO_OLD)
-def test_image_before_0_13_0_is_refused_before_anything_stops(
-    release: Release, extra_image: Image, tmp_path: Path
-) -> None:
-    terminal = Terminal(release, tmp_path)
-    install_released(release, TOO_OLD, extra_image)
-    terminal.run("raftq --namespace raftq snapshot save backup.raftq")
-    before = release.get("statefulset", NAME)["metadata"]
-    pods = {pod.uid for pod in release.pods.values()}
-
-    for command in (SALVAGE, REBUILD_BACKUP):
-        problems = terminal.run(command, code=1).problems
-        assert "0.12.1" in problems
-        assert "0.13.0" in problems
-
-    after = release.get("statefulset", NAME)["metadata"]
-    assert (after["generation"], after["annotations"]) == (before["generation"], before["annotations"])
-    assert {pod.uid for pod in release.pods.values() if not pod.terminating} == pods
+    assert {release.status(member)["version"] for member in MEMBERS} == {RELEASE_VERSION}
+    figures.append(terminal.summarize(f"volumes and image of {RELEASE_VERSION}", writes.acknowledged))
 
 
 def test_temporary_pods_keep_the_required_anti_affinity_and_the_agents_start_unchanged(

@@ -17,7 +17,7 @@ from tests.support.cluster.cluster_access import Image, Object
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
@@ -78,10 +78,10 @@ def wait_explained(release: Release) -> list[str]:
 
 
 @HISTORY.mark
-def test_manifests_of_0_9_0_and_of_today_work_and_the_chart_keeps_their_files(
+def test_released_and_current_manifests_work_and_the_chart_keeps_their_files(
     release: Release, image: Image, manual: Manual
 ) -> None:
-    for job, source in (("released", source_of("78002907")), ("current", REPOSITORY)):
+    for job, source in (("released", source_of(RELEASE)), ("current", REPOSITORY)):
         manifest = (source / "deploy/backup/cronjob.yaml").read_text()
         release.kubectl("apply", "--filename=-", feed=re.sub(r"image: .*", f"image: {image.name}", manifest))
         manual.run_job(job)

@@ -21,12 +21,11 @@ from tests.support.deploy.own_statefulset import STORE, store_chart
 from tests.support.deploy.rendered_chart import parse
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM_3
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3 * timeouts.LONG_CLUSTER_TEST_S)]
 
-RELEASED = "fac4dfe9"
 OWN, BY_LABEL, DIRECT, COPY = "web", "store-leader", "store-leader-direct", "copy"
 SERVER = """
 import http.server, json, os, signal, sys, threading
@@ -239,14 +238,14 @@ def test_ordinary_upgrades_fail_no_connection_to_the_leader(
         assert [each["name"] for each in user.release.get("pod", pod)["spec"]["containers"]] == ["server"]
 
 
-@pytest.mark.needs_image.with_args(images.released, RELEASED)
+@pytest.mark.needs_image.with_args(images.released, RELEASE)
 @pytest.mark.parametrize(("tool", "options"), [("helm", []), ("kubectl", ["--no-proxy"])], ids=["proxy", "no-proxy"])
 def test_output_of_the_released_filter_is_upgraded_without_a_failed_connection(
     user: User, image: Image, extra_image: Image, options: list[str]
 ) -> None:
     """With the proxy, the release is then rolled back. Without it, the proxy is added."""
     version = Version(image.name, other_ports=tcp_and_udp("dns", 5353), peer_ports=tcp_and_udp("gossip", 7946))
-    user.deploy(version, f"--image={extra_image.name}", *options, source=source_of(RELEASED))
+    user.deploy(version, f"--image={extra_image.name}", *options, source=source_of(RELEASE))
     user.wait_rolled_out()
     spec = user.release.get("service", BY_LABEL)["spec"]
     copied = {field: spec[field] for field in ("selector", "ports", "publishNotReadyAddresses") if field in spec}
@@ -254,11 +253,11 @@ def test_output_of_the_released_filter_is_upgraded_without_a_failed_connection(
     user.release.kubectl("create", "--filename=-", feed=json.dumps(copy))
     services = (BY_LABEL, DIRECT, COPY)
 
-    with user.loses_no_connection(f"the upgrade from {RELEASED}", *services):
+    with user.loses_no_connection(f"the upgrade from {RELEASE}", *services):
         user.deploy(version, f"--image={image.name}", *options)
     eventually(lambda: not any(map(user.unresolved_ports, services)), "an endpoint for every port")
 
-    with user.loses_no_connection("an added proxy" if options else f"the rollback to {RELEASED}", *services):
+    with user.loses_no_connection("an added proxy" if options else f"the rollback to {RELEASE}", *services):
         if options:
             user.deploy(version, f"--image={image.name}")
         else:

@@ -1,1 +1,1 @@
-"""Source code, public names and stored data of the released versions."""
+"""The program and the documented names of the latest release, and the stored data of all releases."""

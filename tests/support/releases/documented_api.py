@@ -3,6 +3,9 @@
 from collections.abc import Iterator
 from typing import Any
 
+UNPROMISED_FIELDS = {"ask_left_ms", "earlier_type", "heard_ms", "refused", "unprotected_wrappers"}
+"""Fields that the latest release marks as deprecated, or that no page of its manual shows."""
+
 
 def documented(document: dict[str, Any]) -> Iterator[str]:
     """A line for each request, parameter, status, header and field."""
@@ -15,6 +18,8 @@ def documented(document: dict[str, Any]) -> Iterator[str]:
             for content_type, content in operation.get("requestBody", {}).get("content", {}).items():
                 yield from (f"{request} takes {content_type} {field}" for field in fields(content["schema"], document))
             for status, response in operation["responses"].items():
+                if "never returned" in response["description"]:
+                    continue
                 yield f"{request} returns {status}"
                 yield from (f"{request} returns {status} {header}" for header in response.get("headers", ()))
                 for content_type, content in response.get("content", {}).items():
@@ -26,10 +31,11 @@ def fields(schema: dict[str, Any], document: dict[str, Any], prefix: str = "") -
     """Paths of the fields, and which of them are always there."""
     if "$ref" in schema:
         schema = document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
-    yield from (f"{prefix}{name} always" for name in schema.get("required", ()))
+    yield from (f"{prefix}{name} always" for name in schema.get("required", ()) if name not in UNPROMISED_FIELDS)
     for name, field in schema.get("properties", {}).items():
-        yield f"{prefix}{name}"
-        yield from fields(field, document, f"{prefix}{name}.")
+        if name not in UNPROMISED_FIELDS:
+            yield f"{prefix}{name}"
+            yield from fields(field, document, f"{prefix}{name}.")
     for alternative in (*schema.get("anyOf", ()), *schema.get("oneOf", ()), *schema.get("allOf", ())):
         yield from fields(alternative, document, prefix)
     if "items" in schema:

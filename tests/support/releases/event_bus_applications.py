@@ -1,7 +1,6 @@
 """Applications on the event bus, each with one node in a process of its own, on today's package or a released main."""
 
 import json
-import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -9,7 +8,7 @@ from urllib.request import Request, urlopen
 
 from raftq_k8s.cli.demo import local_cluster
 from tests.support import processes
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import environment_of
 from tests.support.waiting import eventually
 
 WITHIN_S = 60
@@ -24,12 +23,11 @@ class EventBusApplications:
 
     def start(self, main: str | None = None, port: str = "0") -> str:
         """Start the application on a released main, or on today's package, and return the name of its node."""
-        environment = os.environ | ({} if main is None else {"PYTHONPATH": str(source_of(main) / "src")})
         command = [sys.executable, str(Path(__file__).parent / "event_bus_node.py"), str(self.folder), port]
         log = self.folder / f"{len(list(self.folder.glob('*.log')))}-{main}.log"
         printed = log.with_suffix(".out")
         with log.open("wb") as errors, printed.open("wb") as output:
-            process = local_cluster.start_process(command, stdout=output, stderr=errors, env=environment)
+            process = local_cluster.start_process(command, stdout=output, stderr=errors, env=environment_of(main))
         eventually(lambda: printed.read_text().endswith("\n") or process.poll() is not None, "the name of the node")
         assert process.poll() is None, log.read_text()
         name = printed.read_text().strip()

@@ -1,5 +1,5 @@
-"""An application with one node on the event bus, as a process of its own. It runs on today's package and on those of
-released mains.
+"""An application with one node on the event bus, as a process of its own. It runs on today's package and on that of
+the latest release.
 
 Usage: `event_bus_node.py FOLDER PORT`. The folder holds the states of the nodes. For port 0 a free one is taken, and
 printed; it is also the name of the node. Then the process does what `POST` requests say: `/event/NAME` dispatches an
@@ -48,8 +48,7 @@ class Application:
     def __init__(self, folder: Path, session: ClientSession) -> None:
         self.folder = folder
         self.session = session
-        self.raft: Any = None
-        """The first release has other names for some of the methods."""
+        self.raft: Raftq
 
     async def create(self, request: web.Request) -> web.Response:
         options = {"minimum_election_time": 3000, "maximum_election_time": 4000, **await request.json()}
@@ -73,14 +72,12 @@ class Application:
         return web.Response()
 
     async def put_if(self, request: web.Request) -> web.Response:
-        command = vars(commands).get("PutKeyIf") or vars(commands)["PutIf"]  # the second is its earlier name
         key, value, expected = await request.json()
-        result = await self.raft.submit(command(key, msgspec.json.encode(value), expected), WITHIN_S)
+        result = await self.raft.submit(commands.PutKeyIf(key, msgspec.json.encode(value), expected), WITHIN_S)
         return web.json_response(msgspec.structs.asdict(result))
 
     async def transfer(self, request: web.Request) -> web.Response:
-        transfer = getattr(self.raft, "transfer_leadership", None) or self.raft.transfer
-        return web.json_response(await transfer(await request.json(), WITHIN_S))
+        return web.json_response(await self.raft.transfer_leadership(await request.json(), WITHIN_S))
 
     async def status(self, request: web.Request) -> web.Response:
         return web.json_response(msgspec.to_builtins(self.raft.status()) | {"data": self.raft.get_data()})

@@ -56,7 +56,7 @@ from raftq_k8s.state import commands as c
 from raftq_k8s.state.machine import SNAPSHOT_FORMAT, StateMachine
 from raftq_k8s.storage import schema
 from raftq_k8s.storage.database import Database
-from raftq_k8s.transport.authentication import DIALER, LEGACY_DIALER, LISTENER, _proof
+from raftq_k8s.transport.authentication import DIALER, LISTENER, _proof
 from raftq_k8s.transport.relay import RelayMessage
 from tests.support.paths import REPOSITORY
 
@@ -130,8 +130,6 @@ FIELDS: dict[str, tuple[Any, ...]] = {
 def _tag(kind: type) -> str:
     return kind.__struct_config__.tag
 
-
-SIDES = (DIALER, LISTENER, LEGACY_DIALER)
 
 _KINDS = {
     _tag(kind): kind

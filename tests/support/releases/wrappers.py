@@ -1,4 +1,4 @@
-"""Processes of `raftq run` by released mains and by today's, and the journal of the program that they run."""
+"""Processes of the released or the current `raftq run`, and the journal of the program that they run."""
 
 import os
 import sys

@@ -1,17 +1,20 @@
-"""The ticket seller of 0.9.0, the first program that used `State`, works unchanged with today's package and agents."""
+"""The examples of the latest release work unchanged with today's package and agents."""
 
 import json
+import sys
 
 import pytest
 
 from raftq_k8s.client import Client
+from tests.support import processes
 from tests.support.agents.agent_process import run_python
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import run_by, source_of, variables_of
+from tests.support.releases.released_main import RELEASE, run_by, source_of, variables_of
 
-FIRST_WITH_STATE = "78002907"
+pytestmark = HISTORY.mark
+
 ORDERS = 100
 """More than the 64 keys that one call can use, so that the seller expires the orders in two calls."""
 
@@ -52,14 +55,18 @@ asyncio.run(main())
 """
 
 
-@HISTORY.mark
+def test_released_example_with_three_nodes_replicates_its_write():
+    example = source_of(RELEASE) / "examples" / "three_nodes.py"
+    ran = processes.run([sys.executable, example], capture_output=True, text=True, timeout=60)
+    assert (ran.returncode, ran.stderr) == (0, "")
+    assert [line.partition(" has ")[2] for line in ran.stdout.splitlines()] == ["{'colour': 'blue'}"] * 2
+
+
 @pytest.mark.parametrize(
-    ("package", "agents"),
-    [(None, None), (None, FIRST_WITH_STATE), (FIRST_WITH_STATE, None)],
-    ids=lambda release: release or "current",
+    ("package", "agents"), [(None, None), (None, RELEASE), (RELEASE, None)], ids=lambda release: release or "current"
 )
 async def test_released_seller_sells_each_ticket_once_and_expires_its_orders(package, agents, tmp_path):
-    seller = source_of(FIRST_WITH_STATE) / "examples" / "tickets" / "server.py"
+    seller = source_of(RELEASE) / "examples" / "tickets" / "server.py"
     cluster = PatientCluster(tmp_path, 3, LONG_TIMEOUTS)
     for agent in cluster.agents:
         run_by(agent, agents)
