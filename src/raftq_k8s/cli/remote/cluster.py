@@ -362,6 +362,7 @@ def _describe(pods: list[Pod]) -> ClusterView:
         paused=None,
         label=LabelReport(labelled_leaders=len(leaders), leaders=leaders),
         label_holder=holder,
+        leader_endpoints=tuple(endpoints),
         members=tuple(
             msgspec.structs.replace(each, role="follower") if each.name == holder else each for each in members
         ),

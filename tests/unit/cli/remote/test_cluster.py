@@ -402,6 +402,13 @@ def test_status_from_kubernetes_alone_has_the_routing_problems(api, capsys):
     assert members == [("leader", False), ("follower", False), ("follower", True)]
 
 
+def test_status_from_kubernetes_alone_reports_an_outage(api, capsys):
+    api.allowed = set()
+    api.pods = [pod_with_application(n, "follower" if n else "leader", ready=n == 2) for n in range(3)]
+    run(["-n", "shop", "status"])
+    assert "The leader raftq-0 is not ready" in capsys.readouterr().out
+
+
 def test_labelled_pod_without_a_quorum_of_ready_agents_only_holds_the_label(api, capsys):
     api.allowed = set()
     api.pods = [pod("raftq-0", ready=False), pod("raftq-1", "leader"), pod("raftq-2", ready=False)]
