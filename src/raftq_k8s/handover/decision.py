@@ -28,8 +28,9 @@ Rules:
  5. *No back-off if leading cannot be the reason.* That is so if the leader is drained, or has worked for `SETTLED_S`.
     It is also so if the leader has lost the API or does not match the selector, unless the successor's volume is full,
     and if the leader was already broken at its election and the successor is fit. An application cannot cause a cycle
-    of those, because the successor works at its own election. A leader with only a lesser cause can afford to wait for
-    the back-off, but does not lengthen it.
+    of those, because the successor works at its own election. A successor with a full volume could, because it hands
+    back to any member with room. A leader with only a lesser cause can afford to wait for the back-off, but does not
+    lengthen it.
  6. *Back to the holder.* If the previous leader still holds the label and is fit, a broken leader hands over to it at
     once, whatever rules 3 and 4 say. The traffic then does not move at all (see `controllers/routing/hold.py`). No
     other member affects this decision, so the leader does not wait for their answers.
@@ -271,5 +272,5 @@ def _needs_back_off(cause: TransferCause, leader: LeaderHealth, successor: Peer)
     if cause in (TransferCause.SHUTDOWN, TransferCause.DISK_STALLED):
         return False
     if cause in (TransferCause.API_UNREACHABLE, TransferCause.POD_NOT_SELECTED):
-        return successor.volume_full  # before 0.5.0, a member with a full volume hands back at once
+        return successor.volume_full  # that successor may hand back at once, which would start a cycle
     return not successor.is_fit if leader.worked_for_s < 0 else leader.worked_for_s < SETTLED_S

@@ -228,7 +228,7 @@ def test_unready_leader_takes_a_ready_pod_with_a_full_volume_before_an_unready_o
     assert decide(unready, volume_full=True) == HandOver("raftq-0", "disk-full")
 
 
-def test_last_resort_counts_towards_the_back_off_because_an_earlier_release_hands_back_at_once():
+def test_last_resort_counts_towards_the_back_off_because_it_may_hand_back_at_once():
     full = Peer(name="raftq-1", volume_full=True, reaches_api=True)
     for fault in ({"pod": UNREADY}, {"pod": UNSELECTED}, {"pod": None, "has_lost_api": True}):
         assert decide(full, unready_for_s=100.0, leader_for_s=0.1, **fault).adds_back_off

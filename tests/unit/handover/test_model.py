@@ -12,6 +12,7 @@ from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from raftq_k8s.handover import decision, health_history, listeners, transfer_target
+from tests.support.agents import handover_model
 from tests.support.agents.handover_model import Cluster, SimulatedPod, clusters, healthy
 
 HOUR_S = 3600
@@ -159,6 +160,19 @@ def test_pods_with_full_volumes_seldom_return_the_traffic_to_a_pod_that_breaks_w
         pod.volume_full = pod is not other
     cluster.run(HOUR_S, lambda pod, age_s: not (pod is other and pod.leads))
     assert 0 < len(cluster.handovers) <= 2 * (len(cluster.pods) - 1) * HOUR_S / 300
+
+
+def test_member_without_the_api_and_members_with_full_volumes_hand_over_at_most_twice_a_minute(monkeypatch):
+    """The others break when they lead. They cannot learn that the first has lost the API, so they hand back to it."""
+    monkeypatch.setattr(handover_model, "NODE_MARKED_S", math.inf)  # the kubelet still reaches the API
+    cluster = Cluster([SimulatedPod(f"raftq-{n}", n) for n in range(3)], period_s=2, failure_threshold=3)
+    cluster.run(100, healthy)
+    first, *others = cluster.pods
+    first.api_lost_at, first.silent = cluster.now, True
+    for pod in others:
+        pod.volume_full = True
+    cluster.run(HOUR_S, lambda pod, age_s: pod is first or not pod.leads)
+    assert 2 < len(cluster.handovers) <= 2 * HOUR_S / 60 + 4
 
 
 def check_restarts_of_a_dependency(cluster):
