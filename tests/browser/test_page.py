@@ -428,7 +428,8 @@ async def test_recording_begins_again_after_the_clock_was_set_back(cluster, empt
     times = await empty_page.evaluate(
         """async () => {
           const recording = new (await import(new URL("ui/files/plots.js", location))).Recording();
-          for (const at of [5000, 5001, 1000, 1001]) recording.add({ at, members: [], commit_ms: null });
+          const view = { members: [], traffic: {}, outages: [], outages_known_from: 0 };
+          for (const at of [5000, 5001, 1000, 1001]) recording.add({ ...view, at });
           return recording.times;
         }"""
     )

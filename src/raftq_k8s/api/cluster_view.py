@@ -119,7 +119,7 @@ def summarize(
     leading = current.get(leader) if leader is not None else None
     best = leading if leading is not None and leading.status.role is RaftRole.LEADER else own
     label = best.status.label if leader in (None, best.status.member) else _label_seen_by_follower(best.status)
-    labelled = (leader,) if label is None or label.leaders is None else label.leaders
+    labelled = (leader,) if label is None else label.leaders
     failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
     leader_for_s = None if led_since is None else max(0.0, now_s - led_since)

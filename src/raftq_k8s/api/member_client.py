@@ -182,7 +182,7 @@ async def ask_peer(
 ) -> PeerHealth | None:
     """Query `/is-application-healthy` of the agent at `address` (`host:port`).
 
-    Return `None` if the request fails, the response is invalid, or the agent's version does not have this route.
+    Return `None` if the request fails or the response is invalid.
     """
     query = f"?{CHECK_API_PARAMETER}" if check_api else ""
     try:

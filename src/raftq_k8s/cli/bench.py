@@ -2,6 +2,9 @@
 
 Each client has one connection, and sends its next request as soon as it receives a response. This process generates the
 load, so it affects the results if it shares a CPU with the agent.
+
+For the same reason, it writes raw HTTP. aiohttp's client needs about five times as much CPU time for a GET, and more
+than the agent needs to answer it, so the benchmark would measure the client.
 """
 
 import asyncio

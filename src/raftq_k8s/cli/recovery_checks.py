@@ -61,10 +61,8 @@ async def find_warnings(client: CommandClient, chosen: AgentStatus) -> list[str]
 
 
 def has_newer_log(peer: AgentStatus, chosen: AgentStatus) -> bool:
-    """Compare two logs as a Raft election does. If a member has no last term, compare only their lengths."""
-    if peer.last_term is None or chosen.last_term is None:
-        return peer.last_index > chosen.last_index
-    return (peer.last_term, peer.last_index) > (chosen.last_term, chosen.last_index)
+    """Compare two logs as a Raft election does."""
+    return (peer.last_term or 0, peer.last_index) > (chosen.last_term or 0, chosen.last_index)
 
 
 def _describe_log(status: AgentStatus) -> str:

@@ -103,8 +103,8 @@ class LabelStatus(msgspec.Struct, frozen=True):
     """Whether the agent may still have to update its pod's label to match its Raft role."""
     labelled_leaders: int | None
     """Number of pods with the leader label. It is `None` until the agent has read the pods in its current role."""
-    leaders: tuple[str, ...] | None = None
-    """Names of the pods with the leader label, or `None` if the agent does not report them."""
+    leaders: tuple[str, ...] = ()
+    """Names of the pods with the leader label."""
 
 
 class HealthStatus(msgspec.Struct, frozen=True):

@@ -46,7 +46,10 @@ class PeerHealth(NamedTuple):
     disk_wait_s: float = 0.0
     """See `NodeStatus.disk_wait_ms`."""
     incarnation: str | None = None
-    """The volume with which the member can vote. Empty if it is cut off from all voters."""
+    """The volume with which the member can vote. Empty if it is cut off from all voters.
+
+    `None` if the response has no such header, as when a service mesh's proxy answers in place of the agent.
+    """
     eligible: bool = True
     """False if `may_lead` stays false until a restart, because of `nofailover` or a drain."""
     silent_ports: frozenset[int] = frozenset()

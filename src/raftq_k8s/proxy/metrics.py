@@ -58,9 +58,8 @@ async def respond(
 ) -> None:
     """Answer one HTTP request. The probes ignore the leader, because readiness helps to decide which pod leads.
 
-    `/readyz?agent=1` stops a rollout of proxies that cannot follow any agent, as with an expired certificate. It is a
-    query because earlier images ignore queries, but would fail a probe of an unknown path. `/readyz?agent=recent` also
-    fails if the proxy loses all agents later. It is for proxies outside the members' pods.
+    `/readyz?agent=1` stops a rollout of proxies that cannot follow any agent, as with an expired certificate.
+    `/readyz?agent=recent` also fails if the proxy loses all agents later. It is for proxies outside the members' pods.
     """
     with closing(writer), suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         async with asyncio.timeout(_REQUEST_TIMEOUT_S):

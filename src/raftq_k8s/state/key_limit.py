@@ -1,8 +1,8 @@
 """The limit on the length of the document's keys.
 
 `Raftq.submit` checks it on the node that receives a write, so it covers every route and the library. Neither the leader
-nor the state machine checks it: earlier releases have written longer keys, and still do during an upgrade, and all
-members must apply those log entries alike.
+nor the state machine checks it: logs that earlier releases wrote can hold longer keys, and all members must apply those
+entries alike.
 
 The limit prevents only the creation of a key. A longer key that is already stored can be read, changed and deleted.
 Otherwise, a program that replaces the whole document could no longer write at all.

@@ -29,7 +29,6 @@ MAX_QUEUE_BYTES = 16 << 20
 MAX_QUEUE_MESSAGES = 1 << 14
 
 Frame: TypeAlias = list[Hello | PeerMessage | RelayMessage]
-_Outgoing: TypeAlias = PeerMessage | RelayMessage
 
 _HEADER = struct.Struct(">BI")
 _ARRAY_32 = 0xDD
@@ -90,7 +89,7 @@ class SendQueue:
         self._bytes = 0
         self._messages = 0
 
-    def put(self, messages: Sequence[_Outgoing]) -> int:
+    def put(self, messages: Sequence[PeerMessage | RelayMessage]) -> int:
         """Queue the messages, and return how many were dropped.
 
         A message is dropped if it is too large or the queue is full.
@@ -116,7 +115,7 @@ class SendQueue:
         self._messages -= count
         return frame
 
-    def _put(self, message: _Outgoing) -> bool:
+    def _put(self, message: PeerMessage | RelayMessage) -> bool:
         if self._messages + self._open_messages >= self._max_messages or self._bytes >= self._max_bytes:
             return False
         start = len(self._open)

@@ -179,7 +179,6 @@ function judgeLabels(view) {
   const { label, leader } = view;
   const problem = view.routing_problems.find(({ code }) => code !== "direct-route-broken");
   if (view.label_holder) return ["warn", view.label_holder, "the former leader keeps the label and the traffic"];
-  if (!label.leaders) return ["", "unknown", "the leader's raftq version does not report it"];
   if (label.labelled_leaders === null && label.leaders.length === 0) {
     return ["", "unknown", "waiting for the Kubernetes API"];
   }
@@ -285,7 +284,7 @@ function Changes({ view }) {
 /** Return whether a past leadership may have begun before the recorded history, so its duration is a lower bound. */
 const isCut = (change, view) => change.from === null && change.term !== view.term;
 
-const reason = (change, view) => view.reasons?.[change.term] ?? change.cause ?? change.reason;
+const reason = (change, view) => view.reasons[change.term];
 
 /** Collapsible panel that shows the replicated document. It sends no requests until the user opens it. */
 function DataPanel() {

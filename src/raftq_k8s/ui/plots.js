@@ -59,10 +59,10 @@ export class Recording {
 
   /** Merge the reported outages into the known ones, which the agent forgets if it restarts. */
   #addOutages(view) {
-    this.outagesKnownFrom = Math.min(this.outagesKnownFrom, view.outages_known_from ?? Infinity);
-    const lasted = view.traffic?.outage?.duration_s ?? 0;
+    this.outagesKnownFrom = Math.min(this.outagesKnownFrom, view.outages_known_from);
+    const lasted = view.traffic.outage?.duration_s ?? 0;
     const current = lasted >= MIN_OUTAGE_S ? [{ from: view.at - lasted, until: view.at }] : [];
-    const periods = [...this.outages, ...(view.outages ?? []), ...current].sort((a, b) => a.from - b.from);
+    const periods = [...this.outages, ...view.outages, ...current].sort((a, b) => a.from - b.from);
     this.outages = [];
     for (const { from, until } of periods.filter(({ until }) => until > view.at - KEPT_S)) {
       const last = this.outages.at(-1);
@@ -223,7 +223,7 @@ function overlaps({ change, from, until }, outages) {
 /** Return the parts of the leaderships in the last `range` seconds of which it is unknown whether they had traffic. */
 export function unobserved(view, recording, range) {
   const until = Math.min(recording.outagesKnownFrom, recording.outages[0]?.from ?? Infinity);
-  const unknown = [{ from: -Infinity, until }, ...(view.outages_unknown ?? [])];
+  const unknown = [{ from: -Infinity, until }, ...view.outages_unknown];
   const parts = leaderships(view).flatMap((lead) => overlaps(lead, unknown));
   return parts.filter((part) => part.until - Math.max(part.from, view.at - range) >= MIN_OUTAGE_S);
 }

@@ -24,7 +24,7 @@ class LabelReport(msgspec.Struct, frozen=True):
     """Number of pods with the leader label, normally 1. After the member starts or changes its role, this is `None`
     until the member has read the pods.
     """
-    leaders: tuple[str, ...] | None = None
+    leaders: tuple[str, ...] = ()
     """Names of the pods with the leader label."""
     held: bool = False
     """Whether the member no longer leads, but keeps the leader label until there is a successor."""

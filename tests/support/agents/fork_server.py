@@ -1,6 +1,6 @@
 """The process that `forked_processes.py` forks. Its argument is the socket from which it reads commands.
 
-It also runs with the package of a released version, so it may rely only on modules that every release has.
+It also runs with the package of the latest release, so it may rely only on modules that this release has too.
 """
 
 import ctypes

@@ -236,7 +236,7 @@ async def test_other_members_can_ask_whether_this_one_could_take_over(raftq: Fak
         await api.close()
 
 
-def test_response_of_an_earlier_release_has_only_the_health_of_the_application() -> None:
+def test_response_without_headers_has_only_the_health_of_the_application() -> None:
     assert PeerHealth.from_response(200, {}) == PeerHealth(True, True, ())
     assert PeerHealth.from_response(503, {}) == PeerHealth(False, True, ())
 

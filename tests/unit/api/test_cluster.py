@@ -47,7 +47,6 @@ async def test_members_are_listed_with_their_state(http: ClientSession) -> None:
         "lag": 2,
         "rtt_ms": 0.4,
         "last_seen_ms": 21.0,
-        "heard_ms": 21.0,
         "http_address": None,
         "volume_full": False,
         "pod_ip": None,

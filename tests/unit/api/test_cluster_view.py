@@ -107,11 +107,10 @@ def test_lost_quorum_tolerates_minus_one() -> None:
         ((ME,), False, ["leader", "follower", None]),
         ((), False, ["follower", "follower", None]),  # the application beside the leader does not serve yet
         ((ME,), True, ["pending", "follower", None]),
-        (None, False, ["leader", "follower", None]),  # 8fbebe1 does not name them
     ],
 )
 def test_label_is_that_of_the_pod_as_the_leader_sees_it(
-    leaders: tuple[str, ...] | None, pending: bool, labels: list[str | None]
+    leaders: tuple[str, ...], pending: bool, labels: list[str | None]
 ) -> None:
     outdated = LabelReport(leaders=(OTHER,))
     view = view_of(
@@ -251,15 +250,15 @@ async def test_leader_of_another_cluster_does_not_count(
     assert "raftq-91ab" in str(member_named(view, OTHER).problem)
 
 
-async def test_leader_of_8fbebe1_tells_about_the_members(
+async def test_leader_tells_about_the_members(
     raftq: FakeRaftq, http: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen_by_leader = {
         "name": ME, "incarnation": "a", "kind": "voter", "connected": True, "http_address": None,
-        "match_index": 11, "lag": 2, "rtt_ms": 0.4, "heard_ms": 21.0,
+        "match_index": 11, "lag": 2, "rtt_ms": 0.4, "last_seen_ms": 21.0,
     }  # fmt: skip
     responses = {
-        "/v1/status": {"member": OTHER, "role": RaftRole.LEADER, "leader": OTHER, "term": 8, "version": "0.1.0"},
+        "/v1/status": {"member": OTHER, "role": RaftRole.LEADER, "leader": OTHER, "term": 8},
         "/v1/members": {"term": 8, "leader": OTHER, "members": [seen_by_leader]},
         "/v1/history": {"failovers": []},
     }

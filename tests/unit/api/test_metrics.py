@@ -511,7 +511,7 @@ async def test_metrics_of_missing_parts_are_absent(raftq: FakeRaftq) -> None:
     assert "raftq_term 7.0" in page
     assert "label" not in page
     assert "reconcile" not in page
-    assert "bad_frames" not in page
+    assert "invalid_frames" not in page
 
 
 async def test_metrics_and_status_have_the_size_of_the_document(http: ClientSession, raftq: FakeRaftq) -> None:

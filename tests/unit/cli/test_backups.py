@@ -9,7 +9,6 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-import yaml
 
 from raftq_k8s import NoLeader, Raftq
 from raftq_k8s.cli.app import run
@@ -18,8 +17,6 @@ from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.shared_agents import forked_agents  # noqa: F401
 from tests.support.cli.backup_files import FAR_AHEAD, alter_downloads, backup, document, files
-from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import source_of
 
 
 @pytest.fixture
@@ -163,49 +160,3 @@ def test_only_a_valid_backup_is_restored(raftq, tmp_path, content, code, result)
     raftq("data", "put", "a", "1")
     assert shell("raftq snapshot show backup --document | raftq data replace -", tmp_path) == code
     assert json.loads(raftq("data", "get")[1]) == result
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("raftq")
-@HISTORY.mark
-class TestCronJobOfVersion090:
-    """Copies of that manifest run its shell script with the current image."""
-
-    EARLIER = tuple(f"backup-2020-01-0{day}T030000Z.raftq" for day in (1, 2, 3))
-
-    @pytest.fixture
-    def folder(self, tmp_path):
-        for name in (*self.EARLIER, "backup-by-hand.raftq"):
-            (tmp_path / name).write_bytes(backup())
-        return tmp_path
-
-    def run_job(self, folder: Path) -> int:
-        _, cronjob = yaml.safe_load_all((source_of("78002907") / "deploy/backup/cronjob.yaml").read_text())
-        [container] = cronjob["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-        return shell(container["command"][-1], folder, KEEP="2")
-
-    def assert_job_fails_and_changes_nothing(self, folder: Path) -> None:
-        before = files(folder)
-        assert self.run_job(folder) == 1
-        assert files(folder) == before
-
-    def test_first_run_saves_a_backup(self, tmp_path):
-        assert self.run_job(tmp_path) == 0
-        assert [document(each) for each in tmp_path.iterdir()] == ["{}"]
-
-    def test_only_the_oldest_of_its_own_files_are_pruned(self, raftq, folder):
-        raftq("data", "put", "a", "1")
-        assert self.run_job(folder) == 0
-        kept, new, by_hand = sorted(folder.iterdir())
-        assert (kept.name, by_hand.name) == (self.EARLIER[-1], "backup-by-hand.raftq")
-        assert (kept.read_bytes(), document(new)) == (backup(), '{"a":1}')
-
-    def test_unconfirmed_backup_fails(self, raftq, folder, lose_leader):
-        raftq("data", "put", "a", "1")
-        lose_leader()
-        self.assert_job_fails_and_changes_nothing(folder)
-
-    @pytest.mark.parametrize("newest", [backup(), backup()[:-3]], ids=["valid", "damaged"])
-    def test_empty_document_of_another_cluster_fails(self, folder, newest):
-        (folder / self.EARLIER[-1]).write_bytes(newest)
-        self.assert_job_fails_and_changes_nothing(folder)

@@ -118,36 +118,13 @@ def test_bad_arguments_are_refused_before_any_request(arguments, named, capsys, 
     assert re.search(named, capsys.readouterr().err)
 
 
-@pytest.fixture
-def benchmarks_called_with(monkeypatch):
-    """Replace `python -m benchmarks` with a stub, and return the list that records each call's arguments."""
-    calls = []
-    monkeypatch.setattr("benchmarks.__main__.main", lambda arguments: calls.append(" ".join(arguments)) or 0)
-    return calls
-
-
-def test_server_of_other_commands_is_not_loaded(monkeypatch, capsys, benchmarks_called_with):
-    monkeypatch.setenv("RAFTQ_SERVER", "http://production:7480")
-    assert run(["bench", "puts"]) == 0
+async def test_server_of_other_commands_is_not_loaded(monkeypatch, capsys):
+    server = SmallServer()
+    async with server as address:
+        monkeypatch.setenv("RAFTQ_SERVER", f"http://{address.host}:{address.port}")
+        assert await asyncio.to_thread(run, ["bench", "puts"]) == 2
     assert "--server" in capsys.readouterr().err
-    assert len(benchmarks_called_with) == 1
-
-
-def test_command_lines_of_earlier_releases_run_the_benchmarks_of_the_repository(benchmarks_called_with):
-    assert run(["bench"]) == 0
-    assert run(["bench", "failover", "--rounds", "5", "--beside", "etcd", "--json"]) == 0
-    assert benchmarks_called_with == [
-        "puts gets failover --clients 1,16,64 --seconds 5 --rounds 20",
-        "failover --clients 1,16,64 --seconds 5 --rounds 5 --peers etcd --json",
-    ]
-
-
-async def test_other_systems_are_not_measured_with_a_server(capsys):
-    async with SmallServer() as address:
-        url = f"http://{address.host}:{address.port}"
-        arguments = ["bench", "gets", "--clients", "1", "--seconds", "0.1", "--server", url, "--beside", "etcd"]
-        assert await asyncio.to_thread(run, arguments) == 0
-    assert "python -m benchmarks --peers etcd" in capsys.readouterr().err
+    assert not server.requests
 
 
 async def test_measurement_as_json(capsys):

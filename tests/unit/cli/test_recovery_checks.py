@@ -105,10 +105,9 @@ async def test_pods_are_compared_even_if_the_member_knows_no_address(agents):
 
 
 @pytest.mark.parametrize(
-    ("term", "index", "is_newer"),
-    [(3, 10, False), (3, 11, True), (4, 9, True), (2, 11, False), (None, 11, True), (None, 10, False)],
+    ("term", "index", "is_newer"), [(3, 10, False), (3, 11, True), (4, 9, True), (2, 11, False), (None, 0, False)]
 )
-def test_last_term_counts_before_the_length_unless_an_older_agent_omits_it(term, index, is_newer):
+def test_last_term_counts_before_the_length(term, index, is_newer):
     chosen = AgentStatus("a-0", last_term=3, last_index=10)
     assert has_newer_log(AgentStatus("a-1", last_term=term, last_index=index), chosen) is is_newer
 

@@ -150,15 +150,12 @@ def test_empty_document_adds_nothing():
     assert picture(document=DocumentSize(len("{}"), 64 << 20, 0)) == picture(document=None)
 
 
-@pytest.mark.parametrize(
-    ("of_leader", "shown"), [(DocumentSize(70, 100, 1), "70%"), (None, "30%")], ids=["current leader", "older leader"]
-)
-def test_size_is_that_of_the_most_recent_copy_that_is_reported(of_leader, shown):
+def test_size_is_that_of_the_most_recent_copy():
     followers = {
         "raftq-0": status("raftq-0", applied_index=900, document=DocumentSize(90, 100, 1)),
         "raftq-2": status("raftq-2", applied_index=1100, document=DocumentSize(30, 100, 1)),
     }
-    assert shown in picture(own=followers, document=of_leader)
+    assert "70%" in picture(own=followers, document=DocumentSize(70, 100, 1))
 
 
 def test_piped_watch_ignores_the_size_until_the_document_is_nearly_full():

@@ -114,9 +114,8 @@ async def test_later_rejection_says_nothing_of_possibly_executed_attempt(refusal
         assert raised.value.__cause__.problem.status == refusal.status
 
 
-@pytest.mark.parametrize("kind", ["precondition-failed", "not-as-expected"], ids=["current", "legacy"])
-async def test_first_reply_counts_after_lost_response(kind):
-    script = OPENED, CloseConnection(), problem(412, kind, found=3), CLOSED
+async def test_first_reply_counts_after_lost_response():
+    script = OPENED, CloseConnection(), problem(412, "precondition-failed", found=3), CLOSED
     async with ScriptedServer(*script) as server, Client([server.url]) as client, client.session() as session:
         with pytest.raises(PreconditionFailed):
             await session.put("colour", "blue", if_revision=2)

@@ -28,7 +28,7 @@ def test_described_settings_leave_out_defaults_and_secrets():
 
 def test_each_setting_is_in_exactly_one_section():
     keys = [key for section in SECTIONS.values() for key in section]
-    assert sorted([*keys, "warnings"]) == sorted(AgentConfig.__struct_fields__)
+    assert sorted(keys) == sorted(AgentConfig.__struct_fields__)
 
 
 def test_program_without_its_election_is_told_to_name_one(monkeypatch):
@@ -76,7 +76,6 @@ def test_single_timeout_overrides_the_profile():
 
 
 def test_timeouts_that_are_not_set_fit_those_that_are():
-    """These settings were valid with the shorter timeouts of the first release."""
     assert resolve(in_a_pod(minimum_election_timeout_ms=160)).timings == RaftTimings(40, 160, 800)
     assert resolve(in_a_pod(maximum_election_timeout_ms=400)).timings == RaftTimings(50, 200, 400)
 

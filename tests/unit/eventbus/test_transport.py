@@ -10,14 +10,13 @@ import pytest
 from raftq_k8s import RaftEvent, RaftNode, RaftqOptions
 from raftq_k8s.eventbus import transport
 from raftq_k8s.eventbus.codec import EventBusMessage, HandshakeRequest, HandshakeResponse, decode, encode
-from raftq_k8s.eventbus.legacy_codec import is_earlier
 from raftq_k8s.eventbus.transport import EventBusTransport
+from raftq_k8s.node.errors import BadMessage
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Identity, Member, Membership, Rejection
 from raftq_k8s.raft.messages import AppendEntries, Entry, EntryKind, SnapshotChunk, SnapshotMetadata, VoteResponse
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
 from tests.support.fake_time import clock, run
-from tests.support.raft.event_bus_cluster import EVENTS, EventBusCluster
 from tests.support.waiting import until
 
 A, B = MemberId("a"), MemberId("b")
@@ -74,16 +73,6 @@ class Node:
     def deliver(self, message: EventBusMessage, sender: Identity | None = None) -> None:
         event, message = encode(sender or identity(B), message, Term(3), RaftNode(A), 200)
         self.transport.receive(event, message)
-
-    def deliver_of_first_release(self, message: EventBusMessage, sender: Identity | None = None) -> None:
-        event, payload = encode(sender or identity(B), message, Term(3), RaftNode(A), 200, earlier=True)
-        del payload["readsMessage"]
-        self.transport.receive(event, payload)
-
-    def take_shapes(self) -> list[bool]:
-        """Of the sent messages: whether they have the shape of the first release."""
-        sent, self.sent = self.sent, []
-        return [is_earlier(message) for _, message in sent]
 
     def take_sent(self) -> list[EventBusMessage]:
         sent, self.sent = self.sent, []
@@ -333,97 +322,23 @@ def test_unexpected_error_in_the_handshake_task_stops_the_node(monkeypatch: pyte
     run(scenario())
 
 
-VOTE = VoteResponse(A, B, Term(3), True, False, 0.0)
-
-
-def test_hellos_change_between_both_shapes_until_one_is_answered() -> None:
-    async def scenario() -> None:
-        node = await Node().start()
-        node.transport.peer_discovered(RaftNode(B, 1))
-        await until(lambda: len(node.sent) >= 4)
-        assert node.take_shapes()[:4] == [False, True, False, True]
-        await node.connect()
-        node.transport.hello_changed()
-        node.transport.hello_changed()
-        assert node.take_shapes() == [False, False]
-        await node.transport.close()
-
-    run(scenario())
-
-
-def test_peer_of_the_first_release_is_addressed_in_its_shape() -> None:
-    async def scenario() -> None:
-        node = await Node().start()
-        node.deliver_of_first_release(HandshakeRequest(hello(identity(B))))
-        await until(lambda: len(node.sent) >= 2)
-        assert set(node.take_shapes()) == {True}  # the response, and hellos
-        node.deliver_of_first_release(HandshakeResponse(hello(identity(B)), identity(A), None))
-        assert node.transport.connected(B)
-        node.transport.send(B, [VOTE])
-        node.transport.hello_changed()
-        node.transport.disconnect(identity(B), Rejection("removed", "why"))
-        assert node.take_shapes() == [True, True, True]
-        await node.transport.close()
-
-    run(scenario())
-
-
-def test_peer_that_reads_both_shapes_is_addressed_in_todays() -> None:
-    """Otherwise two nodes that met by a hello in the earlier shape would keep to it."""
+def test_hello_in_the_second_format_of_0_14_1_is_dropped_without_an_error() -> None:
+    payload = {
+        "candidate": "b",
+        "destination": {"id": "a", "time": 0},
+        "timeout": 200,
+        "term": 3,
+        "sender": {"cluster": "cluster", "incarnation": "volume", "generation": 1, "boot": "boot"},
+        "hello": {"protocolMin": 1, "protocolMax": 1, "birth": None, "httpAddress": ""},
+    }
 
     async def scenario() -> None:
         node = await Node().start()
-        event, payload = encode(
-            identity(B), HandshakeRequest(hello(identity(B))), Term(3), RaftNode(A), 200, earlier=True
-        )
-        node.transport.receive(event, payload)
-        await until(lambda: len(node.sent) >= 2)
-        assert set(node.take_shapes()) == {False}
+        node.transport.receive(RaftEvent.VOTE_REQUEST, payload | {"readsMessage": True})
+        await asyncio.sleep(1)
+        assert (node.sent, node.log) == ([], [])
+        with pytest.raises(BadMessage):
+            node.transport.receive(RaftEvent.VOTE_REQUEST, payload)
         await node.transport.close()
-
-    run(scenario())
-
-
-def test_upgraded_peer_is_addressed_in_todays_shape() -> None:
-    async def scenario() -> None:
-        node = await Node().start()
-        node.deliver_of_first_release(HandshakeResponse(hello(identity(B)), identity(A), None))
-        await until(lambda: node.transport.connected(B))
-        node.sent.clear()
-        node.deliver(HandshakeRequest(hello(identity(B, "younger"))), identity(B, "younger"))
-        await until(lambda: len(node.sent) >= 2)
-        assert set(node.take_shapes()) == {False}
-        await node.transport.close()
-
-    run(scenario())
-
-
-def test_rejected_process_changes_nothing_for_the_accepted_one() -> None:
-    """A late hello of the process before the upgrade is answered in its shape, and the new process hears on."""
-
-    async def scenario() -> None:
-        node = await (await Node().start()).connect()
-        node.result = Rejection("stale-process", "why")
-        node.deliver_of_first_release(HandshakeRequest(hello(identity(B, "before"))), identity(B, "before"))
-        await until(lambda: bool(node.sent))
-        node.transport.send(B, [VOTE])
-        assert node.take_shapes() == [True, False]
-        await node.transport.close()
-
-    run(scenario())
-
-
-def test_connected_nodes_of_today_never_use_the_earlier_shape() -> None:
-    async def scenario() -> None:
-        cluster = EventBusCluster("a", "b", "c")
-        await cluster.start(bootstrap_node="a")
-        await cluster.leader()
-        shapes: set[bool] = set()
-        for raft in cluster.nodes.values():
-            for event in EVENTS:
-                raft.subscribe(event, lambda message: shapes.add(is_earlier(message)))
-        await asyncio.sleep(10)
-        assert shapes == {False}
-        await cluster.stop()
 
     run(scenario())

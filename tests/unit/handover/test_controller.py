@@ -487,7 +487,7 @@ async def test_drained_leader_keeps_trying(leader):
 
 async def test_leader_without_the_api_relies_on_what_the_members_say_about_their_pods(leader):
     leader.pods.has_lost_api, leader.pods.error = True, KubeUnreachable("no connection")
-    assert await leader.reconcile() == ([], "api-unavailable"), "the answers are those of an earlier release"
+    assert await leader.reconcile() == ([], "api-unavailable"), "no member has said that it reaches the API"
     leader.answers = {name: PeerHealth(pod_ready=name == "raftq-2", reaches_api=True) for name in NAMES}
     await leader.reconcile()
     assert leader.transfers == [("raftq-2", "api-unreachable")]

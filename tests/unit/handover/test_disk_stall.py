@@ -32,7 +32,7 @@ def test_member_steps_aside_after_10_seconds_and_only_a_follower_turns_unready(l
     [
         pytest.param({}, id="silent"),
         pytest.param({"b": B._replace(disk_wait_s=5.0)}, id="waiting"),
-        pytest.param({"b": PeerHealth.from_response(200, {})}, id="earlier release"),
+        pytest.param({"b": PeerHealth.from_response(200, {})}, id="no headers"),
         pytest.param({"b": PeerHealth(incarnation="new")}, id="empty volume"),
         pytest.param({"b": A}, id="reused address"),
         pytest.param({"learner": B}, id="no voter"),
@@ -46,7 +46,7 @@ def test_voter_counts_only_on_its_own_word_that_its_disk_works(others):
     ("answer", "lacks_quorum"),
     [(B, False), (PeerHealth(), False), (B._replace(disk_wait_s=5.0), True), (PeerHealth(incarnation=""), True)],
 )
-def test_voter_that_cannot_vote_blocks_other_transfers_but_an_earlier_release_does_not(answer, lacks_quorum):
+def test_voter_that_cannot_vote_blocks_other_transfers_but_a_response_without_its_volume_does_not(answer, lacks_quorum):
     stall = DiskStall()
     observe(stall, range(11), leads=True, connected={"a", "b"}, a=A, b=PeerHealth.from_response(200, answer.headers()))
     assert stall.lacks_quorum is lacks_quorum

@@ -163,7 +163,7 @@ def decide(*peers, handovers=(), **leader):
 @pytest.mark.parametrize(
     "other",
     [{}, {"open_ports": frozenset({9090})}, {"open_ports": PORTS, "pod": PodHealth(ready=False)}],
-    ids=["silent or of an earlier version", "another port", "not Ready"],
+    ids=["no port reported", "another port", "not Ready"],
 )
 def test_successor_is_ready_and_listens_on_the_closed_port(other):
     peer = Peer(name="raftq-1", **other)
@@ -176,7 +176,7 @@ def test_any_closed_port_on_which_the_successor_listens_causes_the_handover():
     assert decide(LISTENING, closed_ports=PORTS | {80}) == HandOver("raftq-2", "application-unhealthy")
 
 
-def test_unready_pod_with_a_closed_port_hands_over_to_a_member_of_an_earlier_version():
+def test_unready_pod_with_a_closed_port_hands_over_to_a_member_that_reports_no_port():
     assert decide(Peer(name="raftq-1"), pod=PodHealth(ready=False)) == HandOver("raftq-1", "pod-not-ready")
 
 

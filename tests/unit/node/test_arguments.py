@@ -215,7 +215,7 @@ async def test_observed_term_becomes_an_integer(term):
 
 
 @in_fake_time
-async def test_unusual_arguments_that_earlier_releases_accepted_still_work():
+async def test_unusual_but_harmless_arguments_are_accepted():
     node = await start_alone(RaftqOptions(bootstrap=1, replace_dead_after=math.inf))
     node.subscribe("log", print)()
     node.observe_term(1 << 70)

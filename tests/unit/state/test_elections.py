@@ -51,7 +51,7 @@ def test_snapshot_keeps_the_latest_token_without_any_holder():
     assert copy(machine(START, ElectionStopped("shop/orders", 7))).elections.latest_token == 7
 
 
-def test_backup_can_be_read_by_earlier_releases():
+def test_backup_omits_the_singletons():
     assert copy(machine(START), for_backup=True).elections.snapshot().latest_token == 0
     empty, used = StateMachine(), machine(START)
     used.document.applied_index = empty.document.applied_index

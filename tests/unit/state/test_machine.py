@@ -130,8 +130,7 @@ def test_large_document_is_split_into_small_frames() -> None:
     assert max(map(len, framed(snapshot))) < len(snapshot) / 4
 
 
-def test_snapshot_with_tags_of_the_first_release_is_restored_and_recognized() -> None:
-    """The node then writes a new snapshot, because it could not be rolled back with this one."""
+def test_snapshot_with_tags_of_the_first_release_is_restored() -> None:
     state = made_by([PutKey("a", b"1"), PutKeyIf("a", b"2", 0)])
     parts = parts_of(state)
     _, [_, [_, _, _, [[_, _, result]]]] = parts[-1]
@@ -140,7 +139,6 @@ def test_snapshot_with_tags_of_the_first_release_is_restored_and_recognized() ->
     restoring = restored.start_restore()
     restoring.feed(with_checksum(parts))
     restored.install(restoring)
-    assert restoring.has_earlier_tags
     assert written(restored) == written(state)
 
 

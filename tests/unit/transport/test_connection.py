@@ -100,7 +100,7 @@ async def test_unexpected_socket_error_closes_that_socket(
     await until(lambda: a.connected(b) and b.connected(a), "connected")
 
 
-def test_rejection_from_the_legacy_release_has_the_current_kind() -> None:
+def test_close_reason_gives_the_kind_of_a_rejection() -> None:
     """By the kind a process knows that a later one has its volume."""
-    closed = ConnectionClosed(CloseCode.REJECTED, "older-process: another process was started on this volume")
+    closed = ConnectionClosed(CloseCode.REJECTED, "stale-process: another process was started on this volume")
     assert closed.rejection == Rejection("stale-process", "another process was started on this volume")

@@ -24,7 +24,7 @@ def view(leader, follower=HEALTHY, problems=None):
     ("health", "codes"),
     [
         (HEALTHY, []),
-        (HealthReport(), []),  # outside of Kubernetes, or an earlier release
+        (HealthReport(), []),  # outside of Kubernetes
         (HealthReport(False, None, ()), ["leader-pod-not-ready", "no-leader-endpoint"]),
         (HealthReport(True, False, (LEADER,)), ["leader-application-unhealthy"]),
         (HealthReport(True, None, ()), ["no-leader-endpoint"]),

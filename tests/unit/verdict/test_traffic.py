@@ -48,20 +48,6 @@ def test_agent_that_may_be_cut_off_claims_nothing(seen, snapshot):
     snapshot(judge_traffic(seen).sentence_without_time())
 
 
-@pytest.mark.parametrize(
-    "seen",
-    [
-        pytest.param(view(), id="healthy"),
-        pytest.param(view((), unready=NAMES, outages={B: Outage(45, True)}), id="all unready"),
-        pytest.param(view(healthy=False), id="unhealthy application"),
-        pytest.param(view((B,), leader=None, away=[A, C], label=HELD), id="held label"),
-    ],
-)
-def test_older_agents_give_the_same_verdict_without_a_time(seen):
-    older = replace(seen, leader_endpoints=None, outage=None)
-    assert judge_traffic(older) == replace(judge_traffic(seen), outage=None)
-
-
 def test_unready_agent_that_may_be_cut_off_does_not_deny_the_traffic():
     """With a wrong readiness probe, the others may have an unready leader that answers."""
     assert judge_traffic(view((), leader=None, unready=NAMES, away=[A, C])).headline == NO_READY_LEADER

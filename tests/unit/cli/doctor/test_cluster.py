@@ -32,9 +32,9 @@ def states(findings):
     return {finding.check: finding.state for finding in findings}
 
 
-def stall_findings(stalls=7, stalled_s_ago=None, timeout_s=1.0, uptime_s=1000):
-    """Check raftq-0. An older agent counts `stalls`, but does not report `stalled_s_ago`."""
-    metrics = f"raftq_event_loop_stalls_total {stalls}.0\nraftq_minimum_election_timeout_seconds {timeout_s}\n"
+def stall_findings(stalled_s_ago, timeout_s=1.0, uptime_s=1000):
+    """Check raftq-0."""
+    metrics = f"raftq_minimum_election_timeout_seconds {timeout_s}\n"
     metrics += "process_start_time_seconds 1.7e+09\n"
     status = StatusReport(MemberId("raftq-0"), stalled_s_ago=stalled_s_ago)
     timings = reports() | {status.member: read_timing(status, metrics, 0.0, 1.7e9 + uptime_s)}
@@ -42,18 +42,18 @@ def stall_findings(stalls=7, stalled_s_ago=None, timeout_s=1.0, uptime_s=1000):
 
 
 @pytest.mark.parametrize(
-    ("stalls", "stalled_s_ago", "expected"),
-    [(7, 10, [Severity.WARNING]), (7, 400, []), (7, None, [Severity.SKIPPED]), (0, None, [])],
-    ids=["recent", "long ago", "older agent", "never"],
+    ("stalled_s_ago", "expected"),
+    [(10, [Severity.WARNING]), (400, []), (None, [])],
+    ids=["recent", "long ago", "never"],
 )
-def test_only_a_recent_stall_is_a_warning(stalls, stalled_s_ago, expected):
-    assert [each.state for each in stall_findings(stalls, stalled_s_ago)] == expected
+def test_only_a_recent_stall_is_a_warning(stalled_s_ago, expected):
+    assert [each.state for each in stall_findings(stalled_s_ago)] == expected
 
 
 @pytest.mark.parametrize(
     ("age", "is_reported"),
     [("12.5", True), ("4e-05", True), ("400.0", False), (None, False)],
-    ids=["recent", "just now", "long ago", "never or older agent"],
+    ids=["recent", "just now", "long ago", "never"],
 )
 def test_only_a_recently_refused_write_is_a_warning(age, is_reported):
     metrics = f"raftq_unauthorized_write_age_seconds {age}\n" if age else ""
@@ -181,7 +181,7 @@ def test_waiting_is_advised_only_if_the_surviving_voters_can_elect_a_leader(seco
     assert "raftq recover" not in leader.advice
 
 
-@pytest.mark.parametrize("size", [DocumentSize(799, 1000, 5), None], ids=["below 80%", "older agents"])
+@pytest.mark.parametrize("size", [DocumentSize(799, 1000, 5), None], ids=["below 80%", "unknown"])
 def test_document_is_not_mentioned_unless_it_is_nearly_full(size):
     assert "document" not in states(check_members(cluster(document=size), reports()))
 

@@ -12,7 +12,7 @@ from tests.support import processes
 from tests.support.deploy.own_statefulset import STORE
 from tests.support.deploy.rendered_chart import Objects, parse
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import environment_of
+from tests.support.releases.released_main import RELEASE, environment_of
 
 SELECTOR = {"app.kubernetes.io/name": "store"}
 WEB = {"name": "web", "port": 80, "targetPort": "http"}
@@ -171,7 +171,7 @@ def test_every_route_name_and_number_of_the_released_filter_is_kept():
     done = processes.run(
         [sys.executable, "-c", RELEASED_FILTER],
         input=json.dumps(cases),
-        env=environment_of("fac4dfe9"),
+        env=environment_of(RELEASE),
         capture_output=True,
         text=True,
         check=True,

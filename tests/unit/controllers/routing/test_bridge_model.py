@@ -3,8 +3,8 @@
 The real rules run for several members against a model of the API, whose changes go to the three readers of
 `slice_readers.py`. Hypothesis decides about everything else: elections and deposed leaders that do not know it,
 readiness, Services that come and go, a slow EndpointSlice controller, writes that are late, repeated or lost, members
-that are cut off, deleted slices, and addresses that a leader of version 0.5.0 has left. The pool has two slices for
-three Services. `make soak` runs it with more examples.
+that are cut off, deleted slices, and addresses that a stopped leader has left. The pool has two slices for three
+Services. `make soak` runs it with more examples.
 """
 
 import pytest
@@ -266,8 +266,8 @@ class BridgeModel(RuleBasedStateMachine):
             self.api.delete(found.metadata.name)
 
     @rule(name=name)
-    def lead_with_version_0_5(self, name):
-        """That leader adds its own address, takes the label, and stops before it has withdrawn the address."""
+    def lead_with_own_address(self, name):
+        """A leader stops while it has the label and its own address is in the bridge, as after a quick return."""
         if not self._bridged():
             self.term += 1
             annotations = LeaderAnnotations(self.term, "c").encode()
@@ -388,8 +388,8 @@ def test_model_notices_a_broken_rule(monkeypatch, function, correct, wrong, symp
         search_for_deliberate_bug(BridgeModel, SEEDS.get(symptom))
 
 
-def test_model_rejects_the_rule_of_version_0_5(monkeypatch):
-    """That version added the new leader's address, and withdrew it once Kubernetes had published it too."""
+def test_model_rejects_a_bridge_with_the_new_leaders_address(monkeypatch):
+    """The simpler rule adds the new leader's address, and withdraws it once Kubernetes has published it too."""
 
     def own_address(found, target, own, situation, returned_to):
         is_published = any(each.is_of(own) for each in situation.published(target))

@@ -23,7 +23,7 @@ def test_gate_of_a_load_balancer_is_named_once_for_all_followers(gate, status):
     assert (finding.state, finding.check) == (Severity.ERROR, "gate")
     assert finding.found.startswith("raftq-1, raftq-2: ")
     assert gate in finding.found
-    assert "route-to-leader.md#use-a-cloud-load-balancer" in finding.advice
+    assert "expose.md#use-a-cloud-load-balancer" in finding.advice
 
 
 def test_load_balancer_is_not_blamed_for_another_gate():
