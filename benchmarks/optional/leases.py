@@ -227,7 +227,7 @@ def measure_many_leases(stage: Stage) -> Iterator[Figure]:
 
     The requests are counted at the API server, because an agent's metrics omit kopf's requests. No other pods may
     therefore use the Kubernetes API, except those of the idle Helm release that all benchmarks share.
-    The pods get the profile `steady`, because earlier releases overload the machine with 50 Leases.
+    The pods get the profile `steady`, because 50 Leases can overload the machine.
     """
     memory: list[float] = []
     idle_requests = 0.0

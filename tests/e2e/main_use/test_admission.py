@@ -226,7 +226,7 @@ def test_agent_puts_no_pod_but_its_own_into_the_direct_route(
     ("target", "changes", "rule"),
     [
         pytest.param(PEER, {}, None, id="former leader"),
-        pytest.param(WRITER, {}, None, id="own pod, as in version 0.5.0"),
+        pytest.param(WRITER, {}, None, id="own pod"),
         pytest.param(None, {}, ONE_POD, id="no pod"),
         pytest.param(PEER, {"name": "db-0"}, ONLY_OWN_STATEFULSET, id="other StatefulSet"),
         pytest.param(PEER, {"name": f"{NAME}-two-0"}, ONLY_OWN_STATEFULSET, id="StatefulSet with a longer name"),
