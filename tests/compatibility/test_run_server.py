@@ -67,8 +67,9 @@ async def test_wrappers_of_two_versions_take_turns_at_one_agent(tmp_path: Path) 
             process = released.start(cluster.agents[0])
             first = await released.execution(0)
             todays.start(cluster.agents[0])
-            address = f":{cluster.agents[0].http_port}"  # it names the agent that the other wrapper uses
-            await until(lambda: address in todays.complaints(), "today's wrapper to wait", every_s=0.05)
+            await until(
+                lambda: "waiting for permission" in todays.complaints(), "today's wrapper to wait", every_s=0.05
+            )
             assert alive(first.pid)
             process.terminate()
             await todays.execution(1)
