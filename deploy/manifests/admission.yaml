@@ -230,7 +230,7 @@ spec:
       expression: >-
         variables.empty || variables.bridge || object.endpoints.all(e, has(e.targetRef) && has(e.targetRef.uid) &&
           e.targetRef.uid == request.userInfo.extra['authentication.kubernetes.io/pod-uid'][0])
-    # An agent copies the endpoint of the former leader. Agents of version 0.5.0 write their own.
+    # An agent copies the endpoint of the former leader.
     - message: a raftq agent may put only a pod of its own StatefulSet into an EndpointSlice of the bridge
       expression: >-
         variables.empty || !variables.bridge || object.endpoints.all(e, has(e.targetRef) &&

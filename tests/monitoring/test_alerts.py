@@ -15,7 +15,7 @@ from tests.support.deploy.promtool import RELEASE_LABELS, check_query, check_sit
 from tests.support.deploy.target_labels import CHART_LABELS, OVERWRITTEN, RENAMED, of_neighbour, relabelled
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HISTORY, PROMETHEUS
-from tests.support.releases.released_main import since
+from tests.support.releases.released_main import RELEASE
 
 pytestmark = PROMETHEUS.mark
 
@@ -829,8 +829,8 @@ def evaluation_interval(case: Case) -> str:
 
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_alert(case: Case, tmp_path: Path) -> None:
-    """All cases run with the labels of version 0.4.0. The first two of each alert also run with other labels."""
-    situations = {"with the labels of 0.4.0": (case.series, CHART_LABELS)}
+    """All cases run without the label `raftq_cluster`. The first two of each alert also run with other labels."""
+    situations = {"without raftq_cluster": (case.series, CHART_LABELS)}
     if case is first_case(case.alert, fires=case.fires):
         situations |= in_other_surroundings(case)
     firing = f'ALERTS{{alertname="{case.alert}",alertstate="firing"}}'
@@ -842,13 +842,12 @@ def test_alert(case: Case, tmp_path: Path) -> None:
 
 
 @HISTORY.mark
-@pytest.mark.parametrize("main", since("97e02f09"))
-def test_each_alert_of_an_earlier_release_still_exists_with_its_labels(main: str) -> None:
-    command = ["git", "show", f"{main}:deploy/monitoring/alerts.yaml"]
+def test_each_alert_of_the_release_still_exists_with_its_labels() -> None:
+    command = ["git", "show", f"{RELEASE}:deploy/monitoring/alerts.yaml"]
     released = yaml.load(
         processes.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout, yaml.CSafeLoader
     )
-    labels = {rule["alert"]: rule["labels"] | {"raftq_cluster": "raftq"} for rule in released["groups"][0]["rules"]}
+    labels = {rule["alert"]: rule["labels"] for rule in released["groups"][0]["rules"]}
     assert {alert: RULES[alert]["labels"] for alert in labels} == labels
 
 

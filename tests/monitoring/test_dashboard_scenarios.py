@@ -38,7 +38,8 @@ def agent(ordinal: int, role: str, *, first=0, last=SCRAPES, term=7, members=3, 
     """Return the series of one process. `others` has the values of further metrics without labels."""
     labels = f'pod="raftq-{ordinal}",instance="{ordinal}-{first}"'
     plain = {"raftq_is_leader": int(role == "leader"), "raftq_term": term, "raftq_pod_ready": ready}
-    plain |= {"raftq_leaderless_seconds": int(role == "candidate"), **others}
+    condition = Condition.NO_LEADER if role == "candidate" else Condition.HEALTHY
+    plain |= {"raftq_leaderless_seconds": int(role == "candidate"), "raftq_condition": condition, **others}
     series = {f"{name}{{{labels}}}": value for name, value in plain.items()}
     if role == "leader":
         series[f'raftq_leader_info{{{labels},leader="raftq-{ordinal}"}}'] = 1
@@ -55,7 +56,7 @@ def cluster(*roles: str, **options) -> dict[str, str]:
 
 @pytest.fixture
 def shows(tmp_path: Path):
-    """Check a query with the labels of version 0.4.0, and with an overwritten `cluster` beside another Helm release."""
+    """Check a query without `raftq_cluster`, and with an overwritten `cluster` beside another Helm release."""
 
     def check(series, query, expected, at="10m"):
         filled = with_variables(query["expr"], time_range="10m", interval="15s", rate_interval="1m")
@@ -63,7 +64,7 @@ def shows(tmp_path: Path):
         overwritten = with_labels(series, OVERWRITTEN)
         if "$cluster" in query["expr"]:  # Fleet would show the other Helm release too
             overwritten |= of_neighbour(neighbour, OVERWRITTEN)
-        check_situations(tmp_path, {"0.4.0": (series, expected), "overwritten": (overwritten, expected)}, filled, at)
+        check_situations(tmp_path, {"plain": (series, expected), "overwritten": (overwritten, expected)}, filled, at)
 
     return check
 
@@ -145,14 +146,17 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
     shows(cluster(*THREE, raftq_leader_endpoints=1) | outdated_follower, target(panel("Ready leaders")), {"": 1})
 
 
+NO_ENDPOINT = {"raftq_leader_endpoints": 0, "raftq_condition": Condition.NO_LEADER_ENDPOINT}
+
+
 @pytest.mark.parametrize(
     ("series", "state"),
     [
         (cluster("leader", raftq_leader_endpoints=1), "healthy"),
         (cluster("leader", raftq_condition=Condition.NO_FAILURE_TOLERANCE), "no failure tolerance"),
-        (UNREADY_LEADER, "no Ready leader"),
-        (agent(0, "leader") | agent(1, "follower", raftq_leader_endpoints=0), "no Ready leader"),
-        (cluster("leader", raftq_direct_route_endpoints=0), "direct route broken"),
+        (cluster(*THREE) | agent(0, "leader", **NO_ENDPOINT), "no Ready leader"),
+        (agent(0, "leader") | agent(1, "follower", **NO_ENDPOINT), "no Ready leader"),
+        (cluster("leader", raftq_condition=Condition.DIRECT_ROUTE_BROKEN), "direct route broken"),
         (cluster("candidate", raftq_leader_endpoints=0), "no leader"),
         (cluster(*THREE, last=20) | RULES, "all agents down"),
         (RULES | alert("firing"), "no metrics"),
@@ -165,7 +169,6 @@ def test_leader_endpoints_are_those_that_the_leader_sees(shows):
     ids=lambda each: each if isinstance(each, str) else "",
 )
 def test_fleet_shows_the_state_of_a_release(shows, series, state):
-    """Agents without `raftq_condition` are those of earlier releases."""
     timeline = panel("Releases over time", "fleet")
     shows(series, target(timeline), as_values({OF_RELEASE: state}, timeline))
 
@@ -289,7 +292,7 @@ def says(ordinal: int, sentence: str, *, state=3, first=0, last=SCRAPES) -> dict
 
 def reports(ordinal: int, role: str, *, leader: int, term: int, labelled: int | None = None, **others):
     """Return the series of an agent on Kubernetes that knows `leader`. By default, that pod has the label."""
-    others = {"raftq_leader_endpoints": 1, "raftq_condition": Condition.HEALTHY} | others
+    others = {"raftq_leader_endpoints": 1} | others
     series = agent(ordinal, role, term=term, **others) | follows(leader, ordinal)
     series |= says(ordinal, f"Traffic reaches the leader raftq-{leader}")
     for each in range(3):
@@ -340,8 +343,6 @@ def test_scrape_in_the_moment_in_which_the_label_moves_shows_no_outage(shows, el
     series |= reports(1, "leader", leader=1, term=8, labelled=NO_POD, **new_leader)
     shows(series, target(panel("Ready leaders")), {"": endpoints})
     shows(series, target(panel("Pod with role=leader")), {'pod="unknown"': -1} if endpoints else {'pod="no pod"': 0})
-    earlier = {name: each for name, each in series.items() if not name.startswith("raftq_traffic_state")}
-    shows(earlier, {"expr": f"count(({target(panel('Traffic'))['expr']}) == 0)"}, {} if endpoints else {"": 1})
 
 
 def verdict(sentence: str, colour: str) -> dict[str, int]:
@@ -366,11 +367,6 @@ def test_followers_do_not_overrule_the_leaders_verdict(shows, sentence, state, c
     """Only the leader sees its own ports."""
     others = {name: each for name, each in routed().items() if not name.startswith('raftq_traffic_state{pod="raftq-0"')}
     shows(others | says(0, sentence, state=state), target(panel("Traffic")), verdict(sentence, colour))
-
-
-def test_unready_leader_of_an_earlier_release_is_not_said_to_get_no_traffic(shows):
-    """A Service with `publishNotReadyAddresses` still routes to it."""
-    shows(UNREADY_LEADER, target(panel("Traffic")), verdict("No ready pod has the leader label", BAD))
 
 
 def without_endpoint(ordinal: int, role: str, seconds: int) -> dict[str, str]:
@@ -582,8 +578,8 @@ def test_panel_of_an_unused_feature_has_no_series_and_a_text_instead(shows, show
 def test_document_is_shown_only_if_it_has_contents(shows, title, value):
     empty = {"raftq_document_bytes": 2, "raftq_document_limit_bytes": 1000, "raftq_document_keys": 0}
     filled = empty | {"raftq_document_bytes": 250, "raftq_document_keys": 9}
-    older_leader = agent(0, "leader") | agent(1, "follower", **filled) | agent(2, "follower", **empty)
-    shows(older_leader, target(panel(title)), {"": value})
+    with_lagging_follower = cluster("leader", "follower", **filled) | agent(2, "follower", **empty)
+    shows(with_lagging_follower, target(panel(title)), {"": value})
     shows(cluster(*THREE, **empty), target(panel(title)), {})
 
 

@@ -254,13 +254,6 @@ SCRAPES = 32
 NOW_S = 15 * SCRAPES
 """Each situation lasts eight minutes, which is long enough for every critical alert about the routes."""
 CRITICAL = [each for each in rule_groups()[0]["rules"] if each["labels"]["severity"] == "critical"]
-ADDED_IN_0_6 = re.compile(r"raftq_(traffic_state|condition|handover_blocked|no_leader_endpoint_seconds)\b")
-SHOWN_FOR_EARLIER_AGENTS = {
-    *("no label", "no pod is ready", "leader's proxy has crashed", "both routes are empty"),
-    *("direct route is empty", "direct route has no usable port"),
-    *("election", "outside, election", "leader's node is lost", "no quorum", "held label"),
-    *("all volumes are empty", "all agents are down", "agents are removed"),
-}
 
 
 async def scrape(stage: Stage) -> dict[str, str]:
@@ -281,11 +274,6 @@ async def scrape(stage: Stage) -> dict[str, str]:
 
 def filled(query: str) -> str:
     return with_variables(query, time_range="8m", interval="15s", rate_interval="1m")
-
-
-def of_0_5(selectors: str) -> str:
-    """Move a series or a query to the namespace in which the agents have the metrics of version 0.5.0."""
-    return selectors.replace('namespace="raftq"', 'namespace="earlier"')
 
 
 def query_of(title: str) -> str:
@@ -315,7 +303,7 @@ async def expected_panels(situation: Situation) -> dict[str, dict[str, float]]:
 @PROMETHEUS.mark
 @pytest.mark.parametrize("name", SITUATIONS)
 async def test_overview_and_alerts_give_the_verdict(name, tmp_path):
-    """No recording rule is loaded. With the metrics of 0.5.0, the Overview may know less, but must not be wrong."""
+    """No recording rule is loaded."""
     situation = SITUATIONS[name]
     series = await scrape(situation.stage)
     expected = await expected_panels(situation)
@@ -323,10 +311,6 @@ async def test_overview_and_alerts_give_the_verdict(name, tmp_path):
     expected['count by (alertname) (ALERTS{alertstate="firing"})'] = pages
     needed = {*re.findall(r"raftq_\w+", str([expected, CRITICAL]))}  # other series would only slow promtool down
     series = {each: values for each, values in series.items() if each.partition("{")[0] in needed}
-
-    series |= {of_0_5(each): values for each, values in series.items() if not ADDED_IN_0_6.match(each)}
-    shown = situation.traffic if name in SHOWN_FOR_EARLIER_AGENTS else UNKNOWN
-    expected[of_0_5(f"sum({query_of('Traffic')})")] = {"": TRAFFIC_VALUES[shown]}
     check_queries(tmp_path, series, expected, f"{NOW_S}s", CRITICAL, every="1m")
 
 

@@ -203,7 +203,7 @@ def _replicated_data() -> Panels:
 
 
 def _document_size() -> Panels:
-    unused = "Nothing is stored, or the agents are older than 0.9.0"
+    unused = "Nothing is stored"
     size = f"raftq_document_bytes > {EMPTY_BYTES}"
     used = number(
         "Document limit used",

@@ -69,7 +69,7 @@ def _verdict() -> Panels:
     outage = number(
         "No Ready leader for",
         "The time since a Ready pod last had the leader label, at the latest scrape. If all agents have restarted "
-        "since then, the outage has lasted longer than this. Agents before 0.6.0 do not report the time.",
+        "since then, the outage has lasted longer than this.",
         {"time": first_of(f"({ENDPOINTS} > 0) * 0", "max(raftq_no_leader_endpoint_seconds)")},
         "s",
     )

@@ -1,27 +1,14 @@
 """The PromQL queries of the panels Traffic and State.
 
 The agents export both verdicts (see `raftq_k8s/verdict/condition.py`). These queries choose the best-informed agent,
-and add what no agent can report: missing agents and firing alerts. For agents before 0.6.0, they show only the outages
-that a single metric proves.
+and add what no agent can report: missing agents and firing alerts.
 """
 
 from raftq_k8s.verdict.condition import TRAFFIC_VALUES, Condition
-from raftq_k8s.verdict.traffic import NO_READY_LEADER, REACHES_NO_LEADER, TrafficState
+from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
-from tools.grafana.queries import (
-    AGENT_RANK,
-    BEST_AGENT,
-    KNOWN_LEADERS,
-    SEEN,
-    UNLESS_MOVING,
-    first_of,
-    per_release,
-    with_label,
-)
+from tools.grafana.queries import AGENT_RANK, BEST_AGENT, SEEN, first_of, per_release, with_label
 from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_release, joined, with_release
-
-_NO_ENDPOINT = f"{joined('raftq_leader_endpoints == 0')} {UNLESS_MOVING}"
-_EMPTY_DIRECT_ROUTE = joined("raftq_direct_route_endpoints == 0")
 
 # -------------------------------------------------------------------------------------------------------------- Traffic
 
@@ -34,22 +21,14 @@ TRAFFIC_COLOURS = {
 
 
 def _say(state: TrafficState, sentence: str, condition: str) -> str:
-    """Return a query that is like `raftq_traffic_state` while `condition` has a result. `$1` is its label `leader`."""
-    return f'label_replace(({condition}) * 0 + {TRAFFIC_VALUES[state]}, "text", "{sentence}", "leader", "(.*)")'
+    """Return a query that is like `raftq_traffic_state` while `condition` has a result."""
+    return with_label(f"({condition}) * 0 + {TRAFFIC_VALUES[state]}", "text", sentence)
 
 
-_AGENT_TRAFFIC = first_of(
-    # The series of an earlier text may lack a staleness marker.
-    joined("raftq_traffic_state and topk without (text) (1, timestamp(raftq_traffic_state))"),
-    _say(TrafficState.DOWN, NO_READY_LEADER, _NO_ENDPOINT),
-    _say(TrafficState.DOWN, f"{REACHES_NO_LEADER} through the direct route", _EMPTY_DIRECT_ROUTE),
-    _say(TrafficState.UNKNOWN, "The leader is $1, and agents before 0.6.0 do not judge the traffic", KNOWN_LEADERS),
-    _say(TrafficState.IMPAIRED, "Traffic is routed to a former leader", joined("raftq_leader_endpoints > 0")),
-    _say(TrafficState.DOWN, "No leader is elected", joined("raftq_term")),
-    on="pod, instance, raftq_cluster",
-)
+# The series of an earlier text may lack a staleness marker.
+_AGENT_TRAFFIC = joined("raftq_traffic_state and topk without (text) (1, timestamp(raftq_traffic_state))")
 TRAFFIC = first_of(
-    f"max by (text) (({_AGENT_TRAFFIC})\nand ignoring (text, leader) {BEST_AGENT})",
+    f"max by (text) (({_AGENT_TRAFFIC})\nand ignoring (text) {BEST_AGENT})",
     _say(TrafficState.DOWN, f"{REACHES_NO_LEADER}, or Prometheus can no longer scrape any agent", f"group({SEEN})"),
     _say(TrafficState.UNKNOWN, "Traffic is unknown: Prometheus scrapes no agent", "vector(1)"),
 )
@@ -90,16 +69,7 @@ _BY_CLUSTER = "by (namespace, cluster, raftq_cluster)"
 _UNSCRAPED_LEADERS = joined(
     'raftq_leader_info unless on (namespace, leader) label_replace(raftq_term, "leader", "$1", "pod", "(.+)")'
 )
-_AGENT_STATES = " or ".join(
-    [
-        joined("raftq_condition"),
-        _state(Condition.NO_LEADER, joined("raftq_leaderless_seconds > 0")),
-        _state(Condition.NO_LEADER_ENDPOINT, _NO_ENDPOINT),
-        _state(Condition.DIRECT_ROUTE_BROKEN, _EMPTY_DIRECT_ROUTE),
-        _state(Condition.HEALTHY, joined("raftq_term")),
-        _state(_LEADER_NOT_SCRAPED, _UNSCRAPED_LEADERS),
-    ]
-)
+_AGENT_STATES = f"{joined('raftq_condition')} or {_state(_LEADER_NOT_SCRAPED, _UNSCRAPED_LEADERS)}"
 _VOTERS = joined('raftq_members{kind="voter"}')
 _PROBLEMS = "\nor ".join(
     [

@@ -10,7 +10,7 @@ from typing import Any
 from tests.support import processes
 
 RELEASE_LABELS = 'namespace="raftq",cluster="raftq"'
-"""The labels that every scrape configuration sets. Those of version 0.4.0 set no others."""
+"""The labels that every scrape configuration sets. A user's own configuration may set no others."""
 
 
 def promtool(*words: str | Path) -> None:

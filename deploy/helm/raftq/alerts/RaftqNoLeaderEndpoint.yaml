@@ -1,6 +1,6 @@
 alert: RaftqNoLeaderEndpoint
 # Either the leader sees no Ready pod with the label, or none of its followers sees one. Only members that reach the
-# Kubernetes API count, because agents before 0.4.0 keep exporting their last known value. RaftqNoLeader and
+# Kubernetes API count, because the others cannot know the current state of the pods. RaftqNoLeader and
 # RaftqLabelledLeadersNotOne cover a missing leader or label, so that an outage pages only once.
 #
 # Counts samples instead of using `for`, because a new leader that is briefly Ready would reset the `for` timer and page
