@@ -40,7 +40,7 @@ def released_chart(source: Source, registry: Registry, digest: str) -> bytes:
     charts = registry.chart.rpartition("/")[0]
     replaced = {
         "values.yaml": {BUILT_HERE: registry.image},
-        "templates/context/_earlier.tpl": {BUILT_HERE: registry.image},
+        "templates/context/_defaults.tpl": {BUILT_HERE: registry.image},
         "README.md": {BUILT_HERE: registry.image, "file://../raftq": f"oci://{charts}"},
     }
     for name, texts in replaced.items():

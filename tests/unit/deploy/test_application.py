@@ -9,7 +9,6 @@ import pytest
 import yaml
 
 from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S
-from raftq_k8s.config.legacy_settings import RENAMED
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.features.application.options import manages_application
@@ -86,8 +85,7 @@ def test_hook_needs_kubernetes_1_30(deployment: Deployment, version: str, has_ho
         (variables(application_file="/shared/role", application_mode="off"), ["--application-mode", "auto"]),
         (variables(application_status_source="put"), []),
         (variables(application_status_source="Hook"), []),
-        (variables(application_signal="put"), []),
-        (variables(application_status_source="put"), ["--application-signal=hook"]),
+        (variables(application_status_source="put"), ["--application-status-source=hook"]),
         (variables(application_mode="exclusive"), []),
         (variables(application_mode="auto", application_health_check="localhost:80"), []),
         ([], ["--application-mode=fenced"]),
@@ -111,7 +109,7 @@ def test_hook_is_added_unless_the_agent_stops_the_application_without_a_call(
     [
         ("APPLICATION_FILE", [], False),
         ("APPLICATION_WEBHOOK", variables(application_file="/shared/role"), True),
-        ("APPLICATION_SIGNAL", [], False),
+        ("APPLICATION_STATUS_SOURCE", [], False),
         ("APPLICATION_MODE", variables(application_file="/shared/role"), False),
         ("APPLICATION_MODE", [], True),
         ("APPLICATION_FILE", [{"name": "RAFTQ_APPLICATION_MODE", "value": False}], True),
@@ -123,12 +121,6 @@ def test_hook_of_the_agent_from_a_secret_counts_as_set(
 ) -> None:
     environment = [{"name": f"RAFTQ_{unknown}", "valueFrom": FROM_SECRET}, *known]
     assert bool(lifecycles(deployment.template(extraContainers=[WEB], extraEnv=environment))) == has_hook
-
-
-def test_chart_knows_all_earlier_names_of_settings() -> None:
-    template = (CHART / "templates" / "context" / "_settings.tpl").read_text()
-    names = template.partition('{{- define "raftq.renamedSettings" -}}')[2].partition("{{- end")[0]
-    assert yaml.safe_load(names) == RENAMED
 
 
 @pytest.mark.parametrize("seconds", [1, 12, 3600])

@@ -4,7 +4,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from raftq_k8s.cli.common.agent_access import choose_access, find_local_tls
 from tests.support.deploy.rendered_chart import (
@@ -17,9 +16,8 @@ from tests.support.deploy.rendered_chart import (
     environment,
     selected,
 )
+from tests.support.deploy.reused_values import copy_with_reused_values
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.records import chart_values_of
-from tests.support.releases.released_main import source_of
 
 CLAIM = {"persistentVolumeClaim": {"claimName": "backups"}}
 UPLOAD = {"image": "rclone", "args": ["copy", "/backups", "bucket:"]}
@@ -176,32 +174,13 @@ def test_long_names_give_distinct_cronjob_names_of_52_characters(deployment: Dep
     assert [len(name) for name in names] == [52, 52, 52]
 
 
-@pytest.mark.parametrize("release", ["78002907", "c26f0544"], ids=["0.9.0", "0.10.0"])
-def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
-    deployment: Deployment, tmp_path: Path, release: str
-) -> None:
-    chart = tmp_path / "chart"
-    chart.mkdir()
-    for each in CHART.iterdir():
-        if each.name != "values.yaml":
-            (chart / each.name).symlink_to(each)
-    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
-    del defaults["backup"]
-    if earlier := yaml.safe_load(chart_values_of(release).read_text()).get("backup"):
-        defaults["backup"] = earlier
-    (chart / "values.yaml").write_text(yaml.safe_dump(defaults))
-    assert deployment.template(chart=chart, backup=ON_VOLUME) == deployment.template(backup=ON_VOLUME)
-
-
 @HISTORY.mark
-@pytest.mark.parametrize("files", [(), (chart_values_of("c26f0544", "everything-values"),)], ids=["default", "all"])
-def test_job_differs_from_that_of_0_10_0_only_by_its_timing(deployment: Deployment, files: tuple[Path, ...]) -> None:
-    released, current = (
-        deployment.template(chart=chart, files=files, backup=ON_VOLUME, image={"tag": "same"})
-        for chart in (source_of("c26f0544") / "deploy/helm/raftq", CHART)
-    )
-    saving_container(current)["env"].remove({"name": "RAFTQ_BACKUP_WAIT", "value": "150"})
-    assert current.one("CronJob")["spec"] == released.one("CronJob")["spec"] | {"startingDeadlineSeconds": 315360000}
+@pytest.mark.parametrize("missing", [["backup"], ["backup.podLabels", "backup.podSpec"]], ids=str)
+def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
+    deployment: Deployment, tmp_path: Path, chart_with_notes: Path, missing: list[str]
+) -> None:
+    reused = deployment.template(chart=copy_with_reused_values(tmp_path / "chart", missing), backup=ON_VOLUME)
+    assert reused == deployment.template(chart=chart_with_notes, backup=ON_VOLUME)
 
 
 @pytest.mark.parametrize("helm", ["helm", "helm3"], indirect=True)

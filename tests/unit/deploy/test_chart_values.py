@@ -116,10 +116,6 @@ def test_what_is_optional_may_be_null(deployment: Deployment) -> None:
     assert chart.agent().keys().isdisjoint(OPTIONAL)
 
 
-EARLIER = {"birth", "token"}
-"""Deprecated values of earlier charts."""
-
-
 @pytest.mark.parametrize(
     ("values", "named"),
     [
@@ -212,7 +208,7 @@ def test_values_that_the_schema_does_not_know_are_refused(deployment: Deployment
 def test_values_and_schema_know_the_same_names() -> None:
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     schema = json.loads((CHART / "values.schema.json").read_text())
-    assert {*values, *EARLIER} == set(schema["properties"])
+    assert set(values) == set(schema["properties"])
 
 
 def test_every_value_has_a_description() -> None:

@@ -1,6 +1,5 @@
 """Tests of the chart's values for TLS, tokens, limits and the CLI's Role, and of values-hardened.yaml."""
 
-import shutil
 import socket
 import urllib.request
 from contextlib import nullcontext
@@ -27,9 +26,8 @@ from tests.support.deploy.rendered_chart import (
     copy_with_notes,
     environment,
 )
+from tests.support.deploy.reused_values import LATER_KEYS, copy_with_reused_values
 from tests.support.prerequisites import PROMETHEUS
-from tests.support.releases.records import chart_values_of
-from tests.support.releases.released_main import since
 
 HARDENED = CHART / "values-hardened.yaml"
 SECRET = {"enabled": True, "secretName": "mine"}
@@ -82,13 +80,14 @@ def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> N
     assert added.keys() <= {setting.variable for setting in all_settings().values()}
 
 
-@pytest.mark.parametrize("release", ["8fbebe1", *since("dc6910b")])
-def test_hardened_values_can_be_added_to_reused_ones(deployment: Deployment, tmp_path: Path, release: str) -> None:
-    copy = shutil.copytree(CHART, tmp_path / "chart")
-    shutil.copy(chart_values_of(release), copy / "values.yaml")
+@pytest.mark.parametrize("missing", [(), LATER_KEYS], ids=["all keys", "without later keys"])
+def test_hardened_values_can_be_added_to_reused_ones(
+    deployment: Deployment, tmp_path: Path, missing: tuple[str, ...]
+) -> None:
+    copy = copy_with_reused_values(tmp_path / "chart", missing)
     reused, new = hardened(deployment, chart=copy), hardened(deployment)
     assert environment(reused.agent()) == environment(new.agent())
-    assert reused.names() >= new.names() - {("NetworkPolicy", "raftq")}
+    assert reused.names() >= new.names()
 
 
 def test_large_limit_is_passed_as_a_whole_number(deployment: Deployment) -> None:

@@ -19,7 +19,6 @@ from tests.support.deploy.prometheus_targets import scraped
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, allowed
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import PROMETHEUS
-from tests.support.releases.records import chart_values_of
 
 ALERTS = sorted((CHART / "alerts").glob("*.yaml"))
 ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, "grafanaDashboard": {"create": True}}
@@ -210,8 +209,8 @@ def test_false_beneath_the_one_switch_wins(deployment: Deployment, chart_with_no
     assert "monitoring.enabled" not in chart.notes()
 
 
-def test_one_switch_overrides_the_earlier_defaults_with_a_note(deployment: Deployment, chart_with_notes: Path) -> None:
-    earlier = (chart_values_of("fc18cc4e"),)
-    chart = deployment.template(chart=chart_with_notes, files=earlier, monitoring={"enabled": True})
+def test_one_switch_overrides_all_three_with_a_note(deployment: Deployment, chart_with_notes: Path) -> None:
+    all_off = {part: dict.fromkeys(switches, False) for part, switches in ALL_ON.items()}
+    chart = deployment.template(chart=chart_with_notes, monitoring={"enabled": True, **all_off})
     assert monitored(chart) == ALL_ON.keys()
     assert all(f"{part}.{switch}" in chart.notes() for part, [switch] in ALL_ON.items())

@@ -19,8 +19,8 @@ from tests.support.deploy.rendered_chart import (
     environment,
     selected,
 )
+from tests.support.deploy.reused_values import copy_with_reused_values
 from tests.support.prerequisites import PROMETHEUS
-from tests.support.releases.records import chart_values_of
 
 pytestmark = pytest.mark.slow
 
@@ -108,7 +108,6 @@ def test_pods_do_not_name_the_namespace_in_which_they_were_installed(deployment:
         ({"leaderPorts": [{"port": 53, "protocol": "UDP"}, {"port": 22, "proxy": False}]}, "leaderPorts"),
         ({"fullnameOverride": "n" * 51, "directRoute": {"enabled": False}}, "-leader-local"),
         ({"networkPolicy": {}}, "allowExternal"),
-        ({"networkPolicy": CLOSED, "birth": "lowest"}, "`enabled: true`"),
         ({"nodeProxy": {"enabled": True, "podLabels": {"app.kubernetes.io/name": "raftq"}}}, "podLabels"),
         ({"nodeProxy": {"enabled": True, "podLabels": {"role": "leader"}}}, "podLabels"),
     ],
@@ -173,14 +172,11 @@ def test_pods_have_their_own_values_instead_of_the_members(deployment: Deploymen
     assert own["spec"]["containers"][0]["resources"]["requests"]["cpu"] == 2
 
 
-@pytest.mark.parametrize("release", ["dd246240", "3bf96830"])
-def test_reused_values_give_the_same_proxies(deployment: Deployment, tmp_path: Path, release: str) -> None:
+@pytest.mark.parametrize("missing", ["nodeProxy", "nodeProxy.fallback"])
+def test_reused_values_give_the_same_proxies(deployment: Deployment, tmp_path: Path, missing: str) -> None:
     """`helm upgrade --reuse-values` replaces the chart's defaults with those of the running version."""
-    for each in CHART.iterdir():
-        (tmp_path / "chart").mkdir(exist_ok=True)
-        source = chart_values_of(release) if each.name == "values.yaml" else each
-        (tmp_path / "chart" / each.name).symlink_to(source)
-    reused, current = render(deployment, chart=tmp_path / "chart"), render(deployment)
+    chart = copy_with_reused_values(tmp_path / "chart", [missing, "service.localAnnotations"])
+    reused, current = render(deployment, chart=chart), render(deployment)
     for kind, name in OWN_OBJECTS:
         assert reused.one(kind, name) == current.one(kind, name)
 

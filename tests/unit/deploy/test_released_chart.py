@@ -80,7 +80,7 @@ def test_chart_has_the_files_that_helm_packs(helm: str, chart: Path, tmp_path: P
         "raftq/Chart.yaml",
         "raftq/README.md",
         "raftq/values.yaml",
-        "raftq/templates/context/_earlier.tpl",
+        "raftq/templates/context/_defaults.tpl",
     }
 
 

@@ -52,7 +52,7 @@ def test_templates_repeat_the_defaults_of_the_values_file() -> None:
             return defaults
         return {key: part_of(defaults[key], value) for key, value in repeated.items()}
 
-    template = (CHART / "templates" / "context" / "_earlier.tpl").read_text()
+    template = (CHART / "templates" / "context" / "_defaults.tpl").read_text()
     repeated = yaml.safe_load(template.partition('define "raftq.laterValues" -}}')[2].partition("{{")[0])
     assert repeated == part_of(DEFAULTS, repeated)
 

@@ -4,7 +4,8 @@
 {{- range $key, $default := include "raftq.nodeProxyMaps" . | fromYaml -}}
 {{- if kindIs "invalid" (index $.Values.nodeProxy $key) }}{{ $_ := set $.Values.nodeProxy $key $default }}{{ end -}}
 {{- end -}}
-{{- if kindIs "invalid" .Values.auth.enabled }}{{ $_ := set .Values.auth "enabled" true }}{{ end -}}
+{{- $_ := set .Values.auth "isDefault" (kindIs "invalid" .Values.auth.enabled) -}}
+{{- if .Values.auth.isDefault }}{{ $_ := set .Values.auth "enabled" true }}{{ end -}}
 {{- include "raftq.earlierPeersSecret" . -}}
 {{- $policy := .Values.networkPolicy -}}
 {{- $_ := set $policy "isRequested" (empty $policy.enabled | not) -}}

@@ -42,8 +42,8 @@ other templates expect. That holds even with the values file of an earlier versi
 
 {{/*
 Apply monitoring.enabled and monitoring.labels to each kind of object, whose own switch and labels take precedence.
-Before version 0.8.0, the three switches were false by default, so reused or copied values set all of them. In that
-case, monitoring.enabled still turns them on, and `monitoring.overridden` lists those that were false.
+If the values set all three switches, as reused or copied defaults can, monitoring.enabled still turns them on, and
+`monitoring.overridden` lists those that were false.
 */}}
 {{- define "raftq.completeMonitoring" -}}
 {{- $monitoring := .Values.monitoring -}}

@@ -14,7 +14,6 @@ cluster into `raftq doctor`.
 {{- $_ := set $running "statefulSet" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
 {{- $_ := set $running "pod" (dig "spec" "template" "spec" dict $running.statefulSet) -}}
 {{- $_ := set .Values "running" $running -}}
-{{- if $running.birthRecord }}{{ include "raftq.validateBirthRecord" . }}{{ end -}}
 {{- end -}}
 
 {{/*

@@ -1,6 +1,5 @@
 {{/* Render the part of NOTES.txt about values that the chart overrides. */}}
 {{- define "raftq.valueNotes" -}}
-{{- $name := include "raftq.name" . -}}
 {{- $shutdown := include "raftq.minimumGracePeriodSeconds" . | int -}}
 {{- if lt (int .Values.terminationGracePeriodSeconds | default $shutdown) $shutdown }}
 
@@ -9,7 +8,7 @@ To remove this warning, delete that value from your values file.
 {{- end }}
 {{- with .Values.monitoring.overridden }}
 
-NOTE: Your values set all three switches under `monitoring`, as the defaults of earlier charts did, so monitoring.enabled
+NOTE: Your values set all three switches under `monitoring`, so monitoring.enabled
 overrides `false` in: {{ join ", " . }}. To let a `false` take effect, delete the switches of the objects that you want
 from your values file (docs/monitoring.md).
 {{- end }}
