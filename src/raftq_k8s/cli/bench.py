@@ -86,6 +86,8 @@ class Load(msgspec.Struct):
     "Only puts:      [bold]raftq bench puts --clients 64 --seconds 10 --server http://raftq-leader:7480[/]",
 )
 def bench(
+    # Ignore RAFTQ_SERVER, so that a cluster that is configured for other commands is never put under load by accident.
+    server: Annotated[str, typer.Option(metavar="URL", help="URL of the agent to measure, preferably the leader.")],
     workloads: Annotated[
         list[str] | None, typer.Argument(metavar="puts|gets", help="Workloads to measure (default: both).")
     ] = None,
@@ -95,9 +97,6 @@ def bench(
     seconds: Annotated[
         float, typer.Option(min=0.1, max=600, metavar="SECONDS", help="Duration of each measurement.")
     ] = 5.0,
-    server: Annotated[
-        str, typer.Option(metavar="URL", help="URL of the agent to measure, preferably the leader. Required.")
-    ] = "",
     token_file: TokenFile = None,
     ca_file: CaFile = None,
     json: AsJson = False,
@@ -108,9 +107,6 @@ def bench(
     1000 keys with 256-byte values (raftq-bench-0000 to raftq-bench-0999), and
     does not delete them afterwards.
     """
-    # Ignore RAFTQ_SERVER, so that a cluster that is configured for other commands is never put under load by accident.
-    if not server:
-        raise typer.BadParameter("give the URL of the agent to measure", param_hint="'--server'")
     wanted = workloads or list(get_args(Workload))
     if unknown := [each for each in wanted if each not in get_args(Workload)]:
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
