@@ -292,7 +292,16 @@ def test_upgrade_with_a_birth_record_passes_if_it_changes_nothing(
     assert without_version(upgraded(deployment, before, **values)) == without_version(with_mounted_token(before))
 
 
-def test_refusal_does_not_guess_the_authentication_of_a_deleted_stateful_set(deployment: Deployment) -> None:
+def test_token_is_read_from_a_pod_if_the_stateful_set_was_deleted(deployment: Deployment) -> None:
+    values = {"auth": {"enabled": True}, "networkPolicy": {"enabled": False}}
+    before = installed(deployment, birth_record(), token={"secretName": "mine", "reads": True}, **values)
+    orphan = {"kind": "Pod", "metadata": {"name": "raftq-0"}, "spec": before.pod()["spec"]}
+    rest = (orphan, *(each for each in before if each["kind"] != "StatefulSet"))
+    after = upgraded(deployment, rest, **follow(refusal(deployment, rest, **values), values))
+    assert without_version(after) == without_version(before)
+
+
+def test_refusal_does_not_guess_the_authentication_without_pods(deployment: Deployment) -> None:
     before = installed(deployment, birth_record(), token={"secretName": "mine"})
     rest = tuple(each for each in before if each["kind"] != "StatefulSet")
     message = refusal(deployment, rest, networkPolicy={"enabled": False})

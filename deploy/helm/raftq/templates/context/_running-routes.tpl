@@ -15,7 +15,7 @@
 {{/* Return the ports of the proxy in a pod's spec as a JSON list, in the form of proxy.ports. */}}
 {{- define "raftq.proxyPortsOf" -}}
 {{- $ports := list -}}
-{{- range $container := .containers -}}
+{{- range .containers -}}
 {{- if eq .name "raftq-proxy" -}}
 {{- $arguments := join " " .args -}}
 {{- range .ports -}}
