@@ -17,7 +17,6 @@ from collections.abc import Iterator, Sequence
 from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, get_args
-from urllib.parse import urlsplit
 
 import msgspec
 import typer
@@ -30,6 +29,7 @@ from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import TokenUnreadable
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
+from raftq_k8s.util.agent_address import parse_address, uses_tls
 from raftq_k8s.util.connection_errors import HANDSHAKE_FAILED
 
 Workload = Literal["puts", "gets"]
@@ -37,7 +37,6 @@ Workload = Literal["puts", "gets"]
 KEYS = 1000
 VALUE = "v" * 254
 """The value that each put writes. Encoded as a JSON string, it is 256 bytes long."""
-DEFAULT_PORT = 7480
 _FILL_CLIENTS = 16
 _FILL_TIMEOUT_S = 60.0
 _WARM_UP_S = 1.0
@@ -132,15 +131,12 @@ def _client_counts(text: str) -> tuple[int, ...]:
 
 def _server(url: str, authorization: str, ca_file: Path | None) -> Server:
     try:
-        parts = urlsplit(url)
-        host, port = parts.hostname, parts.port or DEFAULT_PORT
-        (host or "").encode("idna")
+        host, port = parse_address(url)
+        host.encode("idna")
     except ValueError:
-        host, port = None, 0
-    if not host or parts.scheme not in ("http", "https") or parts.path not in ("", "/"):
         message = f"{url!r} must have the form http://HOST:PORT or https://HOST:PORT"
-        raise typer.BadParameter(message, param_hint="'--server'")
-    if parts.scheme == "http":
+        raise typer.BadParameter(message, param_hint="'--server'") from None
+    if not uses_tls([url]):
         return Server(host, port, authorization)
     access = find_access([url], ca_file, remote=None)
     trust = ServerTrust(**access._asdict())

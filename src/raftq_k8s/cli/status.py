@@ -22,6 +22,7 @@ from raftq_k8s.cli.common.output import (
     FittedTable,
     Panel,
     format_bytes,
+    format_count,
     format_milliseconds,
     format_seconds,
     print_result,
@@ -182,7 +183,7 @@ def describe_slow_disks(view: ClusterView) -> str:
 def describe_document(size: DocumentSize) -> str:
     """Describe how full the document is, as in `25% full: 16.0 MiB of 64.0 MiB, 1,200 keys`."""
     used = f"{format_bytes(size.size_bytes)} of {format_bytes(size.limit_bytes)}"
-    return f"{size.percent}% full: {used}, {_count(size.key_count, 'key')}"
+    return f"{size.percent}% full: {used}, {format_count(size.key_count, 'key')}"
 
 
 def _title(view: ClusterView) -> RenderableType:
@@ -196,7 +197,7 @@ def _title(view: ClusterView) -> RenderableType:
         leader = Text.assemble("leader ", (view.leader, "bold red" if view.routing_problems else "bold green"), since)
     return _Facts(
         Text.assemble("cluster ", (view.cluster, "bold")),
-        Text(_count(view.voters, "voter")),
+        Text(format_count(view.voters, "voter")),
         Text(f"term {view.term}"),
         leader,
         Text(*_tolerance(view)),
@@ -210,11 +211,7 @@ def _tolerance(view: ClusterView) -> tuple[str, str]:
         return "writes unavailable", "bold red"
     if view.tolerates == 0:
         return "tolerates 0 failures", "yellow" if view.voters > 1 else ""
-    return f"tolerates {_count(view.tolerates, 'failure')}", ""
-
-
-def _count(count: int, what: str) -> str:
-    return f"{count} {what}" if count == 1 else f"{count:,} {what}s"
+    return f"tolerates {format_count(view.tolerates, 'failure')}", ""
 
 
 class _Facts:

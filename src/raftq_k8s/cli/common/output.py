@@ -226,6 +226,11 @@ def problem_paragraphs(problems: dict[str, str]) -> Table:
     return grid
 
 
+def format_count(count: int, noun: str) -> str:
+    """Format a number with its noun, such as `1 key` or `1,200 keys`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def format_bytes(size: float) -> str:
     """Format a number of bytes with a binary unit, such as `1.2 MiB`."""
     if size < 1024:

@@ -72,6 +72,7 @@ from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.kube.client import KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.util.host_port import join_address
 from raftq_k8s.verdict.facts import ClusterView, Installation
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 
@@ -400,7 +401,7 @@ def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:
     """Return the URLs given with `--server`, or else the URL of the agent in this pod."""
     scheme = "https" if config.http_tls_cert else "http"
     host = config.http_host or "127.0.0.1"
-    return given or [f"{scheme}://{f'[{host}]' if ':' in host else host}:{config.http_port}"]
+    return given or [f"{scheme}://{join_address(host, config.http_port)}"]
 
 
 def _local_tls(planned: ResolvedConfig) -> LocalTls | None:

@@ -14,6 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.common.output import format_count
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.node.offline_recovery import read_backup
 
@@ -163,7 +164,7 @@ def _draw_files(report: SalvageReport) -> Iterator[RenderableType]:
 def _describe_differences(file: SavedFile, numbers: dict[str, int]) -> Iterator[str]:
     for name, count in file.lacks_writes.items():
         if count:
-            yield f"It lacks at least {_count(count, 'write')} of file {numbers[name]}."
+            yield f"It lacks at least {format_count(count, 'write')} of file {numbers[name]}."
         else:
             yield f"It may lack writes of file {numbers[name]}, if the members have run on restored copies."
     if (difference := file.compared_with_first) is None:
@@ -177,7 +178,7 @@ def _describe_differences(file: SavedFile, numbers: dict[str, int]) -> Iterator[
         if group.count:
             examples = [json.dumps(key[:_EXAMPLE_LENGTH]) for key in group.examples]
             more = ["…"] if group.count > len(examples) else []
-            yield f"{sentence.format(_count(group.count, 'key'))}: {', '.join([*examples, *more])}"
+            yield f"{sentence.format(format_count(group.count, 'key'))}: {', '.join([*examples, *more])}"
     if not any(group.count for group, _ in sentences):
         yield "It has the same keys and values as file 1."
 
@@ -212,7 +213,3 @@ def _draw_ending(report: SalvageReport) -> Iterator[RenderableType]:
 def _command(text: str) -> Text:
     """Draw a command on one line, however narrow the terminal is, so that it can be copied."""
     return Text(f"  {text}", "cyan", overflow="ignore", no_wrap=True)
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"

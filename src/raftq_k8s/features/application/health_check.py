@@ -28,7 +28,7 @@ class ApplicationHealthCheck:
         parts = split_health_check(target)
         self._host, self._port = parts.hostname or "", parts.port
         self._is_url = parts.scheme != "tcp"
-        if not is_loopback(self._host) and parse_ip(self._host) not in map(ip_address, own_addresses):
+        if not is_loopback(self._host) and parse_ip(self._host) not in {ip_address(each) for each in own_addresses}:
             raise ValueError(
                 f"cannot check {target!r}: the host must be localhost or an address in the setting pod_ips"
             )

@@ -75,6 +75,7 @@ from raftq_k8s.models.elections import ElectionList, Outcome, full_name
 from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS, TRIALS_HEADER
+from raftq_k8s.util.host_port import join_address
 
 SHORTEST_LEASE: Final = 5000
 CLUSTER_HEADER: Final = "Raftq-Cluster"
@@ -400,7 +401,7 @@ class ElectionApi:
             elif self._peers is not None:
                 host = self._peers.remote_host(member.name) or host
             if host:
-                found[member.name] = f"[{host}]:{port}" if ":" in host and "[" not in host else f"{host}:{port}"
+                found[member.name] = join_address(host.strip("[]"), port)
         return tuple(found[name] for name in sorted(found, key=lambda name: (name != status.leader, name)))
 
     def _not_serving(self, request: web.BaseRequest) -> Problem:
