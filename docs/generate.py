@@ -182,7 +182,7 @@ def _usage(words: Sequence[str], command: Any) -> str:
         if parameter.param_type_name == "argument":
             name = parameter.metavar or parameter.name.upper()
             parts.append(name if parameter.required or name.startswith("[") else f"[{name}]")
-        elif not parameter.hidden and not _EVERYWHERE & set(parameter.opts):
+        elif parameter.required or not (parameter.hidden or _EVERYWHERE & set(parameter.opts)):
             value = "" if parameter.is_flag else f" {parameter.metavar or parameter.name.upper()}"
             option = f"{parameter.opts[0]}{value}"
             parts.append(option if parameter.required else f"[{option}]")
