@@ -21,7 +21,7 @@ from raftq_k8s.cli import app
 from raftq_k8s.cli.demo.local_cluster import LocalCluster
 
 TIMEOUT_S = 300
-WITH_OWN_PARSER = ("agent", "run", "simulate")
+WITH_OWN_PARSER = ("agent", "run")
 """Commands whose help does not come from typer."""
 
 

@@ -111,7 +111,7 @@ S3_PROGRAMS = Prerequisite(
 HISTORY = Prerequisite(
     "this copy lacks the released commits",
     "git fetch --unshallow (a source archive has no history: use git clone)",
-    lambda: _succeeds("git", "-C", str(Path(__file__).parent), "cat-file", "-e", "8fbebe1^{commit}"),
+    lambda: _succeeds("git", "-C", str(Path(__file__).parent), "cat-file", "-e", "3bf96830^{commit}"),
 )
 ROOT_USER = Prerequisite(
     "only root can become another user",

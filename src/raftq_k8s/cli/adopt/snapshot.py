@@ -105,7 +105,7 @@ def _check_version(service: Service, release: str) -> None:
     if found and version_order(found[1]) < version_order(OLDEST_SUPPORTED):
         raise CannotAdopt(
             f"the Helm release {release} has raftq {found[1]}, but this command needs {OLDEST_SUPPORTED} or later, "
-            "because raftq run is copied from the agents' image: upgrade that Helm release first (see docs/upgrade.md)"
+            "because the wrapper comes from the agents' image: upgrade that Helm release first (see docs/upgrade.md)"
         )
 
 
