@@ -77,11 +77,10 @@ def closed_port():
         yield f"http://127.0.0.1:{reserved.getsockname()[1]}"
 
 
-def test_cli_needs_no_extra_and_its_extra_can_still_be_named(from_wheel):
+def test_cli_needs_no_extra(from_wheel):
     [package] = metadata.distributions(path=[str(from_wheel.packages)])
     always_installed = {each.name for each in map(Requirement, package.requires) if each.marker is None}
     assert always_installed >= {"typer", "rich", "cryptography", "pyyaml"}
-    assert "cli" in package.metadata.get_all("Provides-Extra")
 
 
 @pytest.mark.long

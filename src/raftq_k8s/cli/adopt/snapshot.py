@@ -104,7 +104,7 @@ def _check_version(service: Service, release: str) -> None:
     found = re.match(r"v?(\d+\.\d+\.\d+)", service.metadata.labels.get(_VERSION, ""))
     if found and version_order(found[1]) < version_order(OLDEST_SUPPORTED):
         raise CannotAdopt(
-            f"the Helm release {release} has raftq {found[1]}, but this command needs {OLDEST_SUPPORTED} or later, "
+            f"the Helm release {release} has version {found[1]}, but this command needs {OLDEST_SUPPORTED} or later, "
             "because the wrapper comes from the agents' image: upgrade that Helm release first (see docs/upgrade.md)"
         )
 
