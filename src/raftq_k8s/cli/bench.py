@@ -134,8 +134,10 @@ def _server(url: str, authorization: str, ca_file: Path | None) -> Server:
         host, port = parse_address(url)
         host.encode("idna")
     except ValueError:
+        host, port = "", 0
+    if not host or "://" not in url:  # without a scheme, --ca-file would not turn on TLS
         message = f"{url!r} must have the form http://HOST:PORT or https://HOST:PORT"
-        raise typer.BadParameter(message, param_hint="'--server'") from None
+        raise typer.BadParameter(message, param_hint="'--server'")
     if not uses_tls([url]):
         return Server(host, port, authorization)
     access = find_access([url], ca_file, remote=None)

@@ -108,7 +108,7 @@ async def test_refusing_server_exits_with_1(capsys):
         (["deletes"], "'deletes'.*puts, gets"),
         (["--clients", "1,many"], "--clients.*1.*1000"),
         (["--clients", "0"], "--clients.*1.*1000"),
-        (["--server", "ftp://here:7480"], "http://HOST:PORT"),
+        (["--server", "here:7480"], "http://HOST:PORT"),
         (["--server", "http://here:http"], "http://HOST:PORT"),
         (["--server", "http://he..re:7480"], "http://HOST:PORT"),
     ],
