@@ -77,3 +77,17 @@ async def test_wrappers_of_two_versions_take_turns_at_one_agent(tmp_path: Path) 
         finally:
             released.end()
             todays.end()
+
+
+@pytest.mark.parametrize("main", [RELEASE, None])
+async def test_wrapper_names_the_setting_without_which_two_programs_could_run(tmp_path: Path, main: str | None) -> None:
+    wrappers = Wrappers(main, tmp_path)
+    settings = ("--application-file", str(tmp_path / "role"), "--application-stop-timeout-ms", "12000", *LONG_TIMEOUTS)
+    async with PatientCluster(tmp_path, 1, settings) as cluster:
+        await cluster.all_ready()
+        try:
+            wrappers.start(cluster.agents[0])
+            await until(lambda: "application_status_source" in wrappers.complaints(), "the advice", every_s=0.05)
+            assert not wrappers.journal.executions()
+        finally:
+            wrappers.end()

@@ -242,6 +242,7 @@ class FakeApplicationController:
     def __init__(self) -> None:
         self.calls: list[object] = []
         self.programs = self
+        self.admits_only_one = True
         self.asked: list[ProgramIdentity] = []
         self.error: ReportRejected | None = None
         self.promoted: Term | None = Term(7)

@@ -144,6 +144,15 @@ async def test_program_names_its_start_in_a_header(http: ClientSession, applicat
         assert response.status == 400
 
 
+@pytest.mark.parametrize(("program", "status"), [(ProgramIdentity("key", "", 5.0), 404), (ProgramIdentity("key"), 200)])
+async def test_only_a_wrapper_is_refused_by_an_agent_that_would_let_every_program_run(
+    http: ClientSession, application: FakeApplicationController, program: ProgramIdentity, status: int
+) -> None:
+    application.admits_only_one = False
+    async with http.get("/v1/application", headers={PROGRAM_HEADER: msgspec.json.encode(program).decode()}) as response:
+        assert response.status == status
+
+
 async def test_invalid_report_is_refused(http: ClientSession, application: FakeApplicationController) -> None:
     async with http.put("/v1/application", json={"state": "running"}) as response:
         assert response.status == 422

@@ -31,7 +31,13 @@ class ApplicationApi:
         self._application = application
         self._reports = JsonReader(ApplicationReport)
 
-    @route("GET /v1/application", Access.READ, spec.response(ApplicationState), parameters=(_LOOK,))
+    @route(
+        "GET /v1/application",
+        Access.READ,
+        spec.response(ApplicationState),
+        {404: "the caller is raftq run, but application_status_source is not put"},
+        parameters=(_LOOK,),
+    )
     async def get_state(self, request: web.BaseRequest) -> web.StreamResponse:
         """Get whether the application in this agent's pod should run as the leader.
 
@@ -40,7 +46,11 @@ class ApplicationApi:
         """
         match request.query.get("look", "0"):
             case "0":
-                return json_response(await self._application.programs.answer(_program(request)))
+                program = _program(request)
+                if program.is_wrapper and not self._application.programs.admits_only_one:
+                    detail = "raftq run --server needs an agent whose application_status_source is put"
+                    raise Problem(404, "no-such-resource", "No such resource", detail)
+                return json_response(await self._application.programs.answer(program))
             case "1":
                 return json_response(self._application.state())
             case _:

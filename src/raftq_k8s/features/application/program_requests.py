@@ -57,6 +57,11 @@ class ProgramRequests:
         self._record = record
         self._clock = clock
 
+    @property
+    def admits_only_one(self) -> bool:
+        """Whether only one of several polling programs is told to run. Otherwise, all get the same state."""
+        return self._claim is not None
+
     async def answer(self, program: ProgramIdentity) -> ApplicationState:
         """Return the state that tells a polling program whether to run.
 
