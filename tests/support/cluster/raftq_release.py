@@ -295,7 +295,7 @@ class Release:
         return {
             name: Place("services", self.namespace, name, spec["clusterIP"], spec["ports"][0]["port"])
             for name, spec in ((each["metadata"]["name"], each["spec"]) for each in shown)
-            if spec["clusterIP"] != "None"
+            if spec.get("clusterIP", "None") != "None"
         }
 
     @property
