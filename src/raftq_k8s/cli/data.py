@@ -16,7 +16,7 @@ from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Presence, Value
 from raftq_k8s.client.http import key_path
-from raftq_k8s.util.text_input import decode_text
+from raftq_k8s.util.text_input import to_utf8
 
 commands = typer.Typer()
 data = typer.Typer(name="data", help="Read, write and watch the replicated JSON document.", no_args_is_help=True)
@@ -146,7 +146,7 @@ async def put(
     if if_present and if_revision is not None:
         raise typer.BadParameter("--if-present cannot be combined with --if-revision", param_hint="'--if-present'")
     expected: ExpectedRevision = Presence.PRESENT if if_present else if_revision
-    content = _read(value) if text else _read_json(value)
+    content = _read(value).decode() if text else _read_json(value)
     written = await client.put(key, content, if_revision=expected)
     result = {"revision": written.revision, "existed": written.existed}
     print_result(as_json, result, f"revision {written.revision}")
@@ -305,15 +305,12 @@ def _print(line: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-def _read(argument: str) -> str:
-    """Return the argument, or the contents of standard input if the argument is `-`."""
+def _read(argument: str) -> bytes:
+    """Return the argument as UTF-8, or the contents of standard input if the argument is `-`."""
     try:
-        return decode_text(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"))
-    except UnicodeDecodeError as error:
-        raise typer.BadParameter(
-            f"the input is not valid {error.encoding.upper()} at byte {error.start + 1}, so nothing was changed; "
-            "convert it to UTF-8"
-        ) from None
+        return to_utf8(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"))
+    except UnicodeError as error:
+        raise typer.BadParameter(str(error)) from None
 
 
 def _read_json(argument: str) -> msgspec.Raw:
@@ -324,6 +321,6 @@ def _read_json(argument: str) -> msgspec.Raw:
         return msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError) as error:
         reason = str(error).removeprefix("JSON is malformed: ")
-        start = text[:60] + ("…" if len(text) > 60 else "")
+        start = text[:60].decode(errors="replace") + ("…" if len(text) > 60 else "")
         hint = "to read JSON from a file, use - < FILE; to store a plain string, use raftq data put --text"
         raise typer.BadParameter(f"{start!r} is not valid JSON: {reason} ({hint})") from None

@@ -56,6 +56,8 @@ _CHALLENGE_PREFIX = b"lines:"
 The other 26 bytes are random.
 """
 _MIN_SECRET_BYTES = 16
+_TYPED_IN_UTF16 = re.compile(rb"(?:[ -~]\0){12}")
+"""Twelve ASCII characters in UTF-16, which do not occur in random bytes."""
 
 _FAILURE_KINDS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "tls-no-certificate",
@@ -327,8 +329,8 @@ def _read_secrets(path: Path) -> tuple[bytes, ...]:
     A secret can be random bytes, so the file is not decoded.
     """
     content = path.read_bytes().removeprefix(codecs.BOM_UTF8)
-    if content.count(0) > len(content) / 3:  # in UTF-16, every second byte of a typed secret is zero
-        raise UnusableFile(f"{path} seems to be in UTF-16, because it has many zero bytes; save the file as UTF-8")
+    if _TYPED_IN_UTF16.search(content):
+        raise UnusableFile(f"{path} contains text in UTF-16; save the file as UTF-8")
     found = tuple(filter(None, map(bytes.strip, content.split(b"\n"))))
     if not found:
         raise UnusableFile(f"{path} contains no shared secret")

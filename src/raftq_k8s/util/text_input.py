@@ -16,8 +16,14 @@ _AROUND = string.whitespace + "\u00a0\u200b\ufeff"
 
 
 def decode_text(data: bytes, errors: str = "strict") -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, and drop a byte order mark. `errors` is passed to `bytes.decode`."""
-    return data.decode(json.detect_encoding(data), errors)
+    """Decode UTF-8, UTF-16 or UTF-32, and drop a byte order mark. Raises `UnicodeError`, unless `errors` forbids it."""
+    try:
+        return data.decode(json.detect_encoding(data), errors)
+    except UnicodeDecodeError as error:
+        position = len(data) - len(error.object) + error.start + 1  # `error.object` may lack the byte order mark
+        raise UnicodeError(
+            f"the text is not valid {error.encoding.upper()} at byte {position}; save it as UTF-8"
+        ) from None
 
 
 def to_utf8(data: bytes) -> bytes:
@@ -29,13 +35,8 @@ def to_utf8(data: bytes) -> bytes:
 
 
 def read_text(path: Path) -> str:
-    """Read a text file with `decode_text`. Raises `OSError`, or `ValueError` if the file cannot be decoded."""
-    try:
-        return decode_text(path.read_bytes())
-    except UnicodeDecodeError as error:
-        raise ValueError(
-            f"the file is not valid {error.encoding.upper()} at byte {error.start + 1}; save the file as UTF-8"
-        ) from None
+    """Read a text file with `decode_text`. Raises `OSError` or `UnicodeError`, which is a `ValueError`."""
+    return decode_text(path.read_bytes())
 
 
 def split_lines(data: bytes) -> list[bytes]:

@@ -9,7 +9,7 @@ The rules follow those of Go, and therefore of kubectl and Prometheus, where Pyt
   `ssl.create_default_context` rejects such certificates (`VERIFY_X509_STRICT`).
 
 `raftq run` imports this module, so it may use only the standard library. The pod of `helm test` repeats these rules,
-because it must also work with the image of an earlier version.
+because the image can have another version than the chart.
 """
 
 import ssl

@@ -600,10 +600,10 @@ def test_challenge_has_the_prefix_that_the_release_needs():
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
-@pytest.mark.parametrize("ending", ["", "\r\n"])
-def test_secret_in_utf16_is_refused_with_its_cause(tmp_path, encoding, ending):
+@pytest.mark.parametrize("appended", [b"", b"\n" + 5 * NEW])
+def test_secret_in_utf16_is_refused_with_its_cause(tmp_path, encoding, appended):
     with pytest.raises(UnusableFile, match="UTF-16"):
-        secret_of(tmp_path, "secret", (OLD.decode() + ending).encode(encoding))
+        secret_of(tmp_path, "secret", OLD.decode().encode(encoding) + appended)
 
 
 def test_short_part_of_a_secret_with_a_carriage_return_is_not_accepted(tmp_path):

@@ -25,9 +25,11 @@ def test_bytes_without_a_sign_of_another_encoding_are_left_to_the_parser(data: b
     assert to_utf8(data) is data
 
 
-@pytest.mark.parametrize("data", [b"\xff\xfe1\0\n", b"\xff\xfe\0\xd8", codecs.BOM_UTF8 + b"\xff"])
-def test_damaged_text_is_refused_instead_of_changed(data: bytes) -> None:
-    with pytest.raises(UnicodeError):
+@pytest.mark.parametrize(
+    ("data", "position"), [(b"\xff\xfe1\0\n", 5), (b"\xff\xfe\0\xd8", 3), (codecs.BOM_UTF8 + b"\xff", 4)]
+)
+def test_damaged_text_is_refused_with_its_position(data: bytes, position: int) -> None:
+    with pytest.raises(UnicodeError, match=f"byte {position};"):
         to_utf8(data)
 
 
