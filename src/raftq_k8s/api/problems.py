@@ -61,8 +61,8 @@ def bad_request() -> Problem:
     return Problem(400, "bad-request", "Bad request", detail, close=True)
 
 
-def headers_too_large(line_bytes: int, total_bytes: int) -> Problem:
-    detail = f"the URL and each header line may have {line_bytes} bytes, and all headers together {total_bytes} bytes"
+def headers_too_large(limit_bytes: int) -> Problem:
+    detail = f"the URL or a header line exceeds the limit of {limit_bytes} bytes"
     return Problem(431, "headers-too-large", "Headers too large", detail, close=True)
 
 
