@@ -6,8 +6,9 @@ Values are JSON. They are pretty-printed on a terminal, and printed exactly as s
 import json
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, AnyStr, TypeAlias
 
 import msgspec
 import typer
@@ -16,7 +17,7 @@ from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Presence, Value
 from raftq_k8s.client.http import key_path
-from raftq_k8s.util.text_input import to_utf8
+from raftq_k8s.util.text_input import decode_text, to_utf8
 
 commands = typer.Typer()
 data = typer.Typer(name="data", help="Read, write and watch the replicated JSON document.", no_args_is_help=True)
@@ -146,7 +147,7 @@ async def put(
     if if_present and if_revision is not None:
         raise typer.BadParameter("--if-present cannot be combined with --if-revision", param_hint="'--if-present'")
     expected: ExpectedRevision = Presence.PRESENT if if_present else if_revision
-    content = _read(value).decode() if text else _read_json(value)
+    content = _read(value, decode_text) if text else _read_json(value)
     written = await client.put(key, content, if_revision=expected)
     result = {"revision": written.revision, "existed": written.existed}
     print_result(as_json, result, f"revision {written.revision}")
@@ -305,16 +306,16 @@ def _print(line: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-def _read(argument: str) -> bytes:
-    """Return the argument as UTF-8, or the contents of standard input if the argument is `-`."""
+def _read(argument: str, convert: Callable[[bytes], AnyStr]) -> AnyStr:
+    """Convert the argument, or the contents of standard input if the argument is `-`."""
     try:
-        return to_utf8(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"))
+        return convert(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"))
     except UnicodeError as error:
         raise typer.BadParameter(str(error)) from None
 
 
 def _read_json(argument: str) -> msgspec.Raw:
-    text = _read(argument)
+    text = _read(argument, to_utf8)  # as a string, a large document could take four times the memory
     if argument == "-" and not text:
         raise typer.BadParameter("standard input is empty, so nothing was changed; check the file or the pipe")
     try:

@@ -25,6 +25,7 @@ import re
 import secrets
 import ssl
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -56,8 +57,8 @@ _CHALLENGE_PREFIX = b"lines:"
 The other 26 bytes are random.
 """
 _MIN_SECRET_BYTES = 16
-_TYPED_IN_UTF16 = re.compile(rb"(?:[ -~]\0){12}")
-"""Twelve ASCII characters in UTF-16, which do not occur in random bytes."""
+_LATIN_IN_UTF16 = re.compile(rb"(?:[^\0]\0){8}")
+"""Eight Latin characters in UTF-16, which do not occur in random bytes."""
 
 _FAILURE_KINDS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "tls-no-certificate",
@@ -329,7 +330,7 @@ def _read_secrets(path: Path) -> tuple[bytes, ...]:
     A secret can be random bytes, so the file is not decoded.
     """
     content = path.read_bytes().removeprefix(codecs.BOM_UTF8)
-    if _TYPED_IN_UTF16.search(content):
+    if _is_utf16(content):
         raise UnusableFile(f"{path} contains text in UTF-16; save the file as UTF-8")
     found = tuple(filter(None, map(bytes.strip, content.split(b"\n"))))
     if not found:
@@ -339,6 +340,14 @@ def _read_secrets(path: Path) -> tuple[bytes, ...]:
             f"{path} contains a shared secret that is too short; use at least {_MIN_SECRET_BYTES} characters"
         )
     return tuple(line for each in found for line in _split_secret(each))
+
+
+def _is_utf16(content: bytes) -> bool:
+    """Return whether a secret is text in UTF-16. Random bytes can begin with a byte order mark too."""
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        with suppress(UnicodeError):
+            return bool(content.decode("utf-16"))
+    return _LATIN_IN_UTF16.search(content) is not None
 
 
 def _split_secret(secret: bytes) -> list[bytes]:

@@ -606,6 +606,12 @@ def test_secret_in_utf16_is_refused_with_its_cause(tmp_path, encoding, appended)
         secret_of(tmp_path, "secret", OLD.decode().encode(encoding) + appended)
 
 
+@pytest.mark.parametrize("text", ["geheimes-Paßwort-für-raftq", "общий-секрет-участников"])
+def test_secret_in_utf16_is_refused_in_any_script(tmp_path, text):
+    with pytest.raises(UnusableFile, match="UTF-16"):
+        secret_of(tmp_path, "secret", text.encode("utf-16"))
+
+
 def test_short_part_of_a_secret_with_a_carriage_return_is_not_accepted(tmp_path):
     current = secret_of(tmp_path, "secret", b"x\r" + OLD)
     assert not current.verify(DIALER, b"challenges", hmac.digest(b"x", DIALER + b"challenges", "sha256"))

@@ -48,7 +48,7 @@ class ApplicationApi:
             case "0":
                 program = _program(request)
                 if program.is_wrapper and not self._application.programs.admits_only_one:
-                    detail = "raftq run --server needs an agent whose application_status_source is put"
+                    detail = "raftq run --server needs a separate agent whose application_status_source is put"
                     raise Problem(404, "no-such-resource", "No such resource", detail)
                 return json_response(await self._application.programs.answer(program))
             case "1":
