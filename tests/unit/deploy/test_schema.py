@@ -19,11 +19,10 @@ PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 REMOVED_IF_EMPTY = {*PROBES, "resources", "podSecurityContext", "securityContext", "topologySpreadConstraints"}
 PASSED_THROUGH = {"extraPorts", "extraVolumeClaimTemplates", "issuerRef", "resources"}
 """The Kubernetes objects of which the schema describes numbers or keys."""
-DEPRECATED = {"token"}
 
 
 def own_parts(rules: Object) -> dict[str, Object]:
-    return {key: part for key, part in rules.get("properties", {}).items() if key not in PASSED_THROUGH | DEPRECATED}
+    return {key: part for key, part in rules.get("properties", {}).items() if key not in PASSED_THROUGH}
 
 
 def emptied(rules: Object, depth: int) -> Object:

@@ -309,9 +309,10 @@ def test_refusal_does_not_guess_the_authentication_without_pods(deployment: Depl
 
 
 @pytest.mark.parametrize("values", [{"birth": "lowest"}, {"token": {"secretName": "mine"}}], ids=str)
-def test_removed_values_are_refused_and_not_ignored(deployment: Deployment, values: dict[str, Any]) -> None:
-    [name] = values
-    with pytest.raises(Refused, match=f"(?s)specifications of the schema.*{name}"):
+def test_removed_values_are_refused_with_the_steps_that_replace_them(
+    deployment: Deployment, values: dict[str, Any]
+) -> None:
+    with pytest.raises(Refused, match=r"CHANGELOG\.md#replace-the-defaults"):
         deployment.template(**values)
 
 
