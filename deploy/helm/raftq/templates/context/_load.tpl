@@ -15,7 +15,6 @@ other templates expect. That holds even with the values file of an earlier versi
 */}}
 {{- define "raftq.loadContext" -}}
 {{- if not (hasKey .Values "running") -}}
-{{- include "raftq.refuseRemovedValues" . -}}
 {{- include "raftq.lookUp" . -}}
 {{- include "raftq.completeValues" . -}}
 {{- include "raftq.completeNumbers" . -}}
