@@ -49,7 +49,7 @@ leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
 service: {port: 7480, type: ClusterIP, leaderType: ClusterIP, directType: ClusterIP, leaderSpec: {}}
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
-tls: {enabled: false, only: false}
+tls: {only: false}
 limits: {}
 rbac: {create: true, cli: {create: false}}
 networkPolicy:
