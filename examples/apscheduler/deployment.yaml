@@ -10,7 +10,7 @@ spec:
       containers:
         - name: scheduler
           image: localhost/scheduler:1
-          command: [/raftq/raftq, run, --election, scheduler, --server, "http://raftq.raftq:7480",
+          command: [/raftq/raftq, run, --election, scheduler, --server, "https://raftq.raftq.svc:7480",
                     --readiness-port, "7481", --]
           args: [python, scheduler.py]
           readinessProbe: # raftq run answers this probe, which stops the rollout of a broken release
@@ -19,4 +19,7 @@ spec:
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq
-          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+          projected:
+            sources:
+              - serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}
+              - configMap: {name: raftq-ca, items: [{key: ca.crt, path: ca.crt}]} # examples/README.md creates it

@@ -10,7 +10,7 @@ spec:
       containers:
         - name: bot
           image: localhost/bot:1
-          command: [/raftq/raftq, run, --election, bot, --server, "http://raftq.raftq:7480",
+          command: [/raftq/raftq, run, --election, bot, --server, "https://raftq.raftq.svc:7480",
                     --readiness-port, "7481", --]
           args: [python, bot.py]
           env: [{name: API, value: "http://bot-api:8080"}]
@@ -20,4 +20,7 @@ spec:
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq
-          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+          projected:
+            sources:
+              - serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}
+              - configMap: {name: raftq-ca, items: [{key: ca.crt, path: ca.crt}]} # examples/README.md creates it

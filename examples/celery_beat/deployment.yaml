@@ -10,7 +10,7 @@ spec:
       containers:
         - name: beat
           image: localhost/beat:1
-          command: [/raftq/raftq, run, --election, beat, --server, "http://raftq.raftq:7480",
+          command: [/raftq/raftq, run, --election, beat, --server, "https://raftq.raftq.svc:7480",
                     --readiness-port, "7481", --]
           args: [celery, --app, tasks, beat, --loglevel, info, --schedule, /tmp/schedule]
           env: [{name: BROKER, value: "redis://redis:6379/0"}]
@@ -20,4 +20,7 @@ spec:
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq
-          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+          projected:
+            sources:
+              - serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}
+              - configMap: {name: raftq-ca, items: [{key: ca.crt, path: ca.crt}]} # examples/README.md creates it

@@ -10,7 +10,7 @@ spec:
       containers:
         - name: consumer
           image: localhost/consumer:1
-          command: [/raftq/raftq, run, --election, consumer, --server, "http://raftq.raftq:7480",
+          command: [/raftq/raftq, run, --election, consumer, --server, "https://raftq.raftq.svc:7480",
                     --readiness-port, "7481", --]
           args: [python, consumer.py]
           env: [{name: QUEUE, value: "http://queue:8080"}]
@@ -20,4 +20,7 @@ spec:
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq
-          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+          projected:
+            sources:
+              - serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}
+              - configMap: {name: raftq-ca, items: [{key: ca.crt, path: ca.crt}]} # examples/README.md creates it

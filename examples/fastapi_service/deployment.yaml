@@ -12,7 +12,7 @@ spec:
         - name: api
           image: localhost/api:1
           env:
-            - {name: RAFTQ_SERVER, value: "http://raftq.raftq:7480"}
+            - {name: RAFTQ_SERVER, value: "https://raftq.raftq.svc:7480"}
             - {name: STORE, value: ""} # the URL to which the loop writes; without one, it only logs
           readinessProbe: # it does not depend on the election, because the standbys serve requests too
             {httpGet: {path: /, port: 8000}, periodSeconds: 2, timeoutSeconds: 5}
@@ -23,4 +23,7 @@ spec:
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq
-          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+          projected:
+            sources:
+              - serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}
+              - configMap: {name: raftq-ca, items: [{key: ca.crt, path: ca.crt}]} # examples/README.md creates it

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 
 from raftq_k8s.client import Client
 
-client = Client(os.environ.get("RAFTQ_SERVER", "http://raftq.raftq:7480"))
+client = Client(os.environ.get("RAFTQ_SERVER", "https://raftq.raftq.svc:7480"))
 
 
 async def stay_candidate(work, worker):

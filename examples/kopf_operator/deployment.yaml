@@ -28,7 +28,7 @@ spec:
       containers:
         - name: operator
           image: localhost/operator:1
-          command: [/raftq/raftq, run, --election, operator, --server, "http://raftq.raftq:7480",
+          command: [/raftq/raftq, run, --election, operator, --server, "https://raftq.raftq.svc:7480",
                     --readiness-port, "7481", --]
           args: [kopf, run, --standalone, --namespace, $(NAMESPACE), handlers.py] # --standalone turns off peering
           env: [{name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}]
@@ -39,4 +39,7 @@ spec:
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq
-          projected: {sources: [{serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}}]}
+          projected:
+            sources:
+              - serviceAccountToken: {audience: raftq, path: token, expirationSeconds: 86400}
+              - configMap: {name: raftq-ca, items: [{key: ca.crt, path: ca.crt}]} # examples/README.md creates it
