@@ -11,11 +11,10 @@ extraEnv:
 extraContainers:
   - name: worker
     image: localhost/my-worker:1
-    args: [raftq, run, --server, "http://127.0.0.1:7480", --token-file, /token/token, --, python3, /app/worker.py]
+    args: [raftq, run, --server, "http://127.0.0.1:7480", --token-file, /etc/raftq-client/token,
+           --, python3, /app/worker.py]
     volumeMounts:
-      - name: client-token
-        mountPath: /token
-        readOnly: true
+      - {name: raftq-client, mountPath: /etc/raftq-client, readOnly: true}
     resources:
       requests:
         cpu: 50m # without a CPU request, the worker starts slowly on a busy node
@@ -25,12 +24,8 @@ extraContainers:
         drop: [ALL]
 
 extraVolumes:
-  - name: client-token
+  - name: raftq-client
     secret:
-      secretName: raftq-auth # NAME-auth
-      # The agents fill this Secret only after their pods have started. If the volume were not optional, the pods of a
-      # new raftq cluster would never start.
-      optional: true
-      items:
-        - key: token
-          path: token
+      secretName: raftq-auth
+      optional: true  # the agents fill this Secret only after their pods have started
+      items: [{key: token, path: token}, {key: ca.crt, path: ca.crt}]

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import subprocess
+import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
@@ -27,12 +28,16 @@ class SellerProcess:
     def url(self) -> str:
         return f"http://{HOST}:{self.port}"
 
-    async def is_ready(self) -> bool:
+    async def readiness(self) -> int | None:
+        """Return the status of `/ready`, or `None` if the seller does not listen yet."""
         assert self.process.returncode is None, f"the seller has exited with code {self.process.returncode}"
         with suppress(aiohttp.ClientConnectionError):
             async with self.http.get("/ready") as response:
-                return response.status == 200
-        return False
+                return response.status
+        return None
+
+    async def is_ready(self) -> bool:
+        return await self.readiness() == 200
 
     async def response_until_closed(self, path: str) -> str:
         """Send a PUT request on a keep-alive connection, and return all that arrives until the seller closes it."""
@@ -46,16 +51,30 @@ class SellerProcess:
 
 @asynccontextmanager
 async def running_seller(command: Sequence[str | Path], agent_url: str, token: str) -> AsyncIterator[SellerProcess]:
-    """Start a seller, wait until it is ready, and kill it at the end. pytest shows its output if the test fails."""
+    """Start a seller whose token file has the text `token`, and wait until it is ready."""
+    with tempfile.TemporaryDirectory() as folder:
+        token_file = Path(folder, "token")
+        await asyncio.to_thread(token_file.write_text, token)
+        async with listening_seller(command, agent_url, token_file) as seller:
+            await until(seller.is_ready, "status 200 from the seller's /ready", every_s=0.05)
+            yield seller
+
+
+@asynccontextmanager
+async def listening_seller(
+    command: Sequence[str | Path], agent_url: str, token_file: Path | None
+) -> AsyncIterator[SellerProcess]:
+    """Start a seller, wait until it listens, and kill it at the end. pytest shows its output if the test fails."""
     [port] = free_ports(1)
-    variables = {"AGENT_URL": agent_url, "TOKEN": token, "LISTEN_HOST": HOST, "LISTEN_PORT": str(port)}
+    variables = {"AGENT_URL": agent_url, "LISTEN_HOST": HOST, "LISTEN_PORT": str(port)}
+    variables["TOKEN_FILE"] = str(token_file or "")
     variables["GORACE"] = "halt_on_error=1 atexit_sleep_ms=0"  # a data race in the Go seller fails the test
     process = await processes.create_subprocess_exec(*command, env=os.environ | variables, stdin=subprocess.DEVNULL)
     try:
         timeout = aiohttp.ClientTimeout(timeouts.CONDITION_S)
         async with aiohttp.ClientSession(f"http://{HOST}:{port}", timeout=timeout) as http:
             seller = SellerProcess(process, port, http)
-            await until(seller.is_ready, "status 200 from the seller's /ready", every_s=0.05)
+            await until(seller.readiness, "a response from the seller's /ready", every_s=0.05)
             yield seller
     finally:
         with suppress(ProcessLookupError):

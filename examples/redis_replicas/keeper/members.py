@@ -10,7 +10,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from raftq_k8s.client import Client, ClientError
+from raftq_k8s.client import Client, ClientError, TokenUnreadable
 
 from .rules import Cluster, Report
 
@@ -29,7 +29,7 @@ class Agent:
     async def read_cluster(self, me: str) -> tuple[Cluster, dict[str, str]]:
         """Return the agent's view, and the hosts of the connected members by name."""
         # `Client.members` lacks the term and the pods' addresses, which DNS learns only later.
-        headers = {"Authorization": f"Bearer {self._token_file.read_text('utf-8-sig').split()[0]}"}
+        headers = {"Authorization": f"Bearer {self._read_token()}"}
         async with self._http.get(f"{self._url}/v1/members", headers=headers, raise_for_status=True) as response:
             view = await response.json()
         hosts = {
@@ -41,6 +41,13 @@ class Agent:
         was_transferred = any(each.term == view["term"] and each.reason == "transfer" for each in failovers)
         members = frozenset(member["name"] for member in view["members"])
         return Cluster(view["term"], view["leader"], members, frozenset(hosts), was_transferred), hosts
+
+    def _read_token(self) -> str:
+        """Return the file's first line that is not empty. Raises `OSError` or `TokenUnreadable` until there is one."""
+        lines = self._token_file.read_text("utf-8-sig").strip().splitlines()
+        if not lines:
+            raise TokenUnreadable(f"{self._token_file} is empty; it must contain the API token")
+        return lines[0].strip()
 
     async def watch(self, changed: asyncio.Event) -> None:
         """Set `changed` whenever the leader changes."""
