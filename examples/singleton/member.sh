@@ -7,6 +7,6 @@ data=${DATA:-$(dirname "$0")/data}/raftq-$1
 mkdir -p "$data"
 exec raftq run --name "raftq-$1" --data "$data" --profile steady \
     --peers "raftq-0=127.0.0.1:$port,raftq-1=127.0.0.1:$((port + 1)),raftq-2=127.0.0.1:$((port + 2))" \
-    --raft-host 127.0.0.1 --raft-port $((port + $1)) \
+    --raft-port $((port + $1)) \
     --http-host 127.0.0.1 --http-port $((port + 80 + $1)) \
     -- python3 "$(dirname "$0")/worker.py"
