@@ -87,7 +87,7 @@ def test_member_follows_the_table(side, shape, files, own_files):
         if side == "dialer":
             _, connection = handshake_in_memory(presenting(files), member.client_context())
         else:
-            listener = member.server_context(lambda kind, reason: None)
+            listener = member.server_context()
             connection, _ = handshake_in_memory(listener, presenting(files, ssl.PROTOCOL_TLS_CLIENT))
         assert member.is_certificate_of(connection.getpeercert(), NAME) == (shape in ACCEPTED)
 
