@@ -12,13 +12,18 @@ PEERS = "raftq-0=10.0.0.1:7400,raftq-1=10.0.0.2:7400,raftq-2=[fd00::3]:7401"
 DIRECT = {"kubernetes": "on", "direct_route": "direct", "pod_uid": "u", "pod_ips": "10.0.0.1"}
 
 
+def with_secret(**settings):
+    return AgentConfig(**{"peer_secret_file": "secret", **settings})
+
+
 def in_a_pod(**changes):
-    return AgentConfig(**{"name": "raftq-1", "service": "raftq-headless", "namespace": "there", **changes})
+    return with_secret(**{"name": "raftq-1", "service": "raftq-headless", "namespace": "there", **changes})
 
 
 def test_described_settings_leave_out_defaults_and_secrets():
     config = in_a_pod(application_webhook="https://example.org/hook/open-sesame", http_port=7480)
     assert describe_settings(config) == {
+        "peer_secret_file": "secret",
         "name": "raftq-1",
         "service": "raftq-headless",
         "namespace": "there",
@@ -52,7 +57,7 @@ def test_initial_members_begin_at_the_first_ordinal():
 
 
 def test_number_of_peers_is_the_initial_cluster_size():
-    resolved = resolve(AgentConfig(name="raftq-1", peers=PEERS))
+    resolved = resolve(with_secret(name="raftq-1", peers=PEERS))
     assert len(resolved.bootstrap_rule.expected) == 3
     assert resolved.peers["raftq-2"] == HostPort("fd00::3", 7401)
 
@@ -60,7 +65,7 @@ def test_number_of_peers_is_the_initial_cluster_size():
 def test_member_beyond_the_initial_cluster_is_not_expected():
     for resolved in (
         resolve(in_a_pod(name="raftq-5")),
-        resolve(AgentConfig(name="raftq-2", peers=PEERS, initial_cluster_size=2)),
+        resolve(with_secret(name="raftq-2", peers=PEERS, initial_cluster_size=2)),
     ):
         assert resolved.name not in resolved.bootstrap_rule.expected
         assert resolved.bootstrap_rule.proposer == "raftq-0"
@@ -93,7 +98,7 @@ def test_advertised_address_is_the_name_of_the_pod():
     [
         (in_a_pod(pod_ips="10.0.0.1,fd00::1"), "10.0.0.1"),
         (in_a_pod(), None),
-        (AgentConfig(name="raftq-0", peers="raftq-0=db-0:7400"), "db-0"),
+        (with_secret(name="raftq-0", peers="raftq-0=db-0:7400"), "db-0"),
     ],
 )
 def test_address_is_that_of_the_pod_or_in_peers(settings, address):
@@ -101,7 +106,7 @@ def test_address_is_that_of_the_pod_or_in_peers(settings, address):
 
 
 def test_ipv6_address_is_advertised_in_brackets():
-    assert resolve(AgentConfig(name="raftq-2", peers=PEERS)).advertise_http == "[fd00::3]:7480"
+    assert resolve(with_secret(name="raftq-2", peers=PEERS)).advertise_http == "[fd00::3]:7480"
 
 
 def test_warning_for_an_even_number_of_members(snapshot):
@@ -156,9 +161,9 @@ def test_valid_addresses_are_accepted(address):
 
 
 def test_warning_if_peers_use_another_port():
-    (warning,) = resolve(AgentConfig(name="raftq-2", peers=PEERS)).warnings
+    (warning,) = resolve(with_secret(name="raftq-2", peers=PEERS)).warnings
     assert all(named in warning for named in ("7401", "raftq-2", "raft_port", "7400"))
-    assert resolve(AgentConfig(name="raftq-2", peers=PEERS, raft_port=7401)).warnings == ()
+    assert resolve(with_secret(name="raftq-2", peers=PEERS, raft_port=7401)).warnings == ()
 
 
 @pytest.mark.parametrize(
@@ -227,6 +232,7 @@ def test_invalid_combinations_are_rejected_with_one_line(settings, named, snapsh
         ({"auth_secret_name": "other"}, "auth_secret_name requires auth_secret"),
         ({"auth_secret": "/auth", "auth_secret_name": "../other"}, "auth_secret_name"),
         ({"auth_secret": "/auth", "auth_copies": "/run", "token_file": "/data/raftq.token"}, "/run/raftq.token"),
+        ({"auth_secret": "/auth", "auth_copies": "/run", "http_tls_ca": "/data/raftq.ca.crt"}, "/run/raftq.ca.crt"),
     ],
 )
 def test_settings_of_the_generated_secret_must_fit_together(settings, named):
@@ -237,6 +243,25 @@ def test_settings_of_the_generated_secret_must_fit_together(settings, named):
 def test_copies_may_be_placed_in_the_data_directory_explicitly():
     settings = in_a_pod(kubernetes="on", auth_secret="/auth", auth_copies="/data/", token_file="/data/raftq.token")
     assert resolve(settings).config == settings
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2", "localhost", "[::1]"])
+def test_agent_whose_peers_are_on_loopback_listens_only_there(host):
+    settings = AgentConfig(name="raftq-0", peers=f"raftq-0={host}:7400,raftq-1=127.0.0.1:7401")
+    assert resolve(settings).config.raft_host == host.strip("[]")
+
+
+@pytest.mark.parametrize(
+    "discovery", [{"peers": "raftq-0=127.0.0.1:7400,raftq-1=db-1:7400"}, {"service": "headless", "namespace": "there"}]
+)
+def test_agent_on_a_network_needs_authentication_or_a_chosen_address(discovery):
+    def raft_host(**settings):
+        return resolve(AgentConfig(name="raftq-0", **discovery, **settings)).config.raft_host
+
+    with pytest.raises(ConfigError, match=r"peer_secret_file.*raft_host"):
+        raft_host(token_file="token")
+    assert raft_host(peer_secret_file="secret") == raft_host(tls_cert="c", tls_key="k", tls_ca="ca") == ""
+    assert raft_host(raft_host="10.0.0.1") == "10.0.0.1"
 
 
 def test_address_may_be_written_as_people_write_it():
