@@ -1,6 +1,7 @@
 """The keys that the benchmarks store, and the agents that store them."""
 
 import asyncio
+import secrets
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager
@@ -45,9 +46,11 @@ def ticket_pieces(keys: int, keys_per_piece: int) -> Iterator[dict[str, object]]
 
 @asynccontextmanager
 async def agents_of(release: str | None, members: int, *, timed: bool) -> AsyncIterator[LocalCluster]:
-    """Start agents with the default settings. `release` is a commit, or `None` for the current code."""
+    """Start agents with a shared secret, as the chart does. `release` is a commit, or `None` for the current code."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        cluster = PatientCluster(Path(folder), members, ())
+        secret = Path(folder, "secret")
+        secret.write_text(secrets.token_hex())
+        cluster = PatientCluster(Path(folder), members, ("--peer-secret-file", str(secret)))
         for agent in cluster.agents:
             run_by(agent, release)
             if timed:
