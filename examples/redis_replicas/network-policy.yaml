@@ -1,4 +1,5 @@
 # For a namespace that restricts incoming connections. It lets the pods read each other's reports and copy data.
+# Apply it before you install, so that the chart sees it and admits the agents' own traffic.
 # Your own policy must admit the clients to the proxy's port 17379.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
