@@ -46,7 +46,6 @@ def test_no_values_make_exactly_these_objects(deployment: Deployment) -> None:
         ("RoleBinding", "raftq-bridge"),
         ("PodDisruptionBudget", "raftq"),
         ("Secret", "raftq-auth"),
-        ("NetworkPolicy", "raftq"),
     }
 
 

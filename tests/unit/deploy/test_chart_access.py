@@ -146,16 +146,12 @@ def test_only_the_agent_has_a_token_for_the_kubernetes_api(deployment: Deploymen
 
 
 def test_only_members_reach_the_raft_port(deployment: Deployment) -> None:
-    chart = deployment.template()
+    chart = deployment.template(networkPolicy={"allowExternal": True})
     policy, member = chart.one("NetworkPolicy"), chart.pod()["metadata"]["labels"]
     assert selected(policy["spec"]["podSelector"]["matchLabels"], member)
     other = {**member, "app.kubernetes.io/instance": "other"}
     assert [allowed(policy, 7400, labels) for labels in (member, other)] == [True, False]
     assert all(allowed(policy, port, other) for port in (1, 7399, 7401, 7480, 65535))
-
-
-def test_network_policy_can_be_left_out(deployment: Deployment) -> None:
-    assert ("NetworkPolicy", "raftq") not in deployment.template(networkPolicy={"enabled": False}).names()
 
 
 def test_agents_may_watch_the_pods_in_the_namespaces_of_singletons(deployment: Deployment) -> None:

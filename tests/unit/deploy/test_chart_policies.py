@@ -7,13 +7,21 @@ import pytest
 
 from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, PolicyPort, Restriction
 from tests.support.deploy.fake_cluster import fake_cluster
-from tests.support.deploy.rendered_chart import Deployment, Object, Objects, Refused, allowed
+from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, allowed
+from tests.support.deploy.reused_values import copy_with_reused_values, release_chart
+from tests.support.prerequisites import HISTORY
 
 pytestmark = pytest.mark.slow
 
 MEMBER = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": "raftq"}
 PROXY = {"ports": [{"name": "web-proxy", "port": 8081, "targetPort": 8080}]}
 PORTS = {7400, 7480, 7481, 8080, 8081, 9000}
+OPEN, CLOSED = {"allowExternal": True}, {"allowExternal": False}
+REQUESTED = {"enabled": True}
+NODE_PROXIES: Object = {"leaderPorts": [8080], "nodeProxy": {"enabled": True}}
+HARDENED: Object = {"files": (CHART / "values-hardened.yaml",), "auth": {"tokenReview": False}}
+"""The fake cluster has no ClusterRoles, which tokenReview needs."""
+BOTH_HELMS = pytest.mark.parametrize("helm", ["helm3", "helm"], indirect=True)
 
 
 def policy(name: str, direction: str = "Ingress", **selector: object) -> Object:
@@ -25,11 +33,22 @@ DENY = policy("deny")
 UNRELATED = policy("db", matchLabels={"app": "db"})
 
 
-def installed(deployment: Deployment, kind: str, **values: Any) -> Object:
-    found = deployment.template(**values).one(kind)
+def running(chart: Objects) -> list[Object]:
+    """Return the objects that the chart looks up, as the API server has them after Helm has applied `chart`."""
     owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
-    found["metadata"].setdefault("annotations", {}).update(owner)
-    return found | {"status": {"readyReplicas": 3}} if kind == "StatefulSet" else found
+    found = [each for each in chart if each["kind"] in ("StatefulSet", "DaemonSet", "Service", "NetworkPolicy")]
+    for each in found:
+        each["metadata"].setdefault("annotations", {}).update(owner)
+    return [each | {"status": {"readyReplicas": 3}} if each["kind"] == "StatefulSet" else each for each in found]
+
+
+def policies_of(chart: Objects) -> dict[str, Object]:
+    return {each["metadata"]["name"]: each["spec"] for each in chart if each["kind"] == "NetworkPolicy"}
+
+
+def bundled(*policies: Object) -> list[Object]:
+    """Return the policies as items of extraObjects."""
+    return [each | {"apiVersion": "networking.k8s.io/v1"} for each in policies]
 
 
 def beside(deployment: Deployment, *objects: Object, may_list: bool = True, **values: Any) -> Objects:
@@ -39,6 +58,41 @@ def beside(deployment: Deployment, *objects: Object, may_list: bool = True, **va
 
 def open_ports(chart: Objects, labels: dict[str, str] | None = None) -> set[int]:
     return {port for port in PORTS if allowed(chart.one("NetworkPolicy", "raftq"), port, labels or {})}
+
+
+@BOTH_HELMS
+def test_default_installation_has_no_policy_with_or_without_access_to_the_cluster(deployment: Deployment) -> None:
+    assert policies_of(beside(deployment)) == policies_of(deployment.template()) == {}
+
+
+@pytest.mark.parametrize(
+    "values", [{"leaderPorts": [8080]}, NODE_PROXIES, HARDENED], ids=["leaderPorts", "node proxies", "hardened"]
+)
+def test_features_get_a_policy_only_in_a_closed_namespace(deployment: Deployment, values: Object) -> None:
+    assert policies_of(beside(deployment, **values)) == {}
+    closed = beside(deployment, DENY, **values)
+    assert open_ports(closed) == set()
+    assert open_ports(closed, MEMBER) >= {7400, 7480}
+
+
+@pytest.mark.parametrize("values", [{"networkPolicy": REQUESTED}, {"peers": {"authentication": "none"}}], ids=str)
+def test_needed_policy_is_open_unless_the_namespace_has_policies(deployment: Deployment, values: Object) -> None:
+    assert open_ports(beside(deployment, **values)) == open_ports(deployment.template(**values)) == PORTS - {7400}
+    assert open_ports(beside(deployment, DENY, **values)) == set()
+
+
+def test_members_are_admitted_if_a_policy_in_extra_objects_isolates_them(deployment: Deployment) -> None:
+    before = running(deployment.template())
+    values: Object = {"extraObjects": bundled(DENY)}
+    for chart in (beside(deployment, **values), beside(deployment, *before, **values), deployment.template(**values)):
+        assert (open_ports(chart), open_ports(chart, MEMBER)) == (set(), {7400, 7480})
+
+
+def test_unrelated_policy_in_extra_objects_does_not_close_pods_that_may_be_running(deployment: Deployment) -> None:
+    before = running(deployment.template())
+    values: Object = {"extraObjects": bundled(UNRELATED)}
+    for chart in (beside(deployment, *before, **values), deployment.template(**values)):
+        assert policies_of(chart).keys() == {"db"}
 
 
 @pytest.mark.parametrize("other", [DENY, UNRELATED], ids=["deny", "unrelated"])
@@ -56,31 +110,80 @@ def test_proxy_opens_the_application_only_to_the_members(deployment: Deployment,
 
 
 def test_policy_of_another_raftq_release_does_not_count(deployment: Deployment) -> None:
-    other = deployment.template(release="other").one("NetworkPolicy")
-    assert open_ports(beside(deployment, other)) == PORTS - {7400}
+    other = deployment.template(release="other", networkPolicy=CLOSED).one("NetworkPolicy")
+    assert policies_of(beside(deployment, other)) == {}
 
 
 @pytest.mark.parametrize("is_open", [True, False])
 def test_upgrade_keeps_the_choice_unless_the_user_changes_it(deployment: Deployment, is_open: bool) -> None:
-    own = installed(deployment, "NetworkPolicy", networkPolicy={"allowExternal": is_open})
-    assert beside(deployment, own, may_list=False).one("NetworkPolicy")["spec"] == own["spec"]
-    changed = beside(deployment, own, networkPolicy={"allowExternal": not is_open})
+    before = deployment.template(networkPolicy={"allowExternal": is_open})
+    assert policies_of(beside(deployment, *running(before), may_list=False)) == policies_of(before)
+    changed = beside(deployment, *running(before), networkPolicy={"allowExternal": not is_open})
     assert open_ports(changed) == (set() if is_open else PORTS - {7400})
+    assert policies_of(beside(deployment, *running(before), networkPolicy={"enabled": False})) == {}
+
+
+@pytest.mark.parametrize("deleted", ["", "StatefulSet"])
+@pytest.mark.parametrize("values", [{}, NODE_PROXIES], ids=["default", "node proxies"])
+def test_upgrade_adds_no_policy_and_needs_no_permission_to_list_them(
+    deployment: Deployment, values: Object, deleted: str
+) -> None:
+    before = [each for each in running(beside(deployment, **values)) if each["kind"] != deleted]
+    assert policies_of(beside(deployment, *before, DENY, may_list=False, **values)) == {}
+
+
+def test_one_value_admits_the_members_after_the_namespace_was_closed(deployment: Deployment) -> None:
+    cured = beside(deployment, *running(deployment.template()), DENY, networkPolicy=CLOSED)
+    assert (open_ports(cured), open_ports(cured, MEMBER)) == (set(), {7400, 7480})
+
+
+def test_users_policy_with_the_name_of_the_charts_is_not_replaced(deployment: Deployment) -> None:
+    assert policies_of(beside(deployment, *running(deployment.template()), policy("raftq"))) == {}
+
+
+def test_node_proxies_that_are_added_to_isolated_members_admit_no_client(deployment: Deployment) -> None:
+    before = running(deployment.template(leaderPorts=[8080]))
+    assert policies_of(beside(deployment, *before, UNRELATED, **NODE_PROXIES)) == {}
+    chart = beside(deployment, *before, policy("members", matchLabels=MEMBER), **NODE_PROXIES)
+    assert "ingress" not in policies_of(chart)["raftq-node-proxy"]
+
+
+@HISTORY.mark
+@BOTH_HELMS
+@pytest.mark.parametrize("others", [(), (DENY,)], ids=["open", "members only"])
+def test_upgrades_and_rollbacks_keep_the_policies_of_the_release(
+    deployment: Deployment, tmp_path: Path, others: tuple[Object, ...]
+) -> None:
+    chart = beside(deployment, *others, chart=release_chart(), **NODE_PROXIES)
+    released = policies_of(chart)
+    assert released.keys() == {"raftq", "raftq-node-proxy"}
+    for step in (CHART, release_chart(), copy_with_reused_values(tmp_path / "reusing"), CHART):
+        chart = beside(deployment, *running(chart), DENY, chart=step, **NODE_PROXIES)
+        assert policies_of(chart) == released
+
+
+@HISTORY.mark
+def test_value_keeps_the_released_policy_without_access_to_the_cluster(deployment: Deployment) -> None:
+    """Argo CD prunes what is no longer rendered, so its users set the value before they sync."""
+    released = policies_of(deployment.template(chart=release_chart()))
+    for chart in (release_chart(), CHART):
+        assert policies_of(deployment.template(chart=chart, networkPolicy=OPEN)) == released != {}
 
 
 def test_policy_that_is_added_to_running_pods_neither_admits_nor_excludes_a_client(deployment: Deployment) -> None:
-    running = installed(deployment, "StatefulSet")
-    assert open_ports(beside(deployment, running, DENY)) == set()
-    assert open_ports(beside(deployment, running, UNRELATED, policy("out", "Egress"))) == PORTS - {7400}
+    before = running(deployment.template())
+    assert open_ports(beside(deployment, *before, DENY, networkPolicy=REQUESTED)) == set()
+    chart = beside(deployment, *before, UNRELATED, policy("out", "Egress"), networkPolicy=REQUESTED)
+    assert open_ports(chart) == PORTS - {7400}
 
 
 def test_user_must_choose_if_only_one_role_of_the_running_pods_is_isolated(deployment: Deployment) -> None:
-    running = installed(deployment, "StatefulSet")
+    before = running(deployment.template())
     leader, followers = (policy(role, matchLabels={"role": role}) for role in ("leader", "follower"))
     with pytest.raises(Refused, match=r"role=leader.*`allowExternal: false` under `networkPolicy`"):
-        beside(deployment, running, leader)
-    assert open_ports(beside(deployment, running, leader, networkPolicy={"allowExternal": False})) == set()
-    assert open_ports(beside(deployment, running, leader, followers)) == set()
+        beside(deployment, *before, leader, networkPolicy=REQUESTED)
+    assert open_ports(beside(deployment, *before, leader, networkPolicy=CLOSED)) == set()
+    assert open_ports(beside(deployment, *before, leader, followers, networkPolicy=REQUESTED)) == set()
     assert open_ports(beside(deployment, leader)) == set()
 
 
@@ -94,7 +197,7 @@ def test_notes_of_the_narrow_policy_name_the_egress_value_unless_it_is_on(
 
 
 def test_user_who_may_not_list_policies_is_told_the_value_with_which_to_install(deployment: Deployment) -> None:
-    with pytest.raises(Refused, match=r"networkPolicy\.allowExternal"):
+    with pytest.raises(Refused, match=r"networkPolicy\.allowExternal.*networkPolicy\.enabled=false"):
         beside(deployment, may_list=False)
     assert open_ports(beside(deployment, may_list=False, networkPolicy={"allowExternal": True})) == PORTS - {7400}
     assert ("StatefulSet", "raftq") in beside(deployment, may_list=False, networkPolicy={"enabled": False}).names()
@@ -143,6 +246,7 @@ def test_declared_ports_except_the_raft_port_are_open_without_port_ranges(deploy
         extraContainers=[{"name": "web", "image": "web:1", "ports": ports}],
         extraInitContainers=[sidecar],
         service={"extraPorts": extra},
+        networkPolicy=OPEN,
     )
     expected = [(53, "UDP"), (7400, "UDP"), *((each, "TCP") for each in (6379, 7480, 8080, 9000))]
     assert sorted(listed_ports(chart)) == sorted(expected)
@@ -223,7 +327,7 @@ def test_policies_allow_only_the_installed_or_chosen_meshes(
 
 
 def test_tunnels_are_open_without_port_ranges(deployment: Deployment) -> None:
-    assert sorted(listed_ports(deployment.template(apis=(ISTIO, LINKERD)))) == [
+    assert sorted(listed_ports(deployment.template(apis=(ISTIO, LINKERD), networkPolicy=OPEN))) == [
         (4143, "TCP"),
         (7480, "TCP"),
         (15008, "TCP"),

@@ -11,7 +11,7 @@ from tests.support.paths import REPOSITORY
 DOCS = REPOSITORY / "docs"
 
 SKIPPED_CHECKS = {
-    "raftq.chooseIngress": ["adds the chart's NetworkPolicy"],
+    "raftq.chooseFirstPolicy": ["adds the chart's NetworkPolicy"],
     "raftq.validateClaims": ["cannot shrink", "resize the volumes", "`persistence`", "`persistence`"],
     "raftq.validateExposure": ["`service.leaderType`"],
     "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],

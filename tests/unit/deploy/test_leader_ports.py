@@ -297,7 +297,7 @@ def test_policy_closes_the_raft_port_and_opens_nothing_that_is_closed(
 ) -> None:
     deny = {"kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": {"policyTypes": ["Ingress"]}}
     with fake_cluster(*[deny] * has_policy) as cluster:
-        chart = render(deployment, 8080, cluster=cluster, chart=chart_with_notes)
+        chart = render(deployment, 8080, cluster=cluster, chart=chart_with_notes, networkPolicy={"enabled": True})
     policy = chart.one("NetworkPolicy")
     assert (allowed(policy, 7400, {}), allowed(policy, 17080, {})) == (False, not has_policy)
     assert all(allowed(policy, port, chart.pod()["metadata"]["labels"]) for port in (7400, 7480, 8080))
@@ -318,7 +318,7 @@ def test_chart_that_cannot_see_the_users_policies_creates_none_by_default(
 ) -> None:
     chart = render(deployment, 8080, chart=chart_with_notes, **values)
     assert (("NetworkPolicy", "raftq") in chart.names()) == has_policy
-    assert ("shared secret" in " ".join(chart.notes().split())) != has_policy
+    assert "17080" in chart.notes()
 
 
 UNPROBED = {"name": "web", "image": "web", "ports": PORTS}

@@ -39,7 +39,8 @@ def running(chart: Objects, *, pods_of: Objects | None = None, ready: int = 3) -
     spec = (pods_of or chart).pod()["spec"]
     pods = [pod(each, spec, is_ready=each < ready) for each in range(3)]
     services = [chart.one("Service", name) for name in ("raftq", "raftq-leader")]
-    objects = [statefulset, *services, chart.one("NetworkPolicy", "raftq")]
+    policies = [each for each in chart if (each["kind"], each["metadata"]["name"]) == ("NetworkPolicy", "raftq")]
+    objects = [statefulset, *services, *policies]
     owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
     for each in objects:
         each["metadata"]["annotations"] = each["metadata"].get("annotations", {}) | owner
@@ -178,7 +179,7 @@ def policy(name: str, **spec: object) -> Object:
 
 def test_notes_warn_only_of_a_later_policy_that_is_defeated(deployment: Deployment, chart_with_notes: Path) -> None:
     objects = [
-        *running(install(deployment, leaderPorts=[SITE])),
+        *running(install(deployment, leaderPorts=[SITE], networkPolicy={"allowExternal": True})),
         policy("database", podSelector={"matchLabels": {"app": "database"}}, policyTypes=["Ingress"]),
         policy("everyone", ingress=[{}], policyTypes=["Ingress"]),
         policy("nobody", policyTypes=["Ingress"]),

@@ -46,6 +46,16 @@ def test_a_name_prefix_makes_what_the_chart_makes_under_that_name(deployment: De
     assert sorted(map(str, map(ordered, staging))) == sorted(map(str, map(ordered, chart)))
 
 
+def test_policy_that_an_overlay_adds_selects_the_renamed_pods(deployment: Deployment, tmp_path: Path) -> None:
+    values = {"allowExternal": False}
+    policy = deployment.template(namespace="raftq", networkPolicy=values).one("NetworkPolicy")
+    (tmp_path / "policy.yaml").write_text(yaml.safe_dump(policy))
+    overlay = {"resources": [os.path.relpath(MANIFESTS, tmp_path.resolve()), "policy.yaml"], "namePrefix": "staging-"}
+    (tmp_path / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
+    expected = deployment.template(release="staging-raftq", networkPolicy=values).one("NetworkPolicy")
+    assert deployment.customize(tmp_path).one("NetworkPolicy")["spec"] == expected["spec"]
+
+
 def without_helm(labels: dict[str, str]) -> None:
     del labels["app.kubernetes.io/managed-by"], labels["helm.sh/chart"]
 

@@ -60,7 +60,7 @@ def test_plain_file_scrapes_the_agent_beside_a_port_named_http(deployment: Deplo
 
 
 def test_network_policy_lets_prometheus_in(deployment: Deployment) -> None:
-    chart = deployment.template(monitoring=ALL_ON)
+    chart = deployment.template(monitoring=ALL_ON, networkPolicy={"allowExternal": True})
     [endpoint] = chart.one("PodMonitor")["spec"]["podMetricsEndpoints"]
     ports = {each["name"]: each["containerPort"] for each in chart.agent()["ports"]}
     assert allowed(chart.one("NetworkPolicy"), ports[endpoint["port"]], {"app.kubernetes.io/name": "prometheus"})

@@ -225,7 +225,7 @@ def test_proxies_of_open_members_are_open_and_the_user_can_decline_all_policies(
 def test_policies_of_the_proxies_do_not_close_another_release(deployment: Deployment) -> None:
     other = render(deployment, release="other", networkPolicy=CLOSED | {"egress": {"enabled": True}})
     policies = [each for each in other if each["kind"] == "NetworkPolicy"]
-    assert not is_closed(beside(deployment, *policies, **ON))
+    assert ("NetworkPolicy", "raftq") not in beside(deployment, *policies, **ON).names()
 
 
 def test_users_policy_for_the_proxies_is_never_defeated_silently(

@@ -20,12 +20,12 @@
   "If you render the chart without a cluster, give Helm your cluster's version with --kube-version"
 ) $kubernetes) -}}
 {{- end -}}
-{{- if not (or .Values.networkPolicy.enabled .Values.networkPolicy.isDeclined) -}}
+{{- if and .Values.networkPolicy.isUninformed (not .Values.networkPolicy.enabled) -}}
 {{- fail (print
-  "nodeProxy.enabled is true, but the chart would create no NetworkPolicy, so clients could bypass your policies for "
-  "the members through the node proxies. Under `networkPolicy`, set `allowExternal: true` to admit every client, or "
-  "`allowExternal: false` to admit only those that your policies allow. To write all policies yourself, set "
-  "`enabled: false` there (docs/network-policies.md#node-proxies)"
+  "nodeProxy.enabled is true, but the chart cannot see your NetworkPolicies without access to the cluster, so clients "
+  "could bypass your policies for the members through the node proxies. Under `networkPolicy`, set "
+  "`allowExternal: false` to admit only the clients that your policies allow. If you have no policies, or write all of "
+  "them yourself, set `enabled: false` there (docs/network-policies.md#node-proxies)"
 ) -}}
 {{- end -}}
 {{- $taken := keys (include "raftq.nodeProxySelector" . | fromYaml) -}}

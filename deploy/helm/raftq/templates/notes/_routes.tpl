@@ -108,7 +108,6 @@ Allow the other connections to these pods in a policy of your own (docs/network-
 The members also admit the node proxies (app.kubernetes.io/name=raftq-node-proxy), which admit nobody. Allow the clients of
 {{ include "raftq.name" . }}-leader-local and Prometheus to connect to those pods, on the same ports of the proxy.
 {{- end }}
-To admit every client on all ports except 7400 instead, set `allowExternal: true` under `networkPolicy`.
 {{- if not (or $values.egress.enabled .Values.running.egressPolicies) }}
 If the namespace also restricts egress, set `enabled: true` under `networkPolicy.egress`, so that the agents can elect a leader.
 {{- end }}
@@ -118,12 +117,6 @@ WARNING: The chart's NetworkPolicy admits every client, which defeats your polic
 {{ join ", " .Values.running.defeated }}.
 Allow your clients on the pods' ports {{ include "raftq.podPorts" . }} in your policies, and set
 `allowExternal: false` under `networkPolicy`. To keep admitting every client, set it to true (docs/network-policies.md).
-{{- else if .Values.running.isPolicyOmitted }}
-
-NOTE: The chart was rendered without access to the cluster, so it creates no ingress NetworkPolicy, and only the
-members' {{ eq .Values.peers.authentication "tls" | ternary "certificates guard" "shared secret guards" }} the Raft port
-7400. To close that port, set `allowExternal: true` under `networkPolicy`. If you have policies of your own, set it to false
-instead, and allow your clients on the pods' ports {{ include "raftq.podPorts" . }} (docs/network-policies.md).
 {{- else if .Values.routes }}
 {{- $ports := include "raftq.podPorts" . }}
 
