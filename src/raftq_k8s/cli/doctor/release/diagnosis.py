@@ -31,7 +31,13 @@ from raftq_k8s.cli.doctor.release.issue import (
     with_values,
 )
 from raftq_k8s.cli.doctor.release.lost_agent import describe_lost_agent
-from raftq_k8s.cli.doctor.release.network import EGRESS_VALUE, GUIDE, find_defeated_policies, find_missing_rules
+from raftq_k8s.cli.doctor.release.network import (
+    EGRESS_VALUE,
+    GUIDE,
+    MEMBERS_ONLY_VALUES,
+    find_defeated_policies,
+    find_missing_rules,
+)
 from raftq_k8s.cli.doctor.release.placement import (
     check_claim,
     check_creation,
@@ -180,11 +186,15 @@ def _check_policies(release: ReleaseObjects) -> Iterator[Finding]:
         yield Finding.warning("network", found, advice)
     for missing in find_missing_rules(release.network):
         advice = f"allow these connections in a NetworkPolicy (see {sidecar.GUIDE if release.is_sidecar else GUIDE})"
-        if missing.direction == "egress" and _has_top_level_values(release):
-            if f"{release.name}-egress" in missing.policies:
-                advice += ", or correct the Helm values under networkPolicy.egress"
+        if _has_top_level_values(release):
+            if missing.direction == "egress":
+                policy, section, values = f"{release.name}-egress", "networkPolicy.egress", [EGRESS_VALUE]
             else:
-                advice = with_values(f"{advice}, or let the chart allow them", [EGRESS_VALUE])
+                policy, section, values = release.name, "networkPolicy", [*MEMBERS_ONLY_VALUES]
+            if policy in missing.policies:
+                advice += f", or correct the Helm values under {section}"
+            else:
+                advice = with_values(f"{advice}, or let the chart allow them", values)
         if release.has_waiting_agent:
             yield Finding.error("network", str(missing), advice)
         else:

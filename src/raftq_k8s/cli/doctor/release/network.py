@@ -13,6 +13,7 @@ from raftq_k8s.cli.node_rules import has_ready_condition
 
 GUIDE = "docs/network-policies.md"
 EGRESS_VALUE = "networkPolicy.egress.enabled=true"
+MEMBERS_ONLY_VALUES = ("networkPolicy.enabled=true", "networkPolicy.allowExternal=false")
 
 _MEMBER_PORTS = {"RAFTQ_RAFT_PORT": 7400, "RAFTQ_HTTP_PORT": 7480}
 _USUAL_API_PORTS = (443, 6443, 8443, 16443)

@@ -151,6 +151,13 @@ def test_policy_is_blamed_instead_of_dns():
     assert "clusterDomain" not in symptom.advice
 
 
+def test_members_that_a_later_policy_isolates_get_the_values_of_the_charts_policy():
+    pods = [ready_pod(number) for number in range(3)]
+    assert not diagnosed(Network([], pods), pods)
+    [found] = diagnosed(Network([policy(kind="Ingress")], pods), pods)
+    assert advised_values(found.advice) == {"networkPolicy": {"enabled": True, "allowExternal": False}}
+
+
 def test_missing_rule_hides_no_other_cause():
     found = diagnosed(Network([policy()], WAITING), logs={"raftq-0": log_markers.ROLE_MISSING})
     assert [each.check for each in found] == ["network", "rights"]
