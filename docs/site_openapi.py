@@ -10,7 +10,7 @@ from raftq_k8s.api import openapi
 from raftq_k8s.api.auth import Access
 from raftq_k8s.release import VERSION
 
-_NEED_A_TOKEN = (Access.WRITE, Access.ADMINISTER)
+_NEED_A_TOKEN = (Access.READ_DOCUMENT, Access.WRITE, Access.ADMINISTER)
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:

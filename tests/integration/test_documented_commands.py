@@ -11,14 +11,16 @@ from unittest.mock import DEFAULT, AsyncMock, Mock
 
 import pytest
 import pytest_asyncio
+import yaml
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 from raftq_k8s.client import Client, NotLeaderInTerm, State, Unavailable
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
+from tests.support.agents.http_tls import HttpCertificate
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.deploy.rendered_chart import FAST_HELM
-from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks, values_blocks
+from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks, documented_file, values_blocks
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
 from tests.support.waiting import until
@@ -130,23 +132,72 @@ def _print(*_: object) -> None:
     raise _Printed
 
 
+CHART_POD = documented_file("values.yaml, for the token and the CA")
+CLIENT_POD = documented_file("in a client's pod, for the token and the CA")
+
+
+def test_guide_and_example_mount_the_token_and_the_ca_in_the_same_way():
+    example = yaml.safe_load((REPOSITORY / "examples/tickets/values.yaml").read_text())
+    [volume], [container] = CLIENT_POD["volumes"], CLIENT_POD["containers"]
+    assert (CHART_POD["extraVolumes"], CHART_POD["extraContainers"]) == ([volume], [container])
+    assert volume in example["extraVolumes"]
+    assert container["volumeMounts"][0] in example["extraContainers"][0]["volumeMounts"]
+
+
+class ClientPod:
+    """Has the files that the guide's volume provides, and an agent that needs the token and serves TLS."""
+
+    def __init__(self, folder: Path, port: int) -> None:
+        self._folder = folder
+        self._port = port
+
+    async def run(self, text: str, **names: object) -> dict[str, object]:
+        """Run an example with this pod's paths and addresses, and return its variables."""
+        [mount] = CLIENT_POD["containers"][0]["volumeMounts"]
+        text = text.replace(mount["mountPath"], str(self._folder))
+        text = re.sub(r"\b(raftq|localhost):7480\b", f"localhost:{self._port}", text)
+        if running := eval(compile(text, "example", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names):
+            await running
+        return names
+
+    def client(self) -> Client:
+        return Client(f"http://{HOST}:{self._port}", token=self._folder / "token")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def pod(tmp_path_factory):
+    agents, mounted = tmp_path_factory.mktemp("agent"), tmp_path_factory.mktemp("mounted")
+    certificate = HttpCertificate(agents / "tls")
+    (agents / "token").write_text("the-token\n")
+    secret = {"token": agents / "token", "ca.crt": certificate.ca}
+    for item in CLIENT_POD["volumes"][0]["secret"]["items"]:
+        (mounted / item["path"]).symlink_to(secret[item["key"]])
+    async with PatientCluster(agents, 1, ("--token-file", str(secret["token"]), *certificate.arguments())) as cluster:
+        yield ClientPod(mounted, (await cluster.leader()).http_port)
+
+
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.xdist_group("documented-commands")
 @pytest.mark.slow
-async def test_examples_of_the_client_work(cluster):
-    server = f"http://{HOST}:{cluster.agents[0].http_port}"
-    async with Client(server) as client:
+async def test_both_clients_of_the_security_guide_can_read(pod):
+    [text] = python_of("docs/security.md")
+    for line in text.splitlines():
+        names = await pod.run(f"client = {line}", Client=Client, Path=Path)
+        assert await names["client"].get("absent") is None
+
+
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.xdist_group("documented-commands")
+@pytest.mark.slow
+async def test_examples_of_the_client_work(pod):
+    async with pod.client() as client:
         counter, request = await client.put("counter", 7), await client.put("request", "me")
-        for block in blocks():
-            if block.page != "docs/client.md":
-                continue
-            text = block.text.replace("if_revision=7", f"if_revision={counter.revision}")
-            text = text.replace('"request", 41', f'"request", {request.revision}').replace("http://raftq:7480", server)
-            names = {"client": client, "print": _print}
-            example = eval(compile(text, block.page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
+        for text in python_of("docs/client.md"):
+            text = text.replace("if_revision=7", f"if_revision={counter.revision}")
+            text = text.replace('"request", 41', f'"request", {request.revision}')
             writing = asyncio.create_task(_write_continuously(client))
             try:
-                await example
+                await pod.run(text, client=client, print=_print)
                 assert "async for" not in text
             except _Printed:
                 pass
@@ -160,12 +211,9 @@ async def test_examples_of_the_client_work(cluster):
 @pytest.mark.parametrize(
     ("page", "key", "value"), [("README.md", "seat/7", "ann"), ("docs/keep-state.md", "order/ann", 1)]
 )
-async def test_example_of_state_stores_its_key(cluster, page, key, value):
-    server = (await cluster.leader()).url
-    text = python_of(page)[0]
-    code = compile(text.replace("http://localhost:7480", server), page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    await eval(code, {"Client": Client, "State": State, "os": os})
-    assert (await Client(server).get(key)).value == value
+async def test_example_of_state_stores_its_key(pod, page, key, value):
+    await pod.run(python_of(page)[0], Client=Client, State=State, Path=Path)
+    assert (await pod.client().get(key)).value == value
 
 
 def python_of(page):

@@ -49,7 +49,7 @@ class Program:
     """A Python process that runs `source` against the agent at `port`."""
 
     def __init__(self, path, source, port):
-        path.write_text(re.sub(r"http://[\w.]+:7480", f"http://{HOST}:{port}", source))
+        path.write_text(re.sub(r"https?://[\w.]+:7480", f"http://{HOST}:{port}", source))
         self._output = path.with_suffix(".log")
         with self._output.open("w") as output:
             self.process = processes.Popen([sys.executable, "-u", path], stdout=output, stderr=output)
