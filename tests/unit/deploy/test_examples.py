@@ -7,7 +7,7 @@ from urllib.parse import SplitResult, urlsplit
 import pytest
 
 from raftq_k8s.config.loader import load_config
-from raftq_k8s.util.certificates import http_api_names
+from raftq_k8s.util.certificate_names import http_api_names
 from raftq_k8s.util.host_port import is_loopback
 from tests.support.deploy.rendered_chart import Deployment
 from tests.support.paths import REPOSITORY
