@@ -12,6 +12,7 @@ DOCS = REPOSITORY / "docs"
 
 SKIPPED_CHECKS = {
     "raftq.chooseFirstPolicy": ["adds the chart's NetworkPolicy"],
+    "raftq.validateBackupToken": ["backup job"],
     "raftq.validateClaims": ["cannot shrink", "resize the volumes", "`persistence`", "`persistence`"],
     "raftq.validateExposure": ["`service.leaderType`"],
     "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],
@@ -19,12 +20,13 @@ SKIPPED_CHECKS = {
     "raftq.validateKeptPort": ["adds the proxy", "port name"],
     "raftq.validateKeptUser": ["keep the user 65532"],
     "raftq.validateLeaderPort": ["to a proxy port"],
+    "raftq.validatePeersMethod": ["`peers.authentication`"],
     "raftq.validatePeersSecret": ["`peers.secretName`"],
     "raftq.validateProtocols": ["Helm 3"],
     "raftq.validateProxyUpgrade": ["removes a proxy port"],
     "raftq.validateRemainingQuorum": ["break the quorum"],
     "raftq.validateRoleLabel": ["`roleLabel`"],
-    "raftq.validateTlsUpgrade": ["`tls.only`"],
+    "raftq.validateTlsUpgrade": ["`tls.only`", "generated CA"],
     "raftq.validateUnavailableFirst": ["break the quorum"],
     "raftq.validateUpgrade": ["`fullnameOverride`"],
     "raftq.validateUserUpgrade": ["`leaderPorts`"],
