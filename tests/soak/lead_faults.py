@@ -161,7 +161,7 @@ def roll_out(target: LeadTarget) -> None:
 def move(target: LeadTarget) -> None:
     release = target.scene.release
     leader = release.place(release.pods[release.wait_settled().name])
-    answer = release.access.ask(leader, "POST", f"/v1/elections/{ELECTION}/move", {}, 30.0, release.token)
+    answer = release.ask(leader, "POST", f"/v1/elections/{ELECTION}/move", {}, 30.0)
     assert answer.status == 200, f"the move has failed: {answer}"
 
 

@@ -128,7 +128,7 @@ def move(target: Target) -> None:
     if leader is None:
         raise Unanswered("no agent leads")
     place, path = release.place(release.pods[leader.name]), f"/v1/elections/{target.workload.name}/move"
-    answer = release.access.ask(place, "POST", path, {}, 30.0, release.token)
+    answer = release.ask(place, "POST", path, {}, 30.0)
     if answer.status != 200:
         raise Unanswered(f"{path}: {answer.status} {answer.body[:300]!r}")
 

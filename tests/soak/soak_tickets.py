@@ -94,7 +94,7 @@ def _run(release: Release, faults: Faults, options: argparse.Namespace) -> dict[
         pauses.setdefault(fault, []).append(round(pause_s, 2))
         say(f"[{number}/{len(plan)}, {len(sales)} tickets] {fault}: pause of {pause_s:.2f} s")
     leader = release.pods[release.wait_settled().name]
-    document = release.json(release.place(leader), "/v1/data", timeouts.CONDITION_S)
+    document = release.read(release.place(leader), "/v1/data", timeouts.CONDITION_S)
     tickets = len({sale.ticket for sale in sales})
     return {"seed": options.seed, "tickets": tickets, **audit(sales, document)._asdict(), "pauses_s": pauses}
 

@@ -30,7 +30,7 @@ def patch(release: Release, keys: dict[str, Any]) -> int:
     """Send a patch until it is stored or refused for lack of space, and return the status."""
 
     def send() -> int:
-        answer = release.access.ask(release.services[NAME], "PATCH", "/v1/data", keys, 10.0, release.token)
+        answer = release.ask(release.services[NAME], "PATCH", "/v1/data", keys, 10.0)
         if answer.status not in (200, FULL):
             raise Unanswered(f"{answer.status} {answer.body!r}")
         return answer.status
@@ -56,7 +56,7 @@ def digest_of_tickets(count: int) -> str:
 def digest(release: Release, member: str) -> str:
     def read() -> bytes | None:
         place = release.place(release.pods[member])
-        answer = release.access.ask(place, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S)
+        answer = release.ask(place, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S)
         return answer.body if answer.status == 200 else None
 
     return hashlib.sha256(eventually(read, f"the document of {member}")).hexdigest()

@@ -15,37 +15,27 @@ from tests.support import processes, timeouts
 from tests.support.cluster.backup_manual import Manual, commands_with, file_with
 from tests.support.cluster.cluster_access import Access, Answer, CommandFailed, Image, helm, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST
-from tests.support.cluster.elected_workload import ELECTION, ElectedWorkload, elected, let_agents_read_pods
+from tests.support.cluster.elected_workload import ELECTION, ElectedWorkload, elected, let_agents_read_pods, share_ca
 from tests.support.cluster.program_reports import PROGRAM, Reports, overlaps
-from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, namespace
+from tests.support.cluster.scraping import assert_prometheus_scrapes, generate_jobs
+from tests.support.cluster.tls_access import TlsAccess
 from tests.support.cluster.tls_release import (
     HARDENED,
+    OWN_CERTIFICATE,
     HardenedRelease,
-    TlsAccess,
     issue_certificate,
     removing_cluster_role,
 )
+from tests.support.prerequisites import PROMETHEUS
 from tests.support.waiting import eventually
 
-CA_CONFIG_MAP = "agents-ca"
-TOKEN_AND_CA = [{"serviceAccountToken": {"audience": "raftq", "path": "token"}}, {"configMap": {"name": CA_CONFIG_MAP}}]
-VOLUMES = [{"name": "raftq", "projected": {"sources": TOKEN_AND_CA}}]
-"""Puts the CA certificate beside the token, where the wrapper finds it without an option."""
 JOIN = {"key": "0123456789abcdef", "stops_within_ms": 10_000, "hold_ms": 2000}
 
 
 @pytest.fixture(scope="module")
-def pki(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return tmp_path_factory.mktemp("pki")
-
-
-@pytest.fixture(scope="module")
-def installed(access: Access, image: Image, own_namespace: str, pki: Path) -> Iterator[HardenedRelease]:
-    issue_certificate(pki, own_namespace)
-    with (
-        removing_cluster_role(own_namespace),
-        HardenedRelease(TlsAccess(access, pki / "ca.crt"), own_namespace) as release,
-    ):
+def installed(access: Access, image: Image, own_namespace: str) -> Iterator[HardenedRelease]:
+    with removing_cluster_role(own_namespace), HardenedRelease(access, own_namespace) as release:
         release.install(image, *HARDENED)
         yield release
 
@@ -57,14 +47,9 @@ def reports(installed: Release) -> Iterator[Reports]:
 
 
 @pytest.fixture(scope="module")
-def jobs(access: Access, installed: Release, shop: str, reports: Reports, pki: Path) -> ElectedWorkload:
+def jobs(access: Access, installed: Release, shop: str, reports: Reports) -> ElectedWorkload:
     """Return a singleton that is configured for TLS, but has not been created yet."""
-    return with_tls(access, shop, installed, reports, pki)
-
-
-def with_tls(access: Access, shop: str, release: Release, reports: Reports, pki: Path) -> ElectedWorkload:
-    kubectl("--namespace", shop, "create", "configmap", CA_CONFIG_MAP, f"--from-file={pki / 'ca.crt'}")
-    return ElectedWorkload(access, shop, f"https://{NAME}.{release.namespace}:7480", reports)
+    return ElectedWorkload(access, shop, share_ca(installed, shop), reports)
 
 
 def ask_leader(release: Release, method: str, path: str, value: Any = None, token: str = "") -> Answer:
@@ -109,7 +94,7 @@ def test_hardened_values_keep_their_promises(
     access: Access, release: HardenedRelease, jobs: ElectedWorkload, image: Image
 ) -> None:
     """The promises share one test, so that the other checks run while the singleton starts."""
-    jobs.create(image, 1, volumes=VOLUMES)
+    jobs.create(image, 1)
     data, admin, metrics = release.token, release.generated("admin-token"), release.generated("metrics-token")
     ask = partial(ask_leader, release)
 
@@ -151,6 +136,12 @@ def test_hardened_values_keep_their_promises(
         assert {each["name"] for each in eventually(status, "raftq status to succeed")["members"]} == {*MEMBERS}
 
 
+@PROMETHEUS.mark
+def test_prometheus_scrapes_with_tls_and_the_metrics_token(release: Release, tmp_path: Path) -> None:
+    [job] = generate_jobs(release, tmp_path)
+    assert_prometheus_scrapes(release, job, tmp_path)
+
+
 def test_backup_with_its_own_account_and_label_restores_the_document(
     release: Release, image: Image, tmp_path: Path
 ) -> None:
@@ -176,7 +167,7 @@ def test_helm_test_passes(release: Release) -> None:
 @pytest.mark.long
 def test_token_of_a_deleted_pod_is_rejected(release: Release, jobs: ElectedWorkload, image: Image) -> None:
     workload = jobs.named("deleted")
-    workload.create(image, 1, volumes=VOLUMES)
+    workload.create(image, 1)
     pod = workload.wait_running().pod
     join = partial(ask_leader, release, "POST", "/v1/elections/borrowed/join", JOIN, pod_token(workload, pod))
     assert join().status == 200
@@ -229,21 +220,26 @@ def test_cli_role_reaches_only_the_http_port_of_the_agents(release: Release) -> 
 
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
-def test_renewed_certificate_is_served_without_a_restart(release: HardenedRelease, pki: Path) -> None:
-    def processes_of_agents() -> set[tuple[str, int]]:
-        return {(pod.uid, pod.restarts) for pod in release.pods.values()}
+def test_own_certificate_is_renewed_without_a_restart(access: Access, image: Image, tmp_path: Path) -> None:
+    with namespace("renewed") as name, removing_cluster_role(name), HardenedRelease(access, name) as release:
+        issue_certificate(tmp_path, name)
+        release.install(image, *HARDENED, *OWN_CERTIFICATE)
+        tls = TlsAccess(access, release.ca, release.server_name)
 
-    def served() -> set[bytes | None]:
-        return {release.access.certificate(release.place(pod)) for pod in release.pods.values()}
+        def processes_of_agents() -> set[tuple[str, int]]:
+            return {(pod.uid, pod.restarts) for pod in release.pods.values()}
 
-    before, old = processes_of_agents(), eventually(served, "the first certificate")
+        def served() -> set[bytes | None]:
+            return {tls.certificate(release.place(pod)) for pod in release.pods.values()}
 
-    issue_certificate(pki, release.namespace)
+        before, old = processes_of_agents(), eventually(served, "the first certificate")
 
-    new = {ssl.PEM_cert_to_DER_cert((pki / "http-api" / "tls.crt").read_text())}
-    assert new != old
-    eventually(lambda: served() == new, "all agents to serve the new certificate", timeouts.RECOVERY_S, every_s=1)
-    assert processes_of_agents() == before
+        issue_certificate(tmp_path, name)
+
+        new = {ssl.PEM_cert_to_DER_cert((tmp_path / "http-api" / "tls.crt").read_text())}
+        assert new != old
+        eventually(lambda: served() == new, "all agents to serve the new certificate", timeouts.RECOVERY_S, every_s=1)
+        assert processes_of_agents() == before
 
 
 @pytest.mark.long
@@ -253,7 +249,7 @@ def test_keep_singleton_with_a_prestop_hook_survives_the_deletion_of_its_pod(
     """The program ignores SIGTERM, so the kubelet kills the container before the wrapper can report the exit."""
     let_agents_read_pods(jobs.namespace, release.namespace)
     workload = jobs.named("keeping")
-    workload.create(image, 0, "--on-outage", "keep", volumes=VOLUMES)
+    workload.create(image, 0, "--on-outage", "keep")
     busy = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN)\n{PROGRAM.read_text()}"
     hook = {"preStop": {"exec": {"command": ["sleep", "5"]}}}
     container = {"name": "main", "args": ["python3", "-c", busy], "lifecycle": hook}
@@ -271,8 +267,11 @@ def test_keep_singleton_with_a_prestop_hook_survives_the_deletion_of_its_pod(
 
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
-def test_hardening_a_running_installation_stops_no_singleton(access: Access, image: Image, tmp_path: Path) -> None:
-    with elected(access, image, ELECTION) as (release, reports, [plain]), removing_cluster_role(release.namespace):
+def test_hardening_a_running_installation_stops_no_singleton(access: Access, image: Image) -> None:
+    with (
+        elected(access, image, ELECTION, has_tls=False) as (release, reports, [plain]),
+        removing_cluster_role(release.namespace),
+    ):
 
         def upgrade_without_a_stop(*values: str) -> None:
             running, runs = plain.wait_running(), reports.of(ELECTION).keys()
@@ -281,14 +280,11 @@ def test_hardening_a_running_installation_stops_no_singleton(access: Access, ima
             assert plain.wait_running() == running
             assert reports.of(ELECTION).keys() == runs
 
-        issue_certificate(tmp_path, release.namespace)
-        with pytest.raises(CommandFailed, match="`only: false` under `tls`"):
-            release.upgrade(image, *HARDENED)
         upgrade_without_a_stop("--set", "tls.only=false")
 
         old_pods = plain.pods()
-        switched = with_tls(access, plain.namespace, release, reports, tmp_path)
-        switched.create(image, volumes=VOLUMES)
+        switched = ElectedWorkload(access, plain.namespace, share_ca(release, plain.namespace), reports)
+        switched.create(image)
         switched.wait_ready()
         eventually(lambda: switched.wait_running().pod not in old_pods, "the singleton to run in a new pod")
 

@@ -49,7 +49,7 @@ def play(request, tickets: Release, figures: list[str]) -> Callable:
             figure = await asyncio.to_thread(scenario, leader, *followers)
         figures.append(f"{figure} ({len(sales)} tickets)")
         agent = tickets.place(tickets.pods[tickets.wait_settled().name])
-        assert audit(sales, tickets.json(agent, "/v1/data", timeouts.CONDITION_S)) == Audit(lost=0, sold_twice=0)
+        assert audit(sales, tickets.read(agent, "/v1/data", timeouts.CONDITION_S)) == Audit(lost=0, sold_twice=0)
         tickets.assert_never_two_leaders()
 
     return lambda scenario: asyncio.run(play(scenario))

@@ -17,7 +17,7 @@ from tests.support.cluster.cluster_access import CHART, Image, Object, exchange,
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, NAME, create_namespace, delete_namespace
 from tests.support.cluster.s3_bucket import Bucket, rclone_image, serving_bucket
-from tests.support.cluster.tls_release import CERTIFICATE_SECRET, issue_certificate, removing_cluster_role
+from tests.support.cluster.tls_release import removing_cluster_role
 from tests.support.documented_commands import APPLY
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import S3_PROGRAMS
@@ -48,15 +48,11 @@ def seller_values(image: Image) -> Object:
     values: Object = yaml.safe_load((CHART / "values-hardened.yaml").read_text())
     values |= yaml.safe_load((TICKETS / "values.yaml").read_text())
     values |= {"image": image._asdict(), "networkPolicy": {"egress": {"enabled": True}}}
-    values["tls"]["secretName"] = CERTIFICATE_SECRET
-    ca = {"secretName": CERTIFICATE_SECRET, "items": [{"key": "ca.crt", "path": "ca.crt"}]}
-    values["extraVolumes"].append({"name": "ca", "secret": ca})
     [seller] = values["extraContainers"]
     seller["image"] = image.name
     seller["resources"]["limits"] = {"memory": "256Mi"}
-    seller["volumeMounts"].append({"name": "ca", "mountPath": "/ca"})
     seller["env"].append({"name": "AGENT_URL", "value": "https://localhost:7480"})
-    seller["env"].append({"name": "SSL_CERT_FILE", "value": "/ca/ca.crt"})
+    seller["env"].append({"name": "SSL_CERT_FILE", "value": "/etc/raftq-client/ca.crt"})
     return values
 
 
@@ -87,7 +83,6 @@ class Seller:
     def create_other_objects(self) -> None:
         self.kubectl("apply", "--filename=-", feed=RESTRICTIONS)
         self.kubectl("create", "configmap", "tickets", f"--from-file={TICKETS / 'server.py'}")
-        issue_certificate(self.manual.folder / "pki", self.namespace)
 
     def write_values(self, *without: str) -> None:
         values = {key: value for key, value in self.values.items() if key not in without}

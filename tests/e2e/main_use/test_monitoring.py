@@ -9,10 +9,10 @@ import pytest
 import yaml
 
 from deploy.monitoring.without_operator import scrape_config
-from tests.support.cluster.cluster_access import Access, Place, helm
+from tests.support.cluster.cluster_access import Access, helm
 from tests.support.cluster.operator_kinds import SPECS, operator_kinds
-from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
-from tests.support.deploy.prometheus_targets import scraped
+from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.cluster.scraping import assert_prometheus_scrapes
 from tests.support.prerequisites import PROMETHEUS
 
 VALUES = [
@@ -37,15 +37,7 @@ def test_api_stores_all_fields_for_the_operator(release: Release, kind: str) -> 
 
 @PROMETHEUS.mark
 def test_each_pod_is_scraped_once(release: Release, tmp_path: Path) -> None:
-    pods = json.loads(release.kubectl("get", "pods", "--output", "json"))["items"]
-    targets = scraped(scrape_config(release.get("PodMonitor", NAME)), pods, tmp_path)
-    assert sorted(each["pod"] for each in targets) == sorted(MEMBERS)
-    for each in targets:
-        address, _, port = each["__address__"].rpartition(":")
-        place = Place("pods", each["namespace"], each["pod"], address, int(port))
-        answer = release.access.ask(place, "GET", each["__metrics_path__"], timeout_s=10.0)
-        assert answer.status == 200
-        assert b"\nraftq_term " in answer.body
+    assert_prometheus_scrapes(release, scrape_config(release.get("PodMonitor", NAME)), tmp_path)
 
 
 def test_sidecar_of_grafana_finds_the_dashboards(release: Release) -> None:

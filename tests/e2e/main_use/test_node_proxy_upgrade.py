@@ -1,10 +1,11 @@
-"""`helm upgrade` of a release whose clients use the node proxies."""
+"""`helm upgrade` and `helm rollback` of a release whose clients use the node proxies."""
 
 from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
 
+from tests.soak.checked_clients import CheckedClients
 from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import CHART, Access, Image, helm
@@ -34,21 +35,29 @@ def release(access: Access, extra_image: Image) -> Iterator[Release]:
 
 
 @pytest.mark.parametrize("upgrade", ["values", "reused values", "released image"])
-def test_upgrade_fails_no_new_connection(
+def test_upgrade_and_rollback_fail_no_new_connection(
     release: Release, image: Image, extra_image: Image, upgrade: str, figures: list[str]
 ) -> None:
     routes = [NEW, NEW_BY_LABEL]
-    with closing(UntunedClient(release, image, "client", routes)) as client:
-        for route in routes:
-            client.wait_on_leader(route)
-        before = {route: client.failures(route) for route in routes}
+    with closing(UntunedClient(release, image, "client", routes)) as client, CheckedClients(release) as writers:
+
+        def count_failures() -> dict[str, int]:
+            release.wait_node_proxies_replaced()
+            for route in routes:
+                client.wait_on_leader(route)
+            return {route: client.failures(route) for route in routes}
+
+        before = count_failures()
         if upgrade == "reused values":
             helm("upgrade", NAME, CHART, "--namespace", release.namespace, "--reuse-values", *image.settings, *WAIT)
+        elif upgrade == "released image":  # it cannot generate a certificate
+            release.upgrade(extra_image, "--set=tls.enabled=false", *WAIT)
         else:
-            release.upgrade(extra_image if upgrade == "released image" else image, *WAIT)
-        release.wait_node_proxies_replaced()
-        for route in routes:
-            client.wait_on_leader(route)
-        assert {route: client.failures(route) for route in routes} == before
+            release.upgrade(image, *WAIT)
+        assert count_failures() == before
+        release.roll_back(1)
+        release.wait_rolled_out()
+        assert count_failures() == before
         pauses = ", ".join(f"{route} {client.longest_pause_s(route):.1f} s" for route in routes)
-        figures.append(f"longest pause in an upgrade with the {upgrade}: {pauses}")
+    writers.assert_correct()
+    figures.append(f"upgrade with the {upgrade} and rollback, longest pause: {pauses}; {writers}")

@@ -151,7 +151,7 @@ class GuideReader:
         return self.kubectl("exec", PODS[0], "--container=agent", "--", "sh", "-c", 'cat "$RAFTQ_TOKEN_FILE"')
 
     def credentials_on_volumes(self) -> list[str]:
-        find = ("find", "/var/lib/store/raftq", "-name", "*.token", "-o", "-name", "*.secret")
+        find = ("find", "/var/lib/store/raftq", "-name", "*.token", "-o", "-name", "*.secret", "-o", "-name", "*.key")
         return [file for pod in PODS for file in self.kubectl("exec", pod, "--", *find).split()]
 
     def describe_workload(self) -> dict[str, Any]:

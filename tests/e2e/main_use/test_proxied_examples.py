@@ -24,7 +24,7 @@ from tests.support.cluster.proxied_examples import (
     install_example,
 )
 from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, Release, namespace
-from tests.support.cluster.tls_release import CERTIFICATE_SECRET, HardenedRelease, TlsAccess, issue_certificate
+from tests.support.cluster.tls_release import CERTIFICATE_SECRET, HardenedRelease, issue_certificate
 from tests.support.paths import REPOSITORY
 from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import Unanswered, eventually
@@ -41,7 +41,7 @@ def release(
     with namespace(example.name) as name:
         if values == SECURED:
             issue_certificate(tmp_path / "pki", name)
-            release = HardenedRelease(TlsAccess(access, tmp_path / "pki" / "ca.crt"), name)
+            release = HardenedRelease(access, name)
         else:
             release = Release(access, name)
         with release:

@@ -23,13 +23,7 @@ from tests.support.cluster.restore_commands import (
     temporary_pods,
     wait_new_cluster,
 )
-from tests.support.cluster.tls_release import (
-    HARDENED,
-    HardenedRelease,
-    TlsAccess,
-    issue_certificate,
-    removing_cluster_role,
-)
+from tests.support.cluster.tls_release import HARDENED, HardenedRelease, removing_cluster_role
 from tests.support.releases.released_main import RELEASE, RELEASE_VERSION, source_of
 from tests.support.waiting import eventually
 
@@ -44,13 +38,11 @@ def release(access: Access) -> Iterator[Release]:
 
 
 @pytest.fixture
-def hardened(access: Access, image: Image, tmp_path: Path) -> Iterator[HardenedRelease]:
-    with namespace("rebuild") as name, removing_cluster_role(name):
-        issue_certificate(tmp_path / "pki", name)
-        with HardenedRelease(TlsAccess(access, tmp_path / "pki/ca.crt"), name) as release:
-            release.install(image, *HARDENED)
-            release.wait_settled()
-            yield release
+def hardened(access: Access, image: Image) -> Iterator[HardenedRelease]:
+    with namespace("rebuild") as name, removing_cluster_role(name), HardenedRelease(access, name) as release:
+        release.install(image, *HARDENED)
+        release.wait_settled()
+        yield release
 
 
 def full_document() -> tuple[str, int]:
@@ -61,7 +53,7 @@ def full_document() -> tuple[str, int]:
 
 def digest_on(release: Release, member: str) -> str | None:
     place = release.place(release.pods[member])
-    answer = release.access.ask(place, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S, token=release.token)
+    answer = release.ask(place, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S)
     return hashlib.sha256(answer.body).hexdigest() if answer.status == 200 else None
 
 

@@ -57,13 +57,19 @@ def test_write_through_any_pod_is_read_from_every_pod(release: Release) -> None:
         eventually(partial(written, name), f"a write through {name}")
     for pod in release.pods.values():
         for name in MEMBERS:
-            read = partial(release.json, release.place(pod), f"/v1/data/from-{name}")
+            read = partial(release.read, release.place(pod), f"/v1/data/from-{name}")
             assert eventually(read, f"from-{name} on {pod.name}") == {"by": name}
 
 
-def test_write_without_the_token_is_rejected(release: Release) -> None:
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_document_needs_the_token(release: Release, method: str) -> None:
     place = release.place(release.pods[release.wait_settled().name])
-    assert release.access.ask(place, "PUT", "/v1/data/anonymous", 1, timeouts.CONDITION_S).status == 401
+    assert release.access.ask(place, method, "/v1/data/anonymous", 1, timeouts.CONDITION_S).status == 401
+
+
+def test_new_installation_has_no_network_policy(release: Release) -> None:
+    """A policy that admits everybody would defeat those that the namespace gets later."""
+    assert release.kubectl("get", "networkpolicies", "--output=name") == ""
 
 
 def in_pod(release: Release, member: str, *words: str) -> str:

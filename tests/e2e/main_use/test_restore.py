@@ -44,11 +44,11 @@ def write(release: Release, value: str) -> None:
 def applied(release: Release) -> list[Any]:
     """The colour as each member has it: a backup holds what its member has applied."""
     path = "/v1/data/colour?consistency=local"
-    return [release.json(release.place(pod), path) for pod in release.pods.values()]
+    return [release.read(release.place(pod), path) for pod in release.pods.values()]
 
 
 def colour(release: Release) -> Any:
-    return eventually(lambda: release.json(release.services[BY_LABEL], "/v1/data/colour"), "an answer")
+    return eventually(lambda: release.read(release.services[BY_LABEL], "/v1/data/colour"), "an answer")
 
 
 def wait_explained(release: Release) -> list[str]:

@@ -6,15 +6,18 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.soak.checked_clients import CheckedClients
 from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.admission import admission_policies
-from tests.support.cluster.cluster_access import Access, Image, Object, Place, run
+from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image, Object, Place, run
+from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.cluster.web_example import PatientVisitors
 from tests.support.deploy.own_statefulset import STORE, store_chart
@@ -27,6 +30,7 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3 * timeouts.LONG_CLUSTER_TEST_S)]
 
 OWN, BY_LABEL, DIRECT, COPY = "web", "store-leader", "store-leader-direct", "copy"
+AGENTS = "agents"
 SERVER = """
 import http.server, json, os, signal, sys, threading
 
@@ -47,6 +51,12 @@ for port in sys.argv[1:]:
     threading.Thread(target=http.server.ThreadingHTTPServer(("", int(port)), Handler).serve_forever).start()
 signal.pause()
 """
+POLICY = {
+    "apiVersion": "networking.k8s.io/v1",
+    "kind": "NetworkPolicy",
+    "metadata": {"name": "clients"},
+    "spec": {"podSelector": {}, "ingress": [{"ports": [{"port": HTTP_PORT, "endPort": 65535}]}]},
+}
 
 
 def tcp_and_udp(name: str, number: int) -> tuple[Object, ...]:
@@ -67,6 +77,8 @@ class Version:
     is_held: bool = False
     """Whether a partition keeps the rollout from starting."""
     has_claim: bool = True
+    is_restricted: bool = False
+    """Whether a NetworkPolicy closes the Raft port, so that only the filter's policy admits the members."""
 
     def manifests(self) -> str:
         objects = parse(STORE.replace(", namespace: shop", ""))
@@ -89,7 +101,8 @@ class Version:
         }
         if not self.has_claim:
             del statefulset["spec"]["volumeClaimTemplates"], server["volumeMounts"]
-        return yaml.safe_dump_all(json.loads(json.dumps([headless, own, statefulset])))  # without anchors
+        own_objects = [headless, own, statefulset, *([POLICY] if self.is_restricted else [])]
+        return yaml.safe_dump_all(json.loads(json.dumps(own_objects)))  # without anchors
 
 
 class User:
@@ -168,6 +181,18 @@ class User:
         self._figures.append(f"{self.tool}, {step}: failures in {len(visitors[OWN].attempts)} connections: {counts}")
         assert not any(counts[each] for each in services), f"{step}: {failed_at}\n{self.release.watch.story()}"
 
+    @contextmanager
+    def loses_no_write(self, steps: str) -> Iterator[None]:
+        """Write through a Service of all agents, and check every answer."""
+        spec = {"selector": self.release.get("service", OWN)["spec"]["selector"], "ports": [{"port": HTTP_PORT}]}
+        service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": AGENTS}, "spec": spec}
+        self.release.kubectl("create", "--filename=-", feed=json.dumps(service))
+        with CheckedClients(self.release, self.place(AGENTS, HTTP_PORT)) as clients:
+            yield
+            clients.wait_continued()
+        clients.assert_correct()
+        self._figures.append(f"{self.tool}, {steps}: {clients}")
+
     def unresolved_ports(self, service: str) -> set[str]:
         """Return the names of the Service's ports that have no endpoint."""
         selector = f"--selector=kubernetes.io/service-name={service}"
@@ -181,6 +206,7 @@ def release(access: Access) -> Iterator[Release]:
     """Watch the namespace, and show the store's pods after a failure. The raftq chart is not installed."""
     with namespace("upgrades") as name, admission_policies(name), Release(access, name) as release:
         release.members = ("store-0", "store-1", "store-2")
+        release.auth_secret = "store-raftq-auth"
         yield release
         release.watch.assert_never_two_leaders(BY_LABEL, DIRECT)
 
@@ -253,13 +279,33 @@ def test_output_of_the_released_filter_is_upgraded_without_a_failed_connection(
     user.release.kubectl("create", "--filename=-", feed=json.dumps(copy))
     services = (BY_LABEL, DIRECT, COPY)
 
-    with user.loses_no_connection(f"the upgrade from {RELEASE}", *services):
-        user.deploy(version, f"--image={image.name}", *options)
-    eventually(lambda: not any(map(user.unresolved_ports, services)), "an endpoint for every port")
+    second_step = "an added proxy" if options else f"the rollback to {RELEASE}"
+    with user.loses_no_write(f"the upgrade from {RELEASE} and {second_step}"):
+        with user.loses_no_connection(f"the upgrade from {RELEASE}", *services):
+            user.deploy(version, f"--image={image.name}", *options)
+        eventually(lambda: not any(map(user.unresolved_ports, services)), "an endpoint for every port")
 
-    with user.loses_no_connection("an added proxy" if options else f"the rollback to {RELEASE}", *services):
-        if options:
-            user.deploy(version, f"--image={image.name}")
-        else:
-            user.roll_back()
-    eventually(lambda: not any(map(user.unresolved_ports, services)), "an endpoint for every port")
+        with user.loses_no_connection(second_step, *services):
+            if options:
+                user.deploy(version, f"--image={image.name}")
+            else:
+                user.roll_back()
+        eventually(lambda: not any(map(user.unresolved_ports, services)), "an endpoint for every port")
+
+
+@pytest.mark.needs_image.with_args(images.released, RELEASE)
+@pytest.mark.parametrize("tool", ["kubectl"])
+def test_output_of_the_released_filter_is_upgraded_and_rolled_back_under_enforced_policies(
+    user: User, image: Image, extra_image: Image, faults: Faults
+) -> None:
+    """Failed connections to the application are not counted, because a policy admits a new pod only after a moment."""
+    version = Version(image.name, is_restricted=True)
+    with faults.enforced_policies():
+        user.deploy(version, f"--image={extra_image.name}", source=source_of(RELEASE))
+        user.wait_rolled_out()
+        assert user.release.get("networkpolicy", "store-raftq")
+        with user.loses_no_write(f"the upgrade from {RELEASE} and the rollback, with enforced policies"):
+            for step in (partial(user.deploy, version, f"--image={image.name}"), user.roll_back):
+                step()
+                user.wait_rolled_out()
+                user.wait_served(BY_LABEL)

@@ -9,6 +9,7 @@ import pytest
 
 from raftq_k8s.client import ChangeSet, Client, ClientError
 from tests.support import timeouts
+from tests.support.cluster.cluster_access import HTTP_PORT
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, NAME, SELECTOR, Release
 from tests.support.waiting import eventually
@@ -40,9 +41,11 @@ def test_new_pods_elect_a_leader_and_ask_each_other_without_a_current_dns_answer
 
 async def client_of(release: Release, member: str, stack: AsyncExitStack) -> Client:
     """Return a client of the Service NAME, whose open connection the Service has routed to `member`."""
+    url = f"https://{release.services[NAME].address}:{HTTP_PORT}"
     while True:
         async with AsyncExitStack() as attempt:
-            client = await attempt.enter_async_context(Client(release.services[NAME].address, token=release.token))
+            client = Client(url, token=release.token, ca_pem=release.ca, server_name=release.server_name)
+            await attempt.enter_async_context(client)
             if (await client.status()).member == member:
                 stack.push_async_exit(attempt.pop_all())
                 return client

@@ -22,7 +22,7 @@
     `test_voters_follow_the_number_of_pods`, `test_member_with_a_wiped_volume_joins_again`,
     `test_pods_that_meet_late_bootstrap_one_cluster`
 14. *A disruption budget for the leader alone blocks every drain.* `test_leader_can_be_evicted_but_no_second_pod`
-15. *The port of the probes changes state without authentication.* `test_write_without_the_token_is_rejected`,
+15. *The port of the probes changes state without authentication.* `test_document_needs_the_token`,
     and `unit/api/test_auth.py` for every route
 16. *A candidate never contends again after a failure.* `test_killed_leader_can_lead_again`
 17. *v1 Endpoints, deprecated since Kubernetes 1.33.* `test_agents_have_the_documented_rights_only`
@@ -146,7 +146,7 @@ def test_stopping_leader_closes_open_connections_and_fails_no_request(
         return Leader(word["id"], word["term"]) if serves else None
 
     def closed_after_a_response() -> bool:
-        connection.request("GET", "/v1/data/none")
+        connection.request("GET", "/v1/data/none", headers={"Authorization": f"Bearer {release.token}"})
         response = connection.getresponse()
         response.read()
         assert response.status == 404

@@ -1,8 +1,10 @@
 """`helm upgrade` from the chart of the latest release to today's, and back, while clients check every answer."""
 
 import json
+import socket
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -11,9 +13,16 @@ from raftq_k8s.release import VERSION
 from tests.soak.checked_clients import CheckedClients
 from tests.support import timeouts
 from tests.support.cluster import images
-from tests.support.cluster.cluster_access import Access, Image
-from tests.support.cluster.raftq_release import DIRECT, NAME, Release, namespace
-from tests.support.cluster.web_example import Visitors, WebExample
+from tests.support.cluster.backup_manual import Manual
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image, Object
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import DIRECT, LOCAL, NAME, Release, namespace
+from tests.support.cluster.scraping import assert_prometheus_scrapes, generate_jobs
+from tests.support.cluster.tls_access import TlsAccess
+from tests.support.cluster.tls_release import OWN_CERTIFICATE, HardenedRelease, issue_certificate, removing_cluster_role
+from tests.support.cluster.untuned_client import UntunedClient
+from tests.support.cluster.web_example import PORT, Visitors, WebExample
+from tests.support.prerequisites import PROMETHEUS
 from tests.support.releases.released_main import RELEASE, RELEASE_VERSION, source_of
 from tests.support.waiting import eventually
 
@@ -21,6 +30,21 @@ pytestmark = [
     pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S),
     pytest.mark.needs_image.with_args(images.released, RELEASE),
 ]
+
+OLD_VALUES = ("reused", "file")
+DENY_INGRESS = """
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: deny}
+spec: {podSelector: {}, policyTypes: [Ingress]}
+"""
+ADMIT_CLIENTS = """
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: clients}
+spec: {podSelector: {}, ingress: [{ports: [{port: 7480}, {port: 17080}]}]}
+"""
+"""Opens the HTTP API and the proxies. Only the chart's policy admits the members to the Raft port."""
 
 
 @pytest.fixture
@@ -55,25 +79,105 @@ def wait_replaced(release: Release, clients: CheckedClients, version: str) -> No
     clients.wait_continued()
 
 
-@pytest.mark.parametrize("values", ["reused", pytest.param("file", marks=pytest.mark.long)])
-def test_upgrade_and_rollback_lose_nothing_and_give_no_false_answer(
-    release: Release, chart: Path, image: Image, values: str, figures: list[str]
-) -> None:
+@contextmanager
+def upgraded(release: Release, image: Image, *options: str, figures: list[str], subject: str) -> Iterator[None]:
+    """Upgrade before the block, and roll back after it. Check that no write was lost, and no answer was false."""
     before = cluster(release)
     with CheckedClients(release) as clients:
         start = time.monotonic()
-        options = ["--reuse-values"] if values == "reused" else ["--values", str(chart / "values.yaml")]
         release.upgrade(image, *options)
         wait_replaced(release, clients, VERSION)
-        figures.append(f"upgrade from {RELEASE}, values {values}: {time.monotonic() - start:.0f} s, {clients}")
+        figures.append(f"upgrade from {RELEASE}, {subject}: {time.monotonic() - start:.0f} s, {clients}")
         release.watch.wait_excluded_from_backups()
+        yield
         release.roll_back(1)
         wait_replaced(release, clients, RELEASE_VERSION)
     clients.assert_correct()
+    figures.append(f"upgrade from {RELEASE} and rollback, {subject}: {clients}")
     release.assert_never_two_leaders()
     release.assert_readers_follow_leader()
     assert cluster(release) == before
     eventually(lambda: bootstrap_record(release).get("cluster") == before, "the record of this cluster")
+
+
+def policies(release: Release) -> dict[str, Object]:
+    found = json.loads(release.kubectl("get", "networkpolicies", "--output=json"))["items"]
+    return {each["metadata"]["name"]: each["spec"] for each in found}
+
+
+@pytest.mark.parametrize("values", ["default", *(pytest.param(each, marks=pytest.mark.long) for each in OLD_VALUES)])
+def test_upgrade_and_rollback_lose_nothing_and_give_no_false_answer(
+    release: Release, chart: Path, image: Image, values: str, figures: list[str]
+) -> None:
+    """Only the new default values turn on TLS. The others have the release's `tls.enabled: false`."""
+    options = {"default": [], "reused": ["--reuse-values"], "file": ["--values", str(chart / "values.yaml")]}[values]
+    before = policies(release)
+    with upgraded(release, image, *options, figures=figures, subject=f"values {values}"):
+        service = release.services[NAME]
+        assert eventually(lambda: release.read(service, "/v1/data"), "a read with the token")
+        assert isinstance(release.client_access, TlsAccess) == (values == "default")
+        assert release.access.ask(service, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).status == 401
+        assert policies(release) == before != {}
+
+
+@pytest.mark.long
+@PROMETHEUS.mark
+def test_open_policy_keeps_admitting_everybody_in_a_namespace_that_was_closed_later(
+    release: Release, image: Image, faults: Faults, tmp_path: Path, figures: list[str]
+) -> None:
+    release.kubectl("create", "--filename=-", feed=DENY_INGRESS)
+    with faults.enforced_policies(), upgraded(release, image, figures=figures, subject="enforced open policy"):
+        [job] = generate_jobs(release, tmp_path)
+        assert_prometheus_scrapes(release, job, tmp_path)
+
+
+@pytest.mark.long
+@PROMETHEUS.mark
+def test_hardened_release_with_node_proxies_upgrades_and_rolls_back_under_enforced_policies(
+    access: Access, chart: Path, extra_image: Image, image: Image, faults: Faults, tmp_path: Path, figures: list[str]
+) -> None:
+    """The user's values file stays as it is, with the certificate that the release's hardened values need."""
+    values = ("--values", str(chart / "values-hardened.yaml"), *OWN_CERTIFICATE)
+    values += ("--set", "nodeProxy.enabled=true,networkPolicy.egress.enabled=true")
+    route = f"new {LOCAL}:{PORT}"
+    with (
+        faults.enforced_policies(),
+        namespace(f"hardened-{RELEASE}") as name,
+        removing_cluster_role(name),
+        HardenedRelease(access, name) as release,
+    ):
+        release.kubectl("create", "--filename=-", feed=f"{DENY_INGRESS}---{ADMIT_CLIENTS}")
+        issue_certificate(tmp_path / "pki", name)
+        WebExample(release, extra_image, *values, chart=chart)
+        leader = release.pods[release.wait_settled().name]
+        with pytest.raises(OSError):  # noqa: PT011 (a policy may reject or drop the connection)
+            socket.create_connection((leader.address, 7400), timeout=2).close()
+        [job, _] = generate_jobs(release, tmp_path)
+        client = UntunedClient(release, image, "client", [route])
+        client.wait_on_leader(route)
+        with upgraded(release, image, figures=figures, subject="hardened, node proxies, enforced policies"):
+            release.wait_node_proxies_replaced()
+            client.wait_on_leader(route)
+            assert_prometheus_scrapes(release, job, tmp_path)
+        release.wait_node_proxies_replaced()
+        client.wait_on_leader(route)
+        figures.append(
+            f"meanwhile, {client.failures(route)} of {len(client.answers(route))} failed at the node proxies"
+        )
+
+
+@pytest.mark.long
+def test_backup_job_gets_its_token_only_together_with_tls(
+    access: Access, chart: Path, extra_image: Image, image: Image, tmp_path: Path
+) -> None:
+    with namespace(f"backup-{RELEASE}") as name, Release(access, name) as release:
+        manual = Manual(name, image, tmp_path)
+        release.install(extra_image, *manual.prepare_volume(release), chart=chart)
+        with pytest.raises(CommandFailed, match=r"tls\.enabled"):
+            release.upgrade(image, "--reuse-values")
+        release.upgrade(image, "--reuse-values", "--set=tls.enabled=true")
+        release.wait_rolled_out()
+        manual.run_job("upgraded")
 
 
 @pytest.mark.long

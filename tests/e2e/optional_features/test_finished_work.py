@@ -12,7 +12,8 @@ from tests.support import processes, timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Image, Object, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST
-from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.cluster.elected_workload import share_ca, wrapper_volume
+from tests.support.cluster.raftq_release import Release
 from tests.support.paths import SUPPORT
 from tests.support.waiting import eventually
 
@@ -33,7 +34,7 @@ def test_program_finishes_its_work_in_a_rollout(
 ) -> None:
     command, notice = PROGRAMS[name]
     in_shop = partial(kubectl, "--namespace", shop)
-    agents = f"http://{NAME}.{release.namespace}:7480"
+    agents = share_ca(release, shop)
     in_shop("apply", "--filename", "-", feed=json.dumps(deployment(name, extra_image.name, command, agents)))
     in_shop("rollout", "status", f"deployment/{name}", f"--timeout={timeouts.RECOVERY_S:g}s")
 
@@ -66,11 +67,10 @@ def deployment(name: str, image: str, command: list[str], agents: str) -> Object
         "volumeMounts": [{"name": "raftq", "mountPath": "/var/run/secrets/raftq"}],
         "securityContext": security,
     }
-    token = {"serviceAccountToken": {"audience": "raftq", "path": "token"}}
     pod = {
         "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
         "containers": [container],
-        "volumes": [{"name": "raftq", "projected": {"sources": [token]}}],
+        "volumes": [wrapper_volume(agents)],
     }
     labels = {"app": name}
     spec = {

@@ -9,6 +9,7 @@ import pytest
 from tests.support.cluster import images, kopf_example
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.elected_workload import ca_config_map
 from tests.support.cluster.kopf_example import EXAMPLE, OPERATOR, KopfOperator
 from tests.support.cluster.raftq_release import Release
 from tests.support.waiting import eventually
@@ -18,7 +19,8 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_image.with_args(images.derived
 
 @pytest.fixture
 def operator(access: Access, release: Release, extra_image: Image) -> Iterator[KopfOperator]:
-    with kopf_example.applied(access, kopf_example.example_objects(extra_image, release.namespace)) as operator:
+    objects = [ca_config_map(release), *kopf_example.example_objects(extra_image, release.namespace)]
+    with kopf_example.applied(access, objects) as operator:
         operator.wait_ready()
         yield operator
 

@@ -12,10 +12,10 @@ from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.elected_workload import ElectedWorkload, let_agents_read_pods
+from tests.support.cluster.elected_workload import ElectedWorkload, let_agents_read_pods, share_ca
 from tests.support.cluster.led_workload import LedWorkload
 from tests.support.cluster.program_reports import Reports, Run, overlaps
-from tests.support.cluster.raftq_release import NAME, Release, namespace
+from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.paths import REPOSITORY, SUPPORT
 from tests.support.waiting import eventually
 
@@ -31,7 +31,7 @@ def reports(access: Access, installed: Release) -> Iterator[Reports]:
 
 @pytest.fixture(scope="module")
 def workload(access: Access, installed: Release, image: Image, shop: str, reports: Reports) -> ElectedWorkload:
-    made = ElectedWorkload(access, shop, f"http://{NAME}.{installed.namespace}:7480", reports)
+    made = ElectedWorkload(access, shop, share_ca(installed, shop), reports)
     made.create(image, trial_s=1)
     made.wait_ready()
     return made
@@ -62,7 +62,7 @@ def listed(release: Release, name: str = "jobs") -> dict[str, Any]:
 def patient(access: Access, release: Release, image: Image, shop: str, reports: Reports) -> Iterator[ElectedWorkload]:
     """Run a singleton with the longest lease, so that only a proof of its end lets a standby take over early."""
     name = f"patient-{secrets.token_hex(2)}"
-    made = ElectedWorkload(access, shop, f"http://{NAME}.{release.namespace}:7480", reports, name)
+    made = ElectedWorkload(access, shop, share_ca(release, shop), reports, name)
     made.create(image, 2, "--lease", "60")
     made.wait_ready()
     yield made
@@ -172,7 +172,7 @@ def test_container_that_is_killed_again_need_not_be_back(
     """
     with namespace("unlucky") as shop:
         let_agents_read_pods(shop, release.namespace)
-        unlucky = ElectedWorkload(access, shop, f"http://{NAME}.{release.namespace}:7480", reports, "unlucky")
+        unlucky = ElectedWorkload(access, shop, share_ca(release, shop), reports, "unlucky")
         unlucky.create(image, 2, "--lease", "60")
         unlucky.wait_ready()
         restarts = 0
@@ -275,7 +275,7 @@ def test_recipe_runs_once_and_moves(
     recipe = REPOSITORY / "examples" / folder
     deployment = (recipe / "deployment.yaml").read_text().replace(f"localhost/{name}:1", extra_image.name)
     assert len(deployment.splitlines()) <= 30
-    deployment = deployment.replace("http://raftq.raftq:7480", f"http://{NAME}.{release.namespace}:7480")
+    deployment = deployment.replace("https://raftq.raftq.svc:7480", share_ca(release, jobs.namespace))
     deployment = deployment.replace("    spec:\n", "    spec:\n      " + _SECURITY_OF_POD + "\n", 1)
     deployment = deployment.replace(f"- name: {name}\n", f"- {_SECURITY}\n          name: {name}\n")
     for address, address_here in addresses.items():

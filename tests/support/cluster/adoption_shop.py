@@ -7,11 +7,11 @@ import sys
 from typing import Any
 
 from tests.support import processes, timeouts
-from tests.support.cluster.cluster_access import Access, Image, Object
+from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image, Object
 from tests.support.cluster.deployed_pods import CPU_REQUEST
 from tests.support.cluster.elected_workload import ElectedWorkload
 from tests.support.cluster.program_reports import PROGRAM, Reports
-from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.cluster.raftq_release import Release
 
 SECURITY = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
 
@@ -27,9 +27,8 @@ class Shop:
         self.image = image.name
 
     def workload(self, name: str) -> ElectedWorkload:
-        return ElectedWorkload(
-            self._access, self.namespace, f"http://{NAME}.{self._release.namespace}:7480", self.reports, name
-        )
+        agents = f"https://{self._release.server_name}:{HTTP_PORT}"
+        return ElectedWorkload(self._access, self.namespace, agents, self.reports, name)
 
     def raftq(self, *words: str) -> subprocess.CompletedProcess[str]:
         """As on a laptop: from outside of the cluster."""

@@ -72,12 +72,16 @@ class Manual:
         [finding] = [each for each in findings if each["check"] == "backup"]
         return dict(finding)
 
-    def schedule_on_volume(self, release: Release, *options: str) -> None:
-        """Create the PVC unless it exists, and upgrade the Helm release with the page's values for a volume."""
+    def prepare_volume(self, release: Release) -> tuple[str, ...]:
+        """Create the PVC unless it exists, and return Helm's options for the page's values for a volume."""
         claim, _ = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
         release.kubectl("apply", "--filename=-", feed=json.dumps(claim))
         (self.folder / "backup.yaml").write_text(file_with("keep: 7"))
-        release.upgrade(self._image, "--values", str(self.folder / "backup.yaml"), *options)
+        return ("--values", str(self.folder / "backup.yaml"))
+
+    def schedule_on_volume(self, release: Release, *options: str) -> None:
+        """Upgrade the Helm release with the values of `prepare_volume`."""
+        release.upgrade(self._image, *self.prepare_volume(release), *options)
 
     def copy_from_volume(self) -> list[Path]:
         """Copy the PVC's files to this machine, and return them."""

@@ -10,9 +10,10 @@ import yaml
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.deployed_pods import DeployedPods
+from tests.support.cluster.elected_workload import share_ca
 from tests.support.cluster.heartbeat_store import HeartbeatStore
 from tests.support.cluster.program_reports import Run
-from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.cluster.raftq_release import Release
 from tests.support.cluster.route_history import Pod
 from tests.support.cluster.route_watch import Watch
 from tests.support.paths import REPOSITORY
@@ -37,7 +38,7 @@ class FastApiExample(DeployedPods):
     def create(self, image: Image) -> None:
         deployment = yaml.safe_load((FOLDER / "deployment.yaml").read_text())
         [container] = deployment["spec"]["template"]["spec"]["containers"]
-        here = {"RAFTQ_SERVER": f"http://{NAME}.{self._release.namespace}:7480", "STORE": self._store.url}
+        here = {"RAFTQ_SERVER": share_ca(self._release, self.namespace), "STORE": self._store.url}
         container["image"] = image.name
         container["env"] = [{**each, "value": here[each["name"]]} for each in container["env"]]
         container["env"].append({"name": "INTERVAL_S", "value": str(_INTERVAL_S)})

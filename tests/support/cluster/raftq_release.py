@@ -28,6 +28,7 @@ from tests.support.cluster.cluster_access import (
 )
 from tests.support.cluster.route_history import Pod, State, labelled_at, leaders, routed_at
 from tests.support.cluster.route_watch import RouteWatch
+from tests.support.cluster.tls_access import TlsAccess
 from tests.support.waiting import Unanswered, eventually
 
 NAME = "raftq"
@@ -118,11 +119,19 @@ def delete_namespace(name: str) -> None:
     kubectl("--namespace", name, *pods)
 
 
+def _json_of(answer: Answer, request: str) -> Any:
+    if answer.status != 200:
+        raise Unanswered(f"{request}: {answer.status} {answer.body[:300]!r}")
+    return answer.json()
+
+
 class Release:
     """Knows its pods from a watch, so that they can be reached while the API server is down.
 
     A context manager: the watch lasts until the end. Install the release inside, so that the watch sees its first pod.
     """
+
+    auth_secret = f"{NAME}-auth"
 
     def __init__(self, access: Access, namespace: str) -> None:
         self.access = access
@@ -177,8 +186,8 @@ class Release:
         self._forget_objects()
 
     def _forget_objects(self) -> None:
-        """Another version of the chart may have other Services, and another Secret with the token."""
-        for name in ("services", "token"):
+        """Another version of the chart may have other Services, and a new installation has other credentials."""
+        for name in ("services", "_credentials", "client_access"):
             vars(self).pop(name, None)
 
     def scale(self, replicas: int) -> None:
@@ -302,22 +311,56 @@ class Release:
     def leader_services(self) -> tuple[str, ...]:
         return tuple(service for service in (BY_LABEL, DIRECT) if service in self.services)
 
+    def secret(self, name: str) -> dict[str, str]:
+        """Return the decoded values of a Secret, or nothing if it does not exist."""
+        found = json.loads(self.kubectl("get", "secret", name, "--ignore-not-found", "--output", "json") or "{}")
+        return {key: base64.b64decode(value).decode() for key, value in found.get("data", {}).items()}
+
+    # Credentials
+
     @cached_property
+    def _credentials(self) -> dict[str, str]:
+        return self.secret(self.auth_secret)
+
+    def generated(self, key: str) -> str:
+        """Return the first line of a credential such as `admin-token`, or `""` if the release has none."""
+        return self._credentials.get(key, "").partition("\n")[0].strip()
+
+    @property
     def token(self) -> str:
-        """Bearer token of clients, or empty if the release has none."""
-        found = self.kubectl("get", "secret", f"{NAME}-auth", "--ignore-not-found", "--output", "json")
-        return base64.b64decode(json.loads(found)["data"]["token"]).decode() if found else ""
+        return self.generated("token")
+
+    @property
+    def ca(self) -> str:
+        """The agents' CA certificate in PEM format, or `""` if they have generated none."""
+        return self._credentials.get("ca.crt", "")
+
+    @property
+    def server_name(self) -> str:
+        """A name in the agents' certificates."""
+        return f"{NAME}.{self.namespace}.svc"
+
+    @cached_property
+    def client_access(self) -> Access:
+        """How a remote client reaches the agents: with TLS if they have a CA."""
+        return TlsAccess(self.access, self.ca, self.server_name) if self.ca else self.access
 
     # Reported state
 
     def json(self, place: Place, path: str, timeout_s: float = 2.0) -> Any:
-        answer = self.access.ask(place, "GET", path, timeout_s=timeout_s)
-        if answer.status != 200:
-            raise Unanswered(f"{place.name}{path}: {answer.status} {answer.body[:300]!r}")
-        return answer.json()
+        """Ask without TLS and without the token, which must be enough for everything but the document."""
+        return _json_of(self.access.ask(place, "GET", path, timeout_s=timeout_s), f"{place.name}{path}")
+
+    def ask(self, place: Place, method: str, path: str, value: Any = None, timeout_s: float = 2.0) -> Answer:
+        """Send a request with the API token, as a remote client does. Raises `Unanswered`."""
+        return self.client_access.ask(place, method, path, value, timeout_s, self.token)
+
+    def read(self, place: Place, path: str, timeout_s: float = 2.0) -> Any:
+        """Return the response to a `GET` with the API token. Raises `Unanswered` unless its status is 200."""
+        return _json_of(self.ask(place, "GET", path, timeout_s=timeout_s), f"{place.name}{path}")
 
     def put(self, place: Place, key: str, value: Any, timeout_s: float = 2.0) -> Answer:
-        return self.access.ask(place, "PUT", f"/v1/data/{key}", value, timeout_s, self.token)
+        return self.ask(place, "PUT", f"/v1/data/{key}", value, timeout_s)
 
     def status(self, name: str) -> Any:
         """`/v1/status` of a pod that runs."""
@@ -425,7 +468,7 @@ class Release:
         leader = self.leading()
         if leader and leader.name != successor:
             place = self.place(self.pods[leader.name])
-            self.access.ask(place, "POST", "/v1/transfer", {"to": successor}, 10.0, self.token)
+            self.ask(place, "POST", "/v1/transfer", {"to": successor}, 10.0)
 
     def wait_transferred(self, successor: str, within_s: float = timeouts.CONDITION_S) -> Leader:
         """Transfer the leadership until the successor leads: on a busy machine one attempt may fail."""

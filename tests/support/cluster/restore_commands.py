@@ -173,8 +173,8 @@ def wait_same_document(release: Release) -> Object:
 
     def same() -> list[Object] | None:
         places = [release.place(pod) for pod in release.pods.values()]
-        current = release.json(places[0], "/v1/data")
-        own = [release.json(place, "/v1/data?consistency=local") for place in places]
+        current = release.read(places[0], "/v1/data")
+        own = [release.read(place, "/v1/data?consistency=local") for place in places]
         return own if own == [current] * len(release.members) else None
 
     return eventually(same, "the leader's document on every member")[0]

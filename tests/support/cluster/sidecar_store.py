@@ -1,8 +1,6 @@
 """A user's own StatefulSet with five pods and `raftq sidecar`, whose application shares its volumes with the agents."""
 
-import base64
 import sys
-from functools import cached_property
 from pathlib import Path
 
 from tests.support.cluster.cluster_access import Access, Image, run
@@ -68,6 +66,8 @@ spec: {{selector: {{app: store, role: leader}}, ports: [{{port: 7480}}]}}
 
 
 class SidecarStore(Release):
+    auth_secret = "store-raftq-auth"
+
     def __init__(self, access: Access, namespace: str) -> None:
         super().__init__(access, namespace)
         self.members = tuple(f"store-{ordinal}" for ordinal in range(5))
@@ -81,9 +81,9 @@ class SidecarStore(Release):
     def pods(self) -> State[Pod]:
         return self.watch.pods.state
 
-    @cached_property
-    def token(self) -> str:
-        return base64.b64decode(self.get("secret", "store-raftq-auth")["data"]["token"]).decode()
+    @property
+    def server_name(self) -> str:
+        return f"store-0.store.{self.namespace}.svc"
 
     def describe_application_files(self) -> dict[Path, tuple[str, int, int, bytes | None]]:
         """Return the mode, owner, group and contents of everything on the volumes, except the agents' folders."""

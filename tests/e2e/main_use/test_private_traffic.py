@@ -1,0 +1,149 @@
+"""With the default values, neither another namespace nor somebody who sees the pods' traffic gets any data.
+
+The control runs the same steps with the latest release, and shows that the search finds what is sent in plain text.
+"""
+
+import json
+import secrets
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.cluster import images
+from tests.support.cluster.backup_manual import Manual
+from tests.support.cluster.client_pod import ClientPod
+from tests.support.cluster.cluster_access import CHART, HTTP_PORT, Access, Image, Object
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import NAME, Release, namespace
+from tests.support.cluster.recorded_traffic import RAFT_PORT, Flow, Recording, recording
+from tests.support.prerequisites import TCPDUMP
+from tests.support.releases.released_main import RELEASE, source_of
+from tests.support.waiting import eventually
+
+pytestmark = TCPDUMP.mark
+
+CLIENT = """
+import asyncio, os, sys
+from pathlib import Path
+from raftq_k8s.client import Client
+
+async def main(service, key, value):
+    async with {connect} as client:
+        revision = (await client.put(key, value)).revision
+        assert (await client.get(key)).value == value
+        assert (await anext(client.watch(revision - 1))).changes[0].value == value
+        print((await client.status()).member)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+STRANGER = """
+import sys, urllib.error, urllib.request
+for path in ("/v1/data", "/v1/events", "/v1/snapshot", "/v1/status"):
+    try:
+        print(urllib.request.urlopen(f"http://{sys.argv[1]}:7480{path}", timeout=10).status)
+    except urllib.error.HTTPError as error:
+        print(error.code)
+"""
+
+
+class ClientSetup(NamedTuple):
+    """How the manual of one version connects a client in another pod."""
+
+    connect: str
+    volumes: list[Object]
+    container: Object
+
+
+ITEMS = [{"key": name, "path": name} for name in ("token", "ca.crt")]
+CURRENT = ClientSetup(
+    'Client(f"https://{service}:7480", token=Path("/etc/raftq-client/token"), ca_file="/etc/raftq-client/ca.crt")',
+    [{"name": "raftq-client", "secret": {"secretName": f"{NAME}-auth", "optional": True, "items": ITEMS}}],
+    {"volumeMounts": [{"name": "raftq-client", "mountPath": "/etc/raftq-client", "readOnly": True}]},
+)
+RELEASED = ClientSetup(
+    'Client(f"http://{service}:7480", token=os.getenv("TOKEN"))',
+    [],
+    {"env": [{"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": f"{NAME}-auth", "key": "token"}}}]},
+)
+
+
+class Observed(NamedTuple):
+    traffic: Recording
+    private: dict[str, str]
+    """The texts that nobody else may see, by name."""
+    client: str
+    backup: str
+    """This and `client` are addresses of pods."""
+    stranger_statuses: list[str]
+    """The responses to a pod of another namespace: for the document, its events, a backup, and the status."""
+
+    def leaks(self) -> dict[str, list[Flow]]:
+        return {name: flows for name, text in self.private.items() if (flows := self.traffic.flows_with(text))}
+
+    def size(self, port: int) -> int:
+        return sum(len(stream) for flow, stream in self.traffic.streams.items() if flow.port == port)
+
+    def __str__(self) -> str:
+        sizes = " and ".join(f"{self.size(port):,} bytes on port {port}" for port in (RAFT_PORT, HTTP_PORT))
+        return f"{sizes}, which contain: {', '.join(self.leaks()) or 'nothing private'}"
+
+
+def observe(access: Access, faults: Faults, image: Image, chart: Path, setup: ClientSetup, folder: Path) -> Observed:
+    """Install a version, and record writes and reads, a failover and a backup."""
+    key, value = secrets.token_hex(16), secrets.token_hex(16)
+    with namespace("private") as own, namespace("stranger") as other, Release(access, own) as release:
+        manual = Manual(own, image, folder)
+        stranger = ClientPod(other, image, [])
+        release.install(image, *manual.prepare_volume(release), chart=chart)
+        client = ClientPod(own, image, setup.volumes, **setup.container)
+        client_address = client.wait_started()
+
+        def use_both_roles() -> bool:
+            """The follower forwards its client's write to the leader."""
+            leader = release.wait_settled().name
+            program = CLIENT.format(connect=setup.connect)
+            reached = [client.python(program, f"{NAME}-{role}", key, value).strip() for role in ("leader", "followers")]
+            return reached[0] == leader != reached[1]
+
+        with recording(release, faults, folder) as traffic:
+            eventually(use_both_roles, "a write through the leader, and one through a follower")
+            leader = release.wait_settled()
+            faults.kill(own, [leader.name])
+            release.wait_elected(leader)
+            eventually(use_both_roles, "the same writes after the failover")
+            manual.run_job("first-backup")
+
+        jobs = ("get", "pods", "--selector=job-name=first-backup", "--field-selector=status.phase=Succeeded")
+        [backup] = json.loads(release.kubectl(*jobs, "--output=json"))["items"]
+        stranger.wait_started()
+        statuses = stranger.python(STRANGER, f"{NAME}.{own}").split()
+        private = {"key": key, "value": value, "token": release.token, "shared secret": release.generated("secret")}
+    return Observed(traffic, private, client_address, backup["status"]["podIP"], statuses)
+
+
+def test_default_installation_shows_no_data_and_no_token(
+    access: Access, faults: Faults, image: Image, tmp_path: Path, figures: list[str]
+) -> None:
+    seen = observe(access, faults, image, CHART, CURRENT, tmp_path)
+
+    figures.append(f"recorded {seen}")
+    assert seen.size(RAFT_PORT) > 0
+    assert {seen.client, seen.backup} <= {flow.client for flow in seen.traffic.streams if flow.port == HTTP_PORT}
+    assert seen.leaks() == {}
+    assert seen.stranger_statuses == ["401", "401", "401", "200"]
+
+
+@pytest.mark.needs_image.with_args(images.released, RELEASE)
+def test_control_finds_the_data_and_the_token_of_the_latest_release(
+    access: Access, faults: Faults, extra_image: Image, tmp_path: Path, figures: list[str]
+) -> None:
+    seen = observe(access, faults, extra_image, source_of(RELEASE) / "deploy/helm/raftq", RELEASED, tmp_path)
+
+    figures.append(f"control with {RELEASE}: recorded {seen}")
+    leaks = seen.leaks()
+    assert leaks.keys() == {"key", "value", "token"}
+    directions = {(flow.port, flow.is_to_agent) for flow in leaks["value"]}
+    assert directions >= {(RAFT_PORT, True), (HTTP_PORT, True), (HTTP_PORT, False)}  # the first is masked
+    assert {seen.client, seen.backup} <= {flow.client for flow in leaks["value"]}
+    assert seen.stranger_statuses == ["200"] * 4
