@@ -261,7 +261,7 @@ def test_agent_on_a_network_needs_authentication_or_a_chosen_address(discovery):
     with pytest.raises(ConfigError, match=r"peer_secret_file.*raft_host"):
         raft_host(token_file="token")
     assert raft_host(peer_secret_file="secret") == raft_host(tls_cert="c", tls_key="k", tls_ca="ca") == ""
-    assert raft_host(raft_host="10.0.0.1") == "10.0.0.1"
+    assert (raft_host(raft_host="10.0.0.1"), raft_host(raft_host="*")) == ("10.0.0.1", "")
 
 
 def test_address_may_be_written_as_people_write_it():
