@@ -21,6 +21,7 @@ from benchmarks.shared.stage import Stage
 from tests.support.cluster import images, kopf_example
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.elected_workload import ca_config_map
 from tests.support.cluster.kopf_example import OPERATOR, KopfOperator
 from tests.support.cluster.raftq_release import Release
 from tests.support.waiting import eventually
@@ -80,7 +81,7 @@ class _Kill(NamedTuple):
 def measure(access: Access, faults: Faults, release: Release, rounds: int) -> Result:
     """Kill the working replica of each case in turn, and return how each case recovered in each round."""
     image = images.derived(kopf_example.EXAMPLE)
-    with _peering_definition(), _operators(access) as start:
+    with _peering_definition(), _operators(access, release) as start:
         shipped = start(kopf_example.example_objects(image, release.namespace))
         fixed = start(_with_peering(image, "${POD_IP//./}", POD_ID="metadata.name", POD_IP="status.podIP"))
         randoms = []
@@ -123,13 +124,13 @@ def _kill_and_replace(faults: Faults, operator: KopfOperator) -> Recovery:
 
 
 @contextmanager
-def _operators(access: Access) -> Iterator[Callable[[list[Object]], KopfOperator]]:
+def _operators(access: Access, release: Release) -> Iterator[Callable[[list[Object]], KopfOperator]]:
     """Yield a function that applies an operator. At the end, delete all operators at once, which saves a minute."""
     stacks: list[ExitStack] = []
 
     def start(objects: list[Object]) -> KopfOperator:
         stacks.append(ExitStack())
-        return stacks[-1].enter_context(kopf_example.applied(access, objects))
+        return stacks[-1].enter_context(kopf_example.applied(access, [*objects, ca_config_map(release)]))
 
     try:
         yield start

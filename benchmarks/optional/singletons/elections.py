@@ -131,7 +131,7 @@ def measure_program_crashes(stage: Stage) -> Iterator[Figure]:
     def killed(run: Run) -> Callable[[], None]:
         return stage.faults.killer(workload.namespace, [run.pod], process=run.process)
 
-    with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
+    with elected(stage.access, stage.image, "jobs", has_tls=False) as (release, reports, (workload,)):
         yield from _measure_container_kills(stage, workload, tls=False)
         seconds = time_starts(workload, stage.few_rounds, killed)
         yield figure("singleton's program killed → singleton starts again", "s", "0.2", seconds)
