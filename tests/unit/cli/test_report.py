@@ -75,6 +75,17 @@ def test_secrets_of_a_hardened_agent_are_removed(tmp_path: Path, monkeypatch: py
     assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
 
 
+def test_key_of_the_generated_ca_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "raftq.ca.key").write_text("open-sesame\n")
+    monkeypatch.setenv("RAFTQ_HTTP_TLS_KEY", str(tmp_path / "raftq.tls.pem"))
+    assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
+
+
+def test_token_of_short_words_is_removed(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("open the door\n")
+    assert without_secrets("x open the door y", find_secrets(tmp_path / "token")) == "x [removed] y"
+
+
 def test_service_account_token_is_removed() -> None:
     assert without_secrets("x eyJhbGciOiJSUzI1NiJ9.eyJhdWQiOiJyYWZ0cSJ9.c2ln-_ y", []) == "x [removed] y"
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.auth_secret import COPIES, AuthSecret, AuthTimings
+from raftq_k8s.controllers.auth_copies import COPIES
+from raftq_k8s.controllers.auth_secret import AuthSecret, AuthTimings
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.storage.schema import DATABASE_FILE
