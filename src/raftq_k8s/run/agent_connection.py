@@ -17,13 +17,17 @@ Selector: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", sele
 _READ_BYTES = 65536
 
 
+class TlsFailed(OSError):
+    """No verified TLS connection could be set up. The message gives the cause and the remedy."""
+
+
 class Tls(Protocol):
     @property
     def would_block(self) -> tuple[type[OSError], ...]:
         """The exceptions that a non-blocking TLS socket raises if it has no data."""
 
     def secure(self, connected: socket.socket, name: str) -> socket.socket:
-        """Do the handshake, and verify that the certificate has `name`. Raise `OSError` on failure."""
+        """Do the handshake, and verify that the certificate has `name`. Raise `TlsFailed` or `TimeoutError`."""
 
 
 def load_tls(ca_file: str | None) -> "AgentTls":

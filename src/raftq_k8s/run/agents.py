@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from raftq_k8s.run.agent_choice import Address, AgentChoice, AgentFailure
-from raftq_k8s.run.agent_connection import AgentConnection, Tls
+from raftq_k8s.run.agent_connection import AgentConnection, Tls, TlsFailed
 from raftq_k8s.run.connect_timeout import ConnectTimeout
 from raftq_k8s.run.election_client import FAILED_HEADER, TRIALS_HEADER, ElectionRequest
 from raftq_k8s.run.http_messages import IncompleteResponse, MalformedResponse, Response
@@ -144,6 +144,8 @@ class AgentsClient:
         """
         self._action = ""
         """Action of the latest request."""
+        self._tls_failure: AgentUnavailable | None = None
+        """The latest failure of TLS in this round, unless an agent has responded since."""
 
     @property
     def begins_round(self) -> bool:
@@ -240,6 +242,7 @@ class AgentsClient:
             response = self._connection.receive()
         except (OSError, MalformedResponse) as error:
             raise self._broken(error) from error
+        self._tls_failure = None
         if response.closes:
             self.drop()
         answer: dict[str, Any] = {}
@@ -287,7 +290,7 @@ class AgentsClient:
     def _broken(self, error: Exception) -> AgentUnavailable:
         failure = AgentFailure.TIMEOUT if isinstance(error, TimeoutError) else AgentFailure.NO_AGENT
         reason = _describe_failure(error, self._scheme, self._choice.address[1], self._other_server)
-        return self._unavailable(reason, failure)
+        return self._unavailable(reason, failure, is_about_tls=isinstance(error, TlsFailed))
 
     def _other_cluster(self, cluster: str | None) -> AgentUnavailable:
         self._choice.reject(cluster)
@@ -313,11 +316,26 @@ class AgentsClient:
         return ElectionRequestRefused(reason, response.status)
 
     def _unavailable(
-        self, reason: str, failure: AgentFailure = AgentFailure.NO_AGENT, leader: Address | None = None
+        self,
+        reason: str,
+        failure: AgentFailure = AgentFailure.NO_AGENT,
+        leader: Address | None = None,
+        *,
+        is_about_tls: bool = False,
     ) -> AgentUnavailable:
+        """Select the next agent, and return the error to raise.
+
+        Callers log only the error that ends a round. If TLS has failed in that round, that failure is returned, because
+        the last address may belong to a pod that no longer exists.
+        """
         host, port = self._choice.address
         self._fail(failure, leader)
-        return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
+        error = AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
+        if is_about_tls:
+            self._tls_failure = error
+        if self.begins_round and self._tls_failure is not None:
+            error, self._tls_failure = self._tls_failure, None
+        return error
 
     def _fail(self, failure: AgentFailure, leader: Address | None = None) -> None:
         self.drop()

@@ -14,6 +14,7 @@ from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequest
 from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.run.sidecar_client import ApplicationClient, LocalAgentUnavailable
 from tests.support import processes
+from tests.support.kube.closed_port import closed_port
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.programs.fake_agent import FakeAgent
 
@@ -90,6 +91,20 @@ def test_name_of_server_is_verified_at_a_members_address(serve, ca_file):
     agents._names._known["localhost"] = ["127.0.0.1"]
     agents.timed_out()
     assert ask(agents) == member.port
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_round_ends_with_its_tls_failure_although_the_last_address_is_dead(serve, ca_file, is_trusted):
+    service = serve() if is_trusted else serve(ClusterAuthority())
+    service.status = 503
+    with closed_port() as dead:
+        given = [(SERVICE, service.port), (SERVICE, dead)]
+        agents = AgentsClient(given, "jobs", dict, connect_ms=30_000.0, tls=load_tls(str(ca_file)))
+        failure(agents)
+        assert not agents.begins_round
+        last = failure(agents)
+    assert agents.begins_round
+    assert (str(ca_file) in last, f":{dead} " in last) == (not is_trusted, is_trusted)
 
 
 def test_member_without_tls_gets_no_request(serve, ca_file):
