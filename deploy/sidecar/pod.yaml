@@ -54,4 +54,7 @@ spec:
           secret:
             secretName: NAME-auth
             defaultMode: 292 # 0444
-            optional: true # the agent waits for the Secret's data, or uses the copies on its volume
+            optional: true # the agent waits for the Secret's data, or uses its copies
+        # The copies of the credentials, which include the CA's key. The application could read them on its volume.
+        - name: raftq-credentials
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}

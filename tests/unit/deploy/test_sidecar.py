@@ -96,9 +96,19 @@ def test_agent_has_the_image_credentials_and_limits_of_the_chart(tmp_path: Path,
     plain = render(tmp_path, kustomization=ONLY_COMPONENTS)
     for field in ("image", "resources"):
         assert plain.agent()[field] == chart.agent()[field]
-    for name in ("AUTH_SECRET", "PEER_SECRET_FILE", "TOKEN_FILE", "KUBERNETES", "POD_UID"):
+    for name in ("AUTH_SECRET", "KUBERNETES", "POD_UID"):
         assert settings(plain)[f"RAFTQ_{name}"] == settings(chart)[f"RAFTQ_{name}"]
+    for name in ("PEER_SECRET_FILE", "TOKEN_FILE", "HTTP_TLS_CERT", "HTTP_TLS_KEY", "HTTP_TLS_CA"):
+        assert settings(plain)[f"RAFTQ_{name}"] == settings(chart)[f"RAFTQ_{name}"].replace("/data/", "/run/raftq/")
     assert plain.agent()["securityContext"].items() >= chart.agent()["securityContext"].items()
+
+
+def test_application_mounts_no_volume_that_has_the_key_of_the_ca(tmp_path: Path) -> None:
+    plain = render(tmp_path, kustomization=ONLY_COMPONENTS)
+    mounts = {each["mountPath"]: each["name"] for each in plain.agent()["volumeMounts"]}
+    private = {mounts[settings(plain)[name]] for name in ("RAFTQ_AUTH_COPIES", "RAFTQ_AUTH_SECRET")}
+    application = plain.pod()["spec"]["containers"][0]
+    assert private.isdisjoint(each["name"] for each in application["volumeMounts"])
 
 
 def test_names_come_from_the_statefulset(tmp_path: Path) -> None:
@@ -160,7 +170,7 @@ def filtered(objects: Objects, image: str, **options: object) -> Objects:
     return Objects(add_sidecar(objects, SidecarOptions(image, **options))[0])
 
 
-def test_filter_agrees_with_the_component_except_for_the_credentials(tmp_path: Path) -> None:
+def test_filter_agrees_with_the_component(tmp_path: Path) -> None:
     monitored = KUSTOMIZATION.replace("[raftq-sidecar]", "[raftq-sidecar, raftq-sidecar/pod-monitor]")
     component = render(tmp_path, kustomization=monitored + proxy_patch())
     options = {"direct_route": False, "monitoring": {}, "settings": {"auth_secret_name": "store-auth"}}
@@ -170,12 +180,9 @@ def test_filter_agrees_with_the_component_except_for_the_credentials(tmp_path: P
         assert result.one(kind) == component.one(kind)
     assert result.one("RoleBinding")["roleRef"] == component.one("RoleBinding")["roleRef"]
 
-    in_memory = {f"RAFTQ_{name}" for name in ("AUTH_COPIES", "AUTH_SECRET_NAME", "PEER_SECRET_FILE", "TOKEN_FILE")}
-    assert {name for name, value in settings(result).items() if settings(component).get(name) != value} == in_memory
-    assert settings(component).keys() <= settings(result).keys()
+    assert settings(result) == settings(component) | {"RAFTQ_AUTH_SECRET_NAME": "store-auth"}
     ours, theirs = (json.loads(json.dumps(each.pod())) for each in (result, component))
     (_, agent, proxy), (_, their_agent, their_proxy) = (each["spec"]["containers"] for each in (ours, theirs))
-    assert [ours["spec"]["volumes"].pop()["name"], agent["volumeMounts"].pop()["name"]] == ["raftq-credentials"] * 2
     agent["env"] = their_agent["env"]
     # The guide's proxy has other names, and no group of its own.
     proxy |= {"name": "proxy", "ports": [{"name": "proxy", "containerPort": 17000}, proxy["ports"][1]]}

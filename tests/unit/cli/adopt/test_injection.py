@@ -8,6 +8,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
+from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.injection import (
     RECORD,
     AdoptedProgram,
@@ -192,7 +193,8 @@ def test_manual_has_the_same_manifest():
     pods = {"metadata": {"labels": {"app": "jobs"}}, "spec": {"containers": [jobs]}}
     spec = {"replicas": 1, "selector": {"matchLabels": {"app": "jobs"}}, "template": pods}
     plain = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "jobs"}, "spec": spec}
-    agents = AgentsInfo("http://raftq.raftq:7480", f"localhost/raftq:{VERSION}")
+    ca = ConfigMapKey("raftq-ca").source
+    agents = AgentsInfo("https://raftq.raftq.svc:7480", f"localhost/raftq:{VERSION}", ca=ca)
     assert merge(plain, wrapper_patch(plain, AdoptedProgram("jobs"), agents)) == written
 
 

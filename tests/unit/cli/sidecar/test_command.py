@@ -48,6 +48,15 @@ def test_options_omit_the_proxy_and_the_direct_route(sidecar):
     assert parts() - parts("--no-direct-route") == {"store-leader-direct", "store-bridge"}
 
 
+@pytest.mark.parametrize(
+    ("setting", "has_tls"),
+    [("http_tls_only=on", True), ("http_tls_server_name=a.example", True), ("http_tls_cert=", False)],
+)
+def test_tls_settings_are_checked_together_with_those_of_the_generated_ca(sidecar, setting, has_tls):
+    agent = parse(sidecar(STORE, "--no-proxy", "--set", setting)[1]).agent()
+    assert any(each["name"] == "RAFTQ_HTTP_TLS_CERT" for each in agent["env"]) == has_tls
+
+
 def test_settings_and_labels_are_accepted_as_people_type_them(sidecar):
     words = ("--set", "RAFTQ_LOG_LEVEL= DEBUG", "--set", "label-hold-s=0", "--monitoring-label", "release = 1.10")
     objects = parse(sidecar(STORE, *words)[1])

@@ -134,11 +134,39 @@ def test_credentials_are_only_in_the_secret_and_in_memory():
     mounts = {each["mountPath"]: volumes.get(each["name"]) for each in objects.agent()["volumeMounts"]}
     settings = environment(objects)
     assert mounts[settings["RAFTQ_AUTH_COPIES"]]["emptyDir"]["medium"] == "Memory"
-    for name in ("RAFTQ_TOKEN_FILE", "RAFTQ_PEER_SECRET_FILE"):
+    for name in ("RAFTQ_TOKEN_FILE", "RAFTQ_PEER_SECRET_FILE", "RAFTQ_HTTP_TLS_KEY"):
         assert settings[name].rpartition("/")[0] == settings["RAFTQ_AUTH_COPIES"]
     assert mounts[settings["RAFTQ_AUTH_SECRET"]]["secret"]["secretName"] == settings["RAFTQ_AUTH_SECRET_NAME"]
     assert objects.one("Secret", settings["RAFTQ_AUTH_SECRET_NAME"])["metadata"]["annotations"]
     assert objects.one("Secret", "store-auth") == own
+
+
+OWN_TLS = {"http_tls_cert": "/tls/tls.crt", "http_tls_key": "/tls/tls.key"}
+
+
+def tls_settings(objects):
+    return {name: value for name, value in environment(objects).items() if "_TLS_" in name}
+
+
+def test_sidecar_without_tls_gets_the_generated_ca_at_an_upgrade():
+    earlier = filtered(store(), settings={"http_tls_cert": ""})
+    assert tls_settings(earlier) == {}
+    assert tls_settings(filtered(earlier)) == tls_settings(filtered(store())) != {}
+    assert "_TLS_" not in notes(earlier)
+
+
+def test_own_certificate_replaces_every_setting_of_the_generated_ca():
+    generated = filtered(store())
+    own = filtered(generated, settings=OWN_TLS)
+    assert tls_settings(own) == {f"RAFTQ_{key.upper()}": value for key, value in OWN_TLS.items()}
+    assert "_TLS_" not in notes(generated, settings=OWN_TLS)
+    assert "RAFTQ_HTTP_TLS_CERT" in notes(own)
+
+
+@pytest.mark.parametrize("options", [{}, {"proxy": False, "monitoring": {}}], ids=["proxy", "PodMonitor"])
+def test_tls_only_is_refused_beside_a_client_that_uses_plain_http(options):
+    with pytest.raises(Unsuitable, match="http_tls_only"):
+        filtered(store(), settings={"http_tls_only": "on"}, **options)
 
 
 def test_newer_run_replaces_the_sidecar_but_keeps_its_volume_and_names_a_lost_setting():
