@@ -4,7 +4,7 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.certificates import check_expiry
-from raftq_k8s.util.certificate_expiry import CertificateExpiry
+from raftq_k8s.util.certificate_expiry import NO_EXPIRY, CertificateExpiry
 from tests.support.cli.cluster_views import cluster
 
 OLD = CertificateExpiry(expires_at=200, warn_at=100)
@@ -17,6 +17,13 @@ def test_members_that_still_have_the_old_certificate_are_named(name, now_s, stat
     loaded = {number: {"certificates": {name: each}} for number, each in enumerate((OLD, RENEWED, OLD))}
     found = [(each.found.partition(":")[0], each.state) for each in check_expiry(cluster(by_member=loaded), now_s)]
     assert found == [("raftq-0, raftq-2", state), ("raftq-1", Severity.OK)]
+
+
+def test_certificate_that_ends_in_the_year_9999_gets_no_duration():
+    loaded = {0: {"certificates": {"http": CertificateExpiry.of_chain([(0, NO_EXPIRY.timestamp())])}}}
+    early, late = (list(check_expiry(cluster(by_member=loaded), now_s)) for now_s in (0, 1e10))
+    assert early == late
+    assert [each.state for each in early] == [Severity.OK]
 
 
 def test_cluster_without_tls_has_no_finding():
