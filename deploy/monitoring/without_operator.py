@@ -7,8 +7,9 @@ PATH.
 By default, the script writes the files to its own folder, for the Helm release `raftq` in the namespace `raftq`. With
 `--check`, it writes nothing, and exits with code 1 if either file is out of date.
 
-If the Helm release uses TLS or a metrics token, pass its values with `--values`. The scrape configuration then reads
-the CA certificate and the token from /etc/prometheus/secrets/SECRET/KEY, so mount these keys of the Secrets there.
+If the Helm release has a metrics token, `tls.only` or a certificate of your own, pass its values with `--values`. The
+scrape configuration then uses TLS, and reads the CA certificate and the token from /etc/prometheus/secrets/SECRET/KEY,
+so mount only these keys of the Secrets there.
 """
 
 import argparse
@@ -26,7 +27,8 @@ CHART = HERE.parent / "helm" / "raftq"
 MOUNTS = "/etc/prometheus"
 VALUES = (
     "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,monitoring.prometheusRule.enabled=true,"
-    "networkPolicy.enabled=false"  # without the cluster, the chart cannot choose a policy for the node proxies
+    "networkPolicy.enabled=false,"  # without the cluster, the chart cannot choose a policy for the node proxies
+    "backup.enabled=false"  # nor can it see that the running backup job already sends its token in plain text
 )
 ANY_PROXY = "--set-json=leaderPorts=[8080],nodeProxy.enabled=true"
 """Adds a job for both kinds of proxies if the Helm release's values are unknown. Without any, it has no targets."""

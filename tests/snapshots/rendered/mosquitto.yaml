@@ -25,48 +25,6 @@ data:
   size: '3'
   first-ordinal: '0'
 ---
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: raftq
-  namespace: here
-  labels:
-    app.kubernetes.io/name: raftq
-    app.kubernetes.io/instance: raftq
-    app.kubernetes.io/version: VERSION
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: raftq-VERSION
-spec:
-  podSelector:
-    matchLabels:
-      app.kubernetes.io/name: raftq
-      app.kubernetes.io/instance: raftq
-  policyTypes:
-  - Ingress
-  ingress:
-  - from:
-    - podSelector:
-        matchLabels:
-          app.kubernetes.io/name: raftq
-          app.kubernetes.io/instance: raftq
-    ports:
-    - port: 7400
-  - ports:
-    - port: 7480
-    - port: 17883
-    - port: 1883
-    - port: 7481
-    - port: 1
-      endPort: 7399
-    - port: 7401
-      endPort: 65535
-    - protocol: UDP
-      port: 1
-      endPort: 65535
-    - protocol: SCTP
-      port: 1
-      endPort: 65535
----
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -405,7 +363,7 @@ spec:
   - name: http
     port: 7480
     targetPort: http
-    appProtocol: http
+    appProtocol: tcp
 ---
 apiVersion: v1
 kind: Service
@@ -430,7 +388,7 @@ spec:
   - name: http
     port: 7480
     targetPort: http
-    appProtocol: http
+    appProtocol: tcp
 ---
 apiVersion: v1
 kind: Service
@@ -458,7 +416,7 @@ spec:
   - name: http
     port: 7480
     targetPort: http
-    appProtocol: http
+    appProtocol: tcp
   - name: tcp-1883
     port: 1883
     targetPort: 1883
@@ -487,7 +445,7 @@ spec:
   - name: http
     port: 7480
     targetPort: http
-    appProtocol: http
+    appProtocol: tcp
   - name: tcp-1883
     port: 1883
     protocol: TCP
@@ -669,6 +627,12 @@ spec:
           value: 'on'
         - name: RAFTQ_AUTH_READS
           value: 'off'
+        - name: RAFTQ_HTTP_TLS_CERT
+          value: /data/raftq.tls.pem
+        - name: RAFTQ_HTTP_TLS_KEY
+          value: /data/raftq.tls.pem
+        - name: RAFTQ_HTTP_TLS_CA
+          value: /data/raftq.ca.crt
         - name: RAFTQ_LOG_FORMAT
           value: json
         - name: RAFTQ_LOG_LEVEL

@@ -11,9 +11,10 @@ Object = dict[str, Any]
 KINDS = {
     "v1": ("Pod", "Secret", "ConfigMap", "Service", "ServiceAccount"),
     "apps/v1": ("StatefulSet", "DaemonSet"),
+    "batch/v1": ("CronJob",),
     "policy/v1": ("PodDisruptionBudget",),
     "networking.k8s.io/v1": ("NetworkPolicy",),
-    "rbac.authorization.k8s.io/v1": ("Role", "RoleBinding"),
+    "rbac.authorization.k8s.io/v1": ("Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
 }
 
 

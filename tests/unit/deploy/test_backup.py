@@ -14,14 +14,20 @@ from tests.support.deploy.rendered_chart import (
     Refused,
     allowed,
     environment,
+    parse,
     selected,
 )
 from tests.support.deploy.reused_values import copy_with_reused_values
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HISTORY
 
 CLAIM = {"persistentVolumeClaim": {"claimName": "backups"}}
 UPLOAD = {"image": "rclone", "args": ["copy", "/backups", "bucket:"]}
 ON_VOLUME = {"enabled": True, "volume": CLAIM}
+CA_VOLUME = {
+    "name": "http-tls",
+    "secret": {"secretName": "raftq-auth", "defaultMode": 0o444, "items": [{"key": "ca.crt", "path": "ca.crt"}]},
+}
 EVERYTHING = (CHART / "ci" / "everything-values.yaml",)
 
 
@@ -46,7 +52,7 @@ def test_job_saves_to_the_volume_on_schedule(deployment: Deployment) -> None:
     chart = deployment.template(backup=ON_VOLUME | {"schedule": "@hourly", "keep": "24"})
     assert chart.one("CronJob")["spec"]["schedule"] == "@hourly"
     assert saving_container(chart)["args"] == ["snapshot", "backup", "/backups", "--keep=24"]
-    assert job_pod(chart)["spec"]["volumes"] == [{"name": "backups", **CLAIM}]
+    assert job_pod(chart)["spec"]["volumes"] == [{"name": "backups", **CLAIM}, CA_VOLUME]
 
 
 @pytest.mark.parametrize("volume", [None, {}, {"emptyDir": {"sizeLimit": "1Gi"}}, {"name": "mine", "nfs": None}])
@@ -77,7 +83,7 @@ def test_upload_runs_after_the_backup_with_the_same_restrictions(deployment: Dep
         "securityContext": save["securityContext"],
         "volumeMounts": [{"name": "backups", "mountPath": "/backups", "readOnly": True}],
     }
-    assert spec["volumes"] == [{"name": "backups", "emptyDir": {}}]
+    assert spec["volumes"] == [{"name": "backups", "emptyDir": {}}, CA_VOLUME]
 
 
 def test_fields_of_the_upload_replace_the_defaults(deployment: Deployment) -> None:
@@ -138,13 +144,35 @@ def test_policy_admits_the_job_to_the_api_but_not_to_the_raft_port(deployment: D
     assert [port for port in (7400, 7480, 4143) if allowed(chart.one("NetworkPolicy"), port, labels)] == [7480, 4143]
 
 
-def test_job_asks_each_pod_without_a_token_by_default(deployment: Deployment) -> None:
+def test_job_asks_each_pod_with_tls_and_the_token(deployment: Deployment) -> None:
     variables = environment(saving_container(deployment.template(backup=ON_VOLUME, ordinalsStart=1)))
-    servers = [f"http://raftq-{ordinal}.raftq-headless.here.svc:7480" for ordinal in (1, 2, 3)]
-    assert variables == {"RAFTQ_SERVER": " ".join(servers), "RAFTQ_BACKUP_WAIT": "150"}
+    assert variables == {
+        "RAFTQ_SERVER": " ".join(f"https://raftq-{ordinal}.raftq-headless.here.svc:7480" for ordinal in (1, 2, 3)),
+        "RAFTQ_BACKUP_WAIT": "150",
+        "RAFTQ_TOKEN": {"secretKeyRef": {"name": "raftq-auth", "key": "token"}},
+        "RAFTQ_CA_FILE": "/etc/raftq/http-tls/ca.crt",
+    }
 
 
-def test_job_gets_the_token_if_reads_need_it(deployment: Deployment) -> None:
+def test_job_uses_tls_without_a_token_if_the_data_is_open(deployment: Deployment) -> None:
+    variables = environment(saving_container(deployment.template(backup=ON_VOLUME, auth={"enabled": False})))
+    assert "RAFTQ_TOKEN" not in variables
+    assert variables["RAFTQ_SERVER"].startswith("https://")
+
+
+def test_manifest_without_the_chart_uses_tls_and_mounts_no_other_credential() -> None:
+    pod = job_pod(parse((REPOSITORY / "deploy" / "backup" / "cronjob.yaml").read_text()))["spec"]
+    [container], [volume] = pod["containers"], [each for each in pod["volumes"] if "secret" in each]
+    [folder] = [each["mountPath"] for each in container["volumeMounts"] if each["name"] == volume["name"]]
+    variables = environment(container)
+    assert all(each.startswith("https://") for each in variables["RAFTQ_SERVER"].split())
+    assert {each["key"]: f"{folder}/{each['path']}" for each in volume["secret"]["items"]} == {
+        "token": variables["RAFTQ_TOKEN_FILE"],
+        "ca.crt": variables["RAFTQ_CA_FILE"],
+    }
+
+
+def test_job_gets_the_token_from_the_users_secret(deployment: Deployment) -> None:
     variables = environment(saving_container(deployment.template(files=EVERYTHING)))
     assert variables["RAFTQ_TOKEN"] == {"secretKeyRef": {"name": "raftq-token", "key": "token"}}
 
@@ -179,7 +207,8 @@ def test_long_names_give_distinct_cronjob_names_of_52_characters(deployment: Dep
 def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
     deployment: Deployment, tmp_path: Path, chart_with_notes: Path, missing: list[str]
 ) -> None:
-    reused = deployment.template(chart=copy_with_reused_values(tmp_path / "chart", missing), backup=ON_VOLUME)
+    copy = copy_with_reused_values(tmp_path / "chart", missing)
+    reused = deployment.template(chart=copy, backup=ON_VOLUME, tls={"enabled": True})
     assert reused == deployment.template(chart=chart_with_notes, backup=ON_VOLUME)
 
 
@@ -204,7 +233,7 @@ def test_upload_mounts_a_key_file_beside_the_backups(deployment: Deployment, own
     volume, mount = {"name": "key", "secret": {"secretName": "key"}}, {"name": "key", "mountPath": "/key"}
     values = {"upload": UPLOAD | {"volumeMounts": [*own_mounts, mount]}, "podSpec": {"volumes": [volume]}}
     spec = job_pod(deployment.template(backup=ON_VOLUME | values))["spec"]
-    assert spec["volumes"] == [{"name": "backups", **CLAIM}, volume]
+    assert spec["volumes"] == [{"name": "backups", **CLAIM}, CA_VOLUME, volume]
     of_backups = own_mounts or [{"name": "backups", "mountPath": "/backups", "readOnly": True}]
     assert spec["containers"][0]["volumeMounts"] == [*of_backups, mount]
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s.controllers.auth_secret import COPIES
+from raftq_k8s.controllers.auth_copies import COPIES
 from raftq_k8s.transport.authentication import ServiceZone, is_certificate_of
 from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 from tests.support.deploy.rendered_chart import Deployment, allowed, environment, selected
@@ -131,7 +131,10 @@ def test_helm_test_shows_the_token_where_reads_need_it(
     deployment: Deployment, values: dict[str, Any], secret: str
 ) -> None:
     [container] = deployment.template(auth={"reads": True, **values}, tests=True).one("Pod")["spec"]["containers"]
-    assert environment(container) == {"TOKEN": {"secretKeyRef": {"name": secret, "key": "token"}}}
+    assert environment(container) == {
+        "TOKEN": {"secretKeyRef": {"name": secret, "key": "token"}},
+        "CA": {"secretKeyRef": {"name": "raftq-auth", "key": "ca.crt"}},
+    }
 
 
 def test_only_the_agent_has_a_token_for_the_kubernetes_api(deployment: Deployment) -> None:

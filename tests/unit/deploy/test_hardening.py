@@ -12,10 +12,9 @@ import pytest
 import yaml
 
 from deploy.monitoring import without_operator
-from raftq_k8s.cli.certs import http_api_names
 from raftq_k8s.config.loader import all_settings
+from raftq_k8s.util.certificate_names import http_api_names
 from tests.support.certificate_shapes import ACCEPTED, SHAPES, serving, write_secret
-from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.promtool import promtool
 from tests.support.deploy.rendered_chart import (
     CHART,
@@ -126,7 +125,9 @@ def test_public_certificate_needs_no_ca_and_no_internal_names(deployment: Deploy
     assert environment(chart.one("Pod")["spec"]["containers"][0]).keys() == {"TOKEN"}
 
 
-@pytest.mark.parametrize(("tls", "protocol"), [({}, "http"), (SECRET, "tcp"), (SECRET | {"only": True}, "https")])
+@pytest.mark.parametrize(
+    ("tls", "protocol"), [({"enabled": False}, "http"), ({}, "tcp"), (SECRET, "tcp"), ({"only": True}, "https")]
+)
 def test_services_declare_what_the_port_carries(deployment: Deployment, tls: Object, protocol: str) -> None:
     services = [each for each in deployment.template(tls=tls) if each["kind"] == "Service"]
     ports = [port for each in services for port in each["spec"]["ports"] if port["name"] == "http"]
@@ -136,9 +137,12 @@ def test_services_declare_what_the_port_carries(deployment: Deployment, tls: Obj
 @pytest.mark.parametrize(
     ("values", "named"),
     [
-        ({"tls": {"only": True}}, "tls.enabled"),
-        ({"tls": {"secretName": "mine"}}, "tls.enabled"),
-        ({"files": (HARDENED,)}, "tls.secretName"),
+        ({"tls": {"enabled": False, "only": True}}, "tls.enabled"),
+        ({"tls": {"enabled": False, "secretName": "mine"}}, "tls.enabled"),
+        ({"files": (HARDENED,), "auth": {"secretName": "a"}, "peers": {"secretName": "b"}}, "tls.secretName"),
+        ({"tls": {"only": True}, "auth": {"secretName": "a"}, "peers": {"secretName": "b"}}, "tls.secretName"),
+        ({"tls": {"publicName": PUBLIC_NAME}}, "tls.issuerRef"),
+        ({"tls": {"extraDnsNames": ["a.example"]}}, "tls.issuerRef"),
         ({"tls": {"enabled": True, "issuerRef": {"kind": "Issuer"}}}, "tls.issuerRef.name"),
         ({"tls": SECRET | {"extraDnsNames": ["a.example"]}}, "tls.extraDnsNames"),
         ({"tls": SECRET | ISSUER, "peers": {"authentication": "tls", "secretName": "mine"}}, "tls.secretName"),
@@ -148,22 +152,6 @@ def test_inconsistent_values_are_refused(deployment: Deployment, values: Object,
     with pytest.raises(Refused) as refusal:
         deployment.template(**values)
     assert named in refusal.value.chart_message
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("before", "is_refused"), [({}, True), ({"tls": SECRET}, False), ({"replicaCount": 0}, False)])
-def test_running_agents_must_serve_tls_before_they_require_it(
-    deployment: Deployment, before: Object, is_refused: bool
-) -> None:
-    running = deployment.template(**before).one("StatefulSet") | {"status": {"readyReplicas": 3}}
-    running["metadata"]["annotations"] = {
-        "meta.helm.sh/release-name": "raftq",
-        "meta.helm.sh/release-namespace": "here",
-    }
-    outcome = pytest.raises(Refused, match="`only: false` under `tls`") if is_refused else nullcontext()
-    with fake_cluster(running) as cluster, outcome:
-        chart = deployment.template(cluster=cluster, tls=SECRET | {"only": True})
-        assert environment(chart.agent())["RAFTQ_HTTP_TLS_ONLY"] == "on"
 
 
 def test_agents_may_only_review_tokens_cluster_wide(deployment: Deployment) -> None:

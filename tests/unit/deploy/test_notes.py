@@ -86,3 +86,14 @@ def test_notes_name_the_missing_monitoring_labels(
     notes = deployment.template(chart=copy_with_notes(tmp_path / "chart"), monitoring=values).notes()
     assert [each for each in kinds if each.lower() in notes.lower()] == unlabelled
     assert ("  monitoring:\n    labels:\n      release: " in notes) == bool(unlabelled)
+
+
+def test_notes_of_a_hardened_installation_promise_only_what_works(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    """With `auth.reads`, the Role allows neither `raftq status` nor `raftq doctor`."""
+    notes = deployment.template(chart=chart_with_notes, files=(chart_with_notes / "values-hardened.yaml",)).notes()
+    [of_role] = [" ".join(each.split()) for each in notes.split("\n\n") if "--role=raftq-cli" in each]
+    assert "singletons" in of_role
+    assert "CLI" not in of_role
+    assert "7400" not in notes  # the shared secret encrypts that port too

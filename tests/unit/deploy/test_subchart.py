@@ -123,3 +123,12 @@ def test_item_that_is_no_object_is_rejected_by_index(deployment: Deployment, ite
 def test_values_of_the_wrong_type_are_rejected_by_name(deployment: Deployment, name: str, value: Any) -> None:
     with pytest.raises(Refused, match=name):
         deployment.template(**{name: value})
+
+
+@pytest.mark.parametrize("helm", ["helm", "helm3"], indirect=True)
+@pytest.mark.parametrize(("tls", "protocol"), [({}, "tcp"), ({"enabled": False}, "http"), ({"only": True}, "https")])
+def test_subchart_has_the_same_defaults_for_tls(
+    deployment: Deployment, tmp_path: Path, tls: dict[str, bool], protocol: str
+) -> None:
+    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", raftq={"tls": tls})
+    assert chart.one("Service", "shop-raftq")["spec"]["ports"][0]["appProtocol"] == protocol

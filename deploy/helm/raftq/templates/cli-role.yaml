@@ -2,7 +2,7 @@
 {{- include "raftq.loadContext" . -}}
 {{- if or .Values.rbac.cli.create .Values.rbac.cli.subjects -}}
 {{- $name := include "raftq.name" . -}}
-# The permissions that a team needs in this namespace for `raftq adopt` and for commands that only read.
+# The permissions that a team needs in this namespace for `raftq adopt` and for commands that need no API token.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

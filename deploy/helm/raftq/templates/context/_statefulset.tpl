@@ -60,3 +60,21 @@ voter that the quorum needs.
 {{- $default := include "raftq.applicationContainers" . | fromJsonArray | empty | ternary "AlwaysAllow" "IfHealthyBudget" -}}
 {{- kindIs "invalid" $given | ternary $default $given -}}
 {{- end -}}
+
+{{/* Return a YAML map from KEY to the name of the Secret that the agent's container mounts at /etc/raftq/KEY. */}}
+{{- define "raftq.secrets" -}}
+{{- if include "raftq.usesAuthSecret" . }}
+auth: {{ include "raftq.authSecret" . | quote }}
+{{- end }}
+{{- if eq .Values.peers.authentication "tls" }}
+peers: {{ include "raftq.certificateSecret" . | quote }}
+{{- else if and (eq .Values.peers.authentication "secret") .Values.peers.secretName }}
+peers: {{ .Values.peers.secretName | quote }}
+{{- end }}
+{{- with .Values.auth.secretName }}
+token: {{ . | quote }}
+{{- end }}
+{{- if and .Values.tls.enabled (not .Values.tls.isGenerated) }}
+http-tls: {{ include "raftq.httpCertificateSecret" . | quote }}
+{{- end }}
+{{- end -}}

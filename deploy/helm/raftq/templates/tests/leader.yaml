@@ -1,5 +1,6 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.loadContext" . -}}
+{{- $usesTls := include "raftq.usesTls" (list . .Values.auth.reads) -}}
 {{- $hasApi := include "raftq.hasApiPort" (list . "leader") -}}
 {{- $service := print (include "raftq.name" .) (empty $hasApi | ternary "" "-leader") -}}
 # `helm test` runs this pod. It checks that the Service NAME-leader routes to an agent that reports being the leader.
@@ -46,7 +47,7 @@ spec:
         - -c
         - |
           import json, os, time, urllib.request
-          {{- if .Values.tls.enabled }}
+          {{- if $usesTls }}
           import ssl
 
           class Context(ssl.SSLContext):  # verifies the same name as the agents do
@@ -63,12 +64,12 @@ spec:
           urllib.request.install_opener(urllib.request.build_opener(urllib.request.HTTPSHandler(context=context)))
           {{- end }}
 
-          token = os.environ.get("TOKEN")
-          headers = {"Authorization": f"Bearer {token.split()[0]}"} if token else {}
+          token = os.environ.get("TOKEN", "").strip()
+          headers = {"Authorization": f"Bearer {token.splitlines()[0].strip()}"} if token else {}
           {{- if not $hasApi }}
           # NAME-leader is exposed and has no port for the API, so this only checks that there is a leader.
           {{- end }}
-          url = "{{ include "raftq.scheme" . }}://{{ $service }}:{{ .Values.service.port }}/leader"
+          url = "{{ include "raftq.scheme" (list . .Values.auth.reads) }}://{{ $service }}:{{ .Values.service.port }}/leader"
           deadline = time.monotonic() + 30
           try:
               while True:
@@ -90,7 +91,7 @@ spec:
                       urllib.request.urlopen(urllib.request.Request(proxy, method="POST"), timeout=1).close()
                   except OSError:
                       pass
-      {{- $needsCa := and .Values.tls.enabled (not .Values.tls.publicName) }}
+      {{- $needsCa := and $usesTls (not .Values.tls.publicName) }}
       {{- if or .Values.auth.reads $needsCa }}
       env:
       {{- end }}
