@@ -27,7 +27,6 @@ from rich.text import Text
 from raftq_k8s.cli.common.client_options import AsJson, CaFile, TokenFile, find_access, find_token
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import TokenUnreadable
-from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
 from raftq_k8s.util.agent_address import parse_address, uses_tls
 from raftq_k8s.util.connection_errors import HANDSHAKE_FAILED
@@ -111,9 +110,9 @@ def bench(
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
     counts = _client_counts(clients)
     try:
-        authorization = BearerToken(find_token(token_file)).headers().get("Authorization", "")
-    except (TokenUnreadable, ValueError) as error:
-        raise typer.BadParameter(str(error), param_hint="'--token-file'" if token_file else "RAFTQ_TOKEN") from error
+        authorization = find_token(token_file, None).headers().get("Authorization", "")
+    except TokenUnreadable as error:
+        raise typer.BadParameter(str(error), param_hint="'--token-file'") from error
     raise typer.Exit(_run(_server(server, authorization, ca_file), wanted, counts, seconds, json))
 
 

@@ -11,6 +11,9 @@ import msgspec
 
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
+CHECK_THE_FILE = "check the path. In a new installation, try again when Kubernetes has mounted the Secret's keys"
+"""The remedy for a token file or a CA file that has never been usable."""
+
 
 class ProblemDetails(msgspec.Struct, frozen=True):
     """The JSON body of an error response, in the Problem Details format (RFC 9457)."""
@@ -46,11 +49,14 @@ class Unreachable(ClientError):
         self.response_timed_out = response_timed_out
         """Whether the wait for a response timed out, as opposed to a failed or broken connection."""
         self.tls_failed = tls_failed
-        """Whether the TLS handshake failed, for example because the server's certificate is not trusted."""
+        """Whether TLS failed, for example because the certificate is not trusted or the CA file does not exist yet."""
 
 
 class TokenUnreadable(ClientError):
-    """The file that should contain the API token cannot be read or contains no token. The request was not sent."""
+    """The file that should contain the API token cannot be read or contains no token. The request was not sent.
+
+    The next call reads the file again, so a retry succeeds once the file exists.
+    """
 
 
 class RequestOutcomeUnknown(ClientError):

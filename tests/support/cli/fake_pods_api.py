@@ -46,7 +46,7 @@ def pod(name, role="follower", release="raftq", ready=True, env=None):
 
 class FakePodsApi:
     def __init__(self, http_port, tls=None):
-        self._http_port = http_port
+        self.http_port = http_port
         """Where all pods lead."""
         self._tls = tls
         self.pods = [pod("raftq-0"), pod("raftq-1", "leader"), pod("raftq-2", ready=False)]
@@ -175,7 +175,7 @@ class FakePodsApi:
         self.connections.append(("proxy", name))
         if name in self.redirects and path != "v1/tls":
             return web.Response(status=307, headers={"Location": f"{self.redirects[name]}/{path}"})
-        url = f"{scheme or 'http'}://127.0.0.1:{self._http_port}/{path}"
+        url = f"{scheme or 'http'}://127.0.0.1:{self.http_port}/{path}"
         sent = {key: value for key, value in request.headers.items() if key.startswith(("Raftq-", "If-"))}
         async with (
             aiohttp.ClientSession() as session,
@@ -214,7 +214,7 @@ class FakePodsApi:
             await websocket.send_bytes(b"\1connection refused")
             await websocket.close()
             return websocket
-        reader, writer = await asyncio.open_connection("127.0.0.1", self._http_port)
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.http_port)
 
         async def answer():
             while chunk := await reader.read(1000):

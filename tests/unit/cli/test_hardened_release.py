@@ -161,7 +161,7 @@ def test_account_that_may_forward_ports_but_not_read_the_secret_sees_its_namespa
     ("command", "named"),
     [
         (["elections", "--in", "other"], "other.*serviceaccounts/token"),
-        (["status"], "https://raftq-0:7480.*API token.*pods/portforward.*Secret"),
+        (["data", "get"], "https://raftq-0:7480.*API token.*pods/portforward.*Secret"),
         (["pause", "why"], "https://raftq-0:7480.*pods/portforward.*Secret"),
     ],
 )
@@ -170,11 +170,28 @@ def test_team_is_told_what_is_missing(team, capsys, command, named):
     assert re.search(named, capsys.readouterr().err)
 
 
-def test_doctor_names_the_namespace_and_the_tls_address(team, capsys):
-    assert run(["-n", "shop", "doctor", "--json"]) == 1
-    shown = capsys.readouterr().out
-    assert "kubectl --namespace shop exec" in shown
-    assert "https://raftq-0:7480" in shown
+def test_team_gets_the_status_from_the_pods_metadata(team, capsys):
+    team.pods[1]["metadata"]["labels"]["role"] = "leader"
+    assert run(["-n", "shop", "status", "--json"]) == 0
+    shown = capsys.readouterr()
+    assert json.loads(shown.out)["leader"] == "raftq-1"
+    assert "metadata" in shown.err
+
+
+def test_doctor_tells_a_team_as_much_as_an_account_that_may_only_view(team, capsys):
+    team.pods[1]["metadata"]["labels"]["role"] = "leader"
+
+    def examine():
+        code = run(["-n", "shop", "doctor", "--json"])
+        shown = capsys.readouterr().out
+        assert "kubectl --namespace shop exec" in shown
+        found = json.loads(shown)
+        return code, [(each["check"], each["state"]) for each in found.pop("findings")], found
+
+    with_proxy = examine()
+    team.allowed = set()
+    assert with_proxy == examine()
+    assert with_proxy[0] == 0
 
 
 def test_role_without_the_https_names_is_reported(team, capsys):

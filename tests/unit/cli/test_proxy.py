@@ -96,3 +96,11 @@ def test_events_are_printed_as_json_or_logged(capsys, caplog, snapshot):
     ]
     assert len(caplog.messages) == 4
     snapshot("\n".join(caplog.messages))
+
+
+def test_proxy_starts_before_its_token_and_ca_are_mounted(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.cli.proxy.process.run_proxy", lambda *_: 0)
+    files = ["--token-file", str(tmp_path / "token"), "--ca-file", str(tmp_path / "ca.crt")]
+    assert run(["proxy", "--port", "80", *files]) == 0
+    (tmp_path / "ca.crt").write_text("no certificate")
+    assert run(["proxy", "--port", "80", *files]) == 2

@@ -328,7 +328,7 @@ async def test_snapshot_is_complete(client):
     assert int(snapshot.headers["x-raftq-applied-index"]) >= put.revision
 
 
-async def test_write_needs_token_and_read_does_not(node, tmp_path):
+async def test_data_needs_the_token_and_the_status_does_not(node, tmp_path):
     file = tmp_path / "token"
     file.write_text("secret\n")
     http_api = HttpApi(node, "127.0.0.1", 0, auth=Authorizer("127.0.0.1", file))
@@ -337,7 +337,9 @@ async def test_write_needs_token_and_read_does_not(node, tmp_path):
     try:
         for token in (None, "wrong"):
             async with Client(address, token=token) as client:
-                assert await client.get("a") is None
+                assert (await client.status()).member
+                with pytest.raises(Unauthorized):
+                    await client.get("a")
                 with pytest.raises(Unauthorized):
                     await client.put("a", 1)
         async with Client(address, token=file) as client:

@@ -18,6 +18,7 @@ import pytest
 
 from raftq_k8s.client import Client, FencingToken, TokenUnreadable, election_link
 from raftq_k8s.client.election_link import ElectionLink
+from raftq_k8s.client.http import BearerToken
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.run import agent_tls, pod_identity
 from raftq_k8s.run.agents import AgentsClient, AgentUnavailable
@@ -212,10 +213,17 @@ async def test_unexpected_error_in_the_thread_reaches_the_caller(agent):
         await link.send(ElectionRequest("join", {}, 30_000.0), urgent=False)
 
 
-async def test_token_file_that_disappears_is_retried(agent, tmp_path, caplog):
+def test_token_stays_in_use_after_its_file_has_disappeared(tmp_path):
     (file := tmp_path / "api-token").write_text("secret")
-    agent.answer = lambda action, body: (file.unlink(missing_ok=True), (200, {**GRANT, "token": None}))[1]
-    assert "api-token" in await first_warning(Client(agent.address, token=file), caplog)
+    credentials = election_link.Credentials(BearerToken(file))
+    assert credentials.headers() == {"Authorization": "Bearer secret"}
+    file.unlink()
+    assert credentials.headers() == {"Authorization": "Bearer secret"}
+
+
+async def test_missing_ca_file_is_retried(agent, tmp_path, caplog):
+    client = Client(f"https://{agent.address}", ca_file=tmp_path / "late.crt")
+    assert "late.crt" in await first_warning(client, caplog)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems allow fewer open files")

@@ -58,7 +58,7 @@ def test_string_with_the_two_tokens_of_a_rotation_sends_the_first(text):
     assert BearerToken(text).headers() == {"Authorization": "Bearer old"}
 
 
-@pytest.mark.parametrize("token", ["nul\0byte", "", " ", "t\u00f6ken"])
+@pytest.mark.parametrize("token", ["nul\0byte", "", " ", "not-utf-8-\udcf6"])
 def test_invalid_token_is_rejected(token):
     with pytest.raises(ValueError, match=r"(?i)token"):
         Client(token=token)

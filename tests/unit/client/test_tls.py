@@ -106,12 +106,18 @@ def test_ca_file_may_come_from_any_editor(certificate, encode):
     assert len(ServerTrust(ca_file=certificate.ca).context().get_ca_certs()) == 1
 
 
-@pytest.mark.parametrize("content", [None, "", "\n", "no certificate"])
+@pytest.mark.parametrize("content", ["", "\n", "no certificate"])
 def test_unusable_ca_file_is_not_replaced_by_the_cas_of_the_system(tmp_path, content):
-    if content is not None:
-        (tmp_path / "ca.crt").write_text(content)
+    (tmp_path / "ca.crt").write_text(content)
     with pytest.raises(ValueError, match=str(tmp_path)):
         Client("https://localhost", ca_file=tmp_path / "ca.crt")
+
+
+def test_missing_ca_file_is_not_replaced_by_the_cas_of_the_system(tmp_path):
+    trust = ServerTrust(ca_file=tmp_path / "ca.crt")
+    with pytest.raises(Unreachable, match=str(tmp_path)) as raised:
+        trust.context()
+    assert raised.value.tls_failed
 
 
 def test_changed_ca_file_is_reloaded(certificate, tmp_path, monkeypatch):

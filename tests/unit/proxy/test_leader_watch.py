@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from raftq_k8s.client.http import HttpTransport
+from raftq_k8s.client.http import BearerToken, HttpTransport
 from raftq_k8s.proxy import leader_choice, leader_watch, running_time
 from raftq_k8s.proxy.forwarder import Destination
 from tests.support.waiting import until
@@ -66,7 +66,7 @@ async def world(monkeypatch, tmp_path, follows_held_label):
         await web.TCPSite(runner, host, port).start()
         port = runner.addresses[0][1]
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
-    async with HttpTransport(leader_watch.LastValidToken(world.token_file)) as http:
+    async with HttpTransport(BearerToken(world.token_file)) as http:
         watch = leader_watch.LeaderWatch(
             http,
             [f"http://{A}:{port}"],

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
+from raftq_k8s.client.http import BearerToken
 from raftq_k8s.proxy import idle_rules, memory, server, slots
 from raftq_k8s.proxy.events import ClientDisconnected
 from raftq_k8s.proxy.forwarder import Destination
@@ -44,7 +45,9 @@ async def test_server_connects_from_its_own_ports_and_ends_abandoned_connections
     with closing(await asyncio.start_server(lambda *ends: arrivals.put_nowait(ends), HOST, 0)) as application:
         ports = [(HostPort(HOST, entry), application.sockets[0].getsockname()[1])]
         options = server.ProxyOptions(ports, None, 60, None, False, False, [], None, None, None, None)
-        await run_until_first_ends(server.serve(options, "raftq doctor"), half_close_in_the_application())
+        await run_until_first_ends(
+            server.serve(options, BearerToken(None), "raftq doctor"), half_close_in_the_application()
+        )
 
 
 @pytest.mark.parametrize("has_moved", [True, False])
@@ -73,7 +76,7 @@ async def test_followed_port_has_the_number_that_the_leaders_pod_declares(monkey
     with closing(await listen(given)), closing(await listen(moved)):
         ports = [(HostPort(HOST, entry), given)]
         options = server.ProxyOptions(ports, None, 60, None, False, False, [], None, None, None, None, {given: "web"})
-        await run_until_first_ends(server.serve(options, "raftq doctor"), connect())
+        await run_until_first_ends(server.serve(options, BearerToken(None), "raftq doctor"), connect())
 
 
 @pytest.mark.parametrize(
@@ -99,5 +102,5 @@ async def test_connection_limit_follows_the_memory_limit_within_the_raised_limit
     monkeypatch.setattr(nonblocking_output, "install_stdout", lambda _: None)
     monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
     options = server.ProxyOptions([], None, 60, None, False, False, [], None, None, None, None)
-    await server.serve(options, "raftq doctor")
+    await server.serve(options, BearerToken(None), "raftq doctor")
     assert limits == [limit]

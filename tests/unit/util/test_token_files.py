@@ -6,13 +6,16 @@ import pytest
 
 from raftq_k8s.agent import startup_tasks
 from raftq_k8s.api import auth
+from raftq_k8s.api.server import HttpApi
 from raftq_k8s.cli.report import find_secrets
+from raftq_k8s.client import Client, Unauthorized
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.kube import client
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, User
 from raftq_k8s.util.agent_address import authorization
+from tests.support.api.fake_raftq import FakeRaftq
 
 FIRST, SECOND = "the-first-token", "the-second-token"
 
@@ -38,6 +41,21 @@ def test_agents_accept_all_lines_and_clients_send_the_first(tmp_path, ending, en
         assert find_secrets(file) >= {FIRST, SECOND}
         assert BearerToken(file).headers() == {"Authorization": f"Bearer {FIRST}"}  # client, command and proxy
         assert authorization(file) == {"Authorization": f"Bearer {FIRST}"}  # wrappers
+
+
+@pytest.mark.parametrize("token", ["green kettle on the third shelf", "t\u00f6ken", "tab\tinside"])
+async def test_agent_accepts_what_a_client_reads_from_the_same_file(tmp_path, token):
+    file = tmp_path / "token"
+    file.write_bytes(f"\n \u00a0\n\u200b {token}\u00a0\n{SECOND}".encode())
+    assert authorization(file) == BearerToken(file).headers() == {"Authorization": f"Bearer {token}"}
+    api = HttpApi(FakeRaftq(), "127.0.0.1", 0, auth=auth.Authorizer("127.0.0.1", file))
+    await api.start()
+    try:
+        await Client(f"127.0.0.1:{api.port}", token=file).put("colour", "blue")
+        with pytest.raises(Unauthorized):
+            await Client(f"127.0.0.1:{api.port}", token=token[:3]).put("colour", "blue")
+    finally:
+        await api.close()
 
 
 def test_variable_with_the_contents_of_a_file_gives_the_first_token(monkeypatch, ending):

@@ -120,7 +120,7 @@ def test_command_in_the_background_of_a_script_ignores_ctrl_c(closed_address):
 
 
 def test_invalid_token_is_not_blamed_on_the_server(monkeypatch):
-    monkeypatch.setenv("RAFTQ_TOKEN", "sécret")
+    monkeypatch.setenv("RAFTQ_TOKEN", "se\x1bcret")
     with pytest.raises(typer.BadParameter) as raised:
         client_options.make_client(None, None, remote=None)
     assert raised.value.param_hint == "RAFTQ_TOKEN"

@@ -92,13 +92,16 @@ def test_account_that_may_only_read_gets_answers_through_the_api(api, capsys):
     assert run(["-n", "shop", "status"]) == 0
     assert "● a-0" in capsys.readouterr().out
     assert {way for way, _ in api.connections} == {"proxy"}
-    assert run(["-n", "shop", "data", "put", "colour", '"blue"']) == 1
-    assert "pods/portforward" in capsys.readouterr().err
+    for command in (["put", "colour", '"blue"'], ["get"]):
+        assert run(["-n", "shop", "data", *command]) == 1
+        assert "pods/portforward" in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_backup_through_the_api_is_complete_or_an_error(api, capsys, tmp_path):
+def test_backup_through_the_api_is_complete_or_an_error(api, node, capsys, tmp_path):
     api.allowed = {("get", "proxy")}
+    assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "whole")]) == 1  # the API server removes the token
+    api.http_port = urlsplit(node.url).port
     assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "whole"), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["applied_index"] > 0
     api.cut_after = 100
@@ -479,7 +482,8 @@ def test_doctor_says_nothing_about_prometheus_without_its_operator(api, capsys):
     assert "monitoring" not in [each["check"] for each in json.loads(capsys.readouterr().out)["findings"]]
 
 
-def test_snapshot_through_the_pod_proxy_is_known_to_be_current(api, capsys, tmp_path):
+def test_snapshot_through_the_pod_proxy_is_known_to_be_current(api, node, capsys, tmp_path):
     api.allowed = {("get", "proxy")}
+    api.http_port = urlsplit(node.url).port  # only an agent without a token serves the data through pods/proxy
     assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "backup"), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["caught_up"]
