@@ -57,17 +57,19 @@ async def test_watch_delivers_each_change_once_across_failovers(tmp_path):
     assert delivered == written
 
 
-async def test_changes_need_the_token_and_rotation_needs_no_restart(tmp_path):
+async def test_data_and_changes_need_the_token_and_rotation_needs_no_restart(tmp_path):
     token = tmp_path / "token"
     token.write_text("open-sesame\n")
     async with PatientCluster(tmp_path, arguments=("--profile", "steady", "--token-file", str(token))) as cluster:
         await cluster.all_ready()
         async with client_of(cluster) as reader, client_of(cluster, token="open-sesame") as authorized:
             await authorized.put("a", 1)
-            assert (await reader.get("a")).value == 1
-            for change in (reader.put("a", 2), reader.transfer_leadership(), reader.pause("why not"), reader.drain()):
+            assert (await authorized.get("a")).value == 1
+            assert await reader.leader()
+            changes = reader.put("a", 2), reader.transfer_leadership(), reader.pause("why not"), reader.drain()
+            for request in (reader.get("a"), anext(reader.watch(0)), *changes):
                 with pytest.raises(RequestRejected) as rejected:
-                    await change
+                    await request
                 assert rejected.value.problem.status == 401
             before = await authorized.leader()
             assert await authorized.transfer_leadership() != before.id  # a follower forwards the request with its token
@@ -81,4 +83,4 @@ async def test_changes_need_the_token_and_rotation_needs_no_restart(tmp_path):
                     return False
 
                 await until(is_accepted, "the new token to be accepted", every_s=0.05)
-            assert (await reader.get("a")).value == 3
+                assert (await rotated.get("a")).value == 3
