@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+from contextlib import asynccontextmanager
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ from aiohttp import ClientSession, web
 
 from raftq_k8s.api.ui import describe_view
 from raftq_k8s.cli.status import describe_document
+from raftq_k8s.client import Client
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
@@ -19,6 +21,7 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.verdict.facts import ClusterView
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import labelled_cluster
+from tests.support.agents.shared_agents import LONG_TIMEOUTS
 from tests.support.prerequisites import CHROMIUM
 
 playwright = pytest.importorskip("playwright.async_api")
@@ -471,27 +474,96 @@ async def test_page_behind_a_buffering_proxy_polls_and_says_so(cluster, page):
     await runner.cleanup()
 
 
-async def test_page_asks_for_the_token_until_it_is_right(page, tmp_path):
-    (tmp_path / "token").write_text("sesame")
-    async with labelled_cluster(tmp_path, "--token-file", str(tmp_path / "token"), "--auth-reads", "on") as (
-        cluster,
-        _,
-    ):
+async def enter_token(page, token):
+    await expect(page.get_by_label("API token")).to_be_focused()
+    await page.keyboard.insert_text(token)
+    await page.keyboard.press("Enter")
+
+
+async def enter_wrong_tokens(page):
+    """Check that the form begins without an error, and that it shows each refusal."""
+    field, alert = page.get_by_label("API token"), page.locator("form").get_by_role("alert")
+    await expect(field).to_be_focused()
+    await expect(alert).to_have_count(0)
+    await expect(page.get_by_text("Bearer")).to_have_count(0)
+    await enter_token(page, "\u201cwrong\u201d")  # no header can contain these quotation marks
+    await field.clear()
+    await enter_token(page, "wrong")
+    await expect(alert).to_be_visible()
+    await expect(field).to_have_attribute("aria-invalid", "true")
+    await expect(alert).not_to_have_css("color", await field.evaluate("field => getComputedStyle(field).color"))
+    first = await alert.inner_text()
+    await enter_token(page, "wrong")
+    await expect(alert).not_to_have_text(first)
+    await expect(alert).to_be_visible()
+    assert (await axe.Axe().run(page, context="form.token")).violations_count == 0
+
+
+@asynccontextmanager
+async def cluster_with_tokens(folder, tokens, *arguments):
+    (folder / "token").write_text(tokens)
+    arguments = ("--token-file", str(folder / "token"), *LONG_TIMEOUTS, *arguments)
+    async with labelled_cluster(folder, *arguments) as (cluster, _):
         await asyncio.gather(*(cluster.until(agent.ready, "an agent") for agent in cluster.agents))
-        url = f"http://127.0.0.1:{cluster.agents[0].http_port}/ui/events"
-        async with ClientSession() as http, http.get(url, headers={"Authorization": "Bearer wrong"}) as response:
-            assert response.status == 403
-            rejection = (await response.json(content_type=None))["detail"]
-        await page.goto(page_of(cluster.agents[0]))
-        await page.locator("#token").fill("\u201cwrong\u201d")  # no header can contain these quotation marks
-        await page.keyboard.press("Enter")
-        await page.locator("#token").fill("wrong")
-        await page.keyboard.press("Enter")
-        await expect(page.get_by_text(rejection)).to_be_visible()
-        await page.locator("#token").fill("sesame")
-        await page.keyboard.press("Enter")
-        await expect(page.locator(".card .about dd", has_text=VERSION)).to_have_count(3)
+        yield cluster
+
+
+def replace_tokens(folder, tokens):
+    (folder / "next").write_text(tokens)
+    (folder / "next").replace(folder / "token")
+
+
+async def shows_all_members(page):
+    await expect(page.locator(".card .about dd", has_text=VERSION)).to_have_count(3)
+    await is_live(page)
+
+
+async def test_only_the_data_panel_asks_for_the_token_by_default(page, tmp_path):
+    async with cluster_with_tokens(tmp_path, "open sesame") as cluster:
+        agent = cluster.agents[0]
+        await Client(agent.url, token="open sesame", timeout_s=60.0).put("colour", "blue")
+        await page.goto(page_of(agent))
+        await shows_all_members(page)
+        await expect(page.get_by_label("API token")).to_have_count(0)
+        await open_data(page)
+        await enter_wrong_tokens(page)
+        await enter_token(page, "open sesame")
+        await expect(page.locator(".keys .key")).to_have_text("colour")
+
+        replace_tokens(tmp_path, "rotated")
+
+        async def is_rotated():
+            return (await agent.request("GET", "/v1/data", headers={"Authorization": "Bearer rotated"})).status == 200
+
+        await cluster.until(is_rotated, "the new token")
+        await page.get_by_role("button", name="Refresh").click()
+        await expect(page.locator("form").get_by_role("alert")).to_be_visible()
         await is_live(page)
+        await enter_token(page, "rotated")
+        await expect(page.locator(".keys .key")).to_have_text("colour")
+
+
+async def test_each_page_uses_its_own_token_and_asks_again_after_a_rotation(window, page, tmp_path):
+    async with (
+        cluster_with_tokens(tmp_path, "new\nold", "--auth-reads", "on") as cluster,
+        await window.new_page() as other,
+    ):
+        await other.goto(page_of(cluster.agents[0]))
+        await enter_token(other, "new")
+        await shows_all_members(other)
+        await page.goto(page_of(cluster.agents[0]))  # the page with the old token connects last
+        await enter_wrong_tokens(page)
+        await enter_token(page, "old")
+        await shows_all_members(page)
+
+        replace_tokens(tmp_path, "new")
+        await expect(page.locator("form").get_by_role("alert")).to_be_visible()
+        await expect(page.locator(".card")).to_have_count(0)
+        await shows_all_members(other)
+        await expect(other.locator(".card", has_text="403")).to_have_count(0)
+        await expect(other.get_by_label("API token")).to_have_count(0)
+        await enter_token(page, "new")
+        await shows_all_members(page)
 
 
 async def test_page_does_not_ask_for_a_token_that_would_not_help(cluster, page):

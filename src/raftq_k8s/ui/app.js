@@ -5,7 +5,8 @@ import { Data } from "./data.js";
 import { ago, bytes, count, dayAndTime, duration, milliseconds } from "./format.js";
 import { Bands, changesWithin, leaderships, Lines, RANGES, Recording, unobserved, usualRange } from "./plots.js";
 import { ofBrowser } from "./storage.js";
-import { follow, keepToken, wake } from "./stream.js";
+import { follow, wake } from "./stream.js";
+import { TokenForm } from "./token.js";
 import { Workloads } from "./workloads.js";
 
 /** Colour of each state of the traffic (see `verdict/traffic.py`). */
@@ -56,8 +57,14 @@ function Page() {
     </header>
     <main>
       <${Notices} view=${view} connection=${connection} silence=${silence} release=${release.current} />
-      ${connection.state === "token" && html`<${Token} detail=${connection.detail} />`}
+      ${connection.refusal &&
+      html`<section class="panel sign-in">
+        <${TokenForm} refusal=${connection.refusal} action="Show the cluster" onToken=${() => wake()}>
+          <h1>This cluster requires an API token</h1>
+        <//>
+      </section>`}
       ${view &&
+      !connection.refusal &&
       html`<div class=${isLive ? "" : "stale"}>
         <${Traffic} view=${view} />
         <${Summary} view=${view} />
@@ -325,25 +332,6 @@ function Notices({ view, connection, silence, release }) {
       Automatic membership changes and leadership transfers are paused${view.paused && `: ${view.paused}`}
     </p>`}
   `;
-}
-
-function Token({ detail }) {
-  const submit = (event) => {
-    event.preventDefault();
-    keepToken(event.target.elements.token.value.trim());
-  };
-  return html`<form class="panel token" onSubmit=${submit}>
-    <h1>This cluster requires an API token</h1>
-    <p>${detail}.</p>
-    <label for="token">API token</label>
-    <input id="token" name="token" type="password" required pattern="[ -~]+" autocomplete="off"
-      title="The API token can contain only printable ASCII characters" />
-    <button>Show the cluster</button>
-    <p class="muted">
-      The browser keeps the API token only for this tab. On Kubernetes, the token is in the
-      Secret <code>NAME-auth</code> by default, where NAME is the name of the StatefulSet.
-    </p>
-  </form>`;
 }
 
 function Legend({ view, recording, range }) {

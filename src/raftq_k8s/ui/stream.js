@@ -30,10 +30,9 @@ export class Refused extends Error {
 
 class Silent extends Error {}
 
-/** Store the API token for this browser tab only, and reconnect. */
+/** Store the API token for this browser tab only. */
 export function keepToken(token) {
   ofTab[TOKEN] = token;
-  wake();
 }
 
 /** Send a GET request to the agent. Throw `Refused` for an error response, or `TypeError` if there is no response. */
@@ -57,7 +56,8 @@ addEventListener("online", () => wake());
 
 /**
  * Follow the cluster forever. Call `onView` with each state of the cluster, and `onConnection` with the state of the
- * connection: `state` is `live`, `polling`, `lost` or `token` (an API token is required), and `detail` is the error.
+ * connection: `state` is `live`, `polling`, `lost` (`detail` says why) or `token` (`refusal` is the `Refused` error).
+ * In the state `token`, no request is sent until `wake` is called.
  */
 export async function follow(onView, onConnection) {
   let polling = false;
@@ -79,7 +79,7 @@ export async function follow(onView, onConnection) {
       onConnection({ state: "lost", detail: "the connection was closed" });
     } catch (error) {
       if (error instanceof Refused && error.needsToken) {
-        onConnection({ state: "token", detail: error.message });
+        onConnection({ state: "token", refusal: error });
         await pause(2 ** 30);
         continue;
       }

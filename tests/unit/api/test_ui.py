@@ -10,6 +10,8 @@ from aiohttp import ClientSession
 
 import raftq_k8s
 from raftq_k8s.api import ui
+from raftq_k8s.api.auth import Authorizer
+from raftq_k8s.api.member_client import Credentials
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
@@ -127,4 +129,29 @@ async def test_too_many_pages_are_refused(raftq: FakeRaftq) -> None:
     url = f"http://127.0.0.1:{api.port}/ui/events"
     async with ClientSession() as http, http.get(url), http.get(url), http.get(url) as third:
         await problem(third, 503)
+    await api.close()
+
+
+async def test_members_are_asked_with_the_token_of_each_page_while_it_is_valid(
+    raftq: FakeRaftq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    collect = ui.Collector.collect
+
+    async def name_the_token(self: ui.Collector, wait_s: float, credentials: Credentials) -> ClusterView:
+        return msgspec.structs.replace(await collect(self, wait_s, credentials), paused=credentials.authorization)
+
+    monkeypatch.setattr(ui.Collector, "collect", name_the_token)
+    (tmp_path / "token").write_text("new\nold")
+    api = HttpApi(raftq, "127.0.0.1", 0, auth=Authorizer("127.0.0.1", tmp_path / "token", protect_reads=True))
+    await api.start()
+    async with ClientSession(f"http://127.0.0.1:{api.port}") as http, asyncio.timeout(30):
+        new = await http.get("/ui/events", headers={"Authorization": "Bearer new"})
+        old = await http.get("/ui/events", headers={"Authorization": "Bearer old"})
+        for _ in range(2):
+            assert (await next_view(new)).paused == "Bearer new"
+            assert (await next_view(old)).paused == "Bearer old"
+        (tmp_path / "token").write_text("new")
+        await old.read()  # returns when the agent ends the stream
+        assert (await next_view(new)).paused == "Bearer new"
+        assert not new.content.is_eof()
     await api.close()
