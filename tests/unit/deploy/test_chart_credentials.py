@@ -12,12 +12,12 @@ from tests.support.prerequisites import HISTORY
 
 pytestmark = [pytest.mark.slow, HISTORY.mark]
 
-BACKUP = {"backup": {"enabled": True, "volume": {"persistentVolumeClaim": {"claimName": "backups"}}}}
+BACKUP: Object = {"backup": {"enabled": True, "volume": {"persistentVolumeClaim": {"claimName": "backups"}}}}
 UPLOAD = {"backup": {"enabled": True, "upload": {"image": "rclone"}}}
 OWN_SECRETS = {"auth": {"secretName": "tokens"}, "peers": {"secretName": "members"}}
 OWN_CERTIFICATE = {"tls": {"enabled": True, "secretName": "mine"}}
 NO_TLS = {"tls": {"enabled": False}}
-PLAIN_TEXT = {"extraArgs": ["--http-tls-cert="]}
+PLAIN_TEXT: Object = {"extraArgs": ["--http-tls-cert="]}
 METHODS = {
     "secret": {"authentication": "secret"},
     "tls": {"authentication": "tls", "secretName": "members"},
@@ -57,7 +57,7 @@ def refusal(deployment: Deployment, objects: list[Object], **values: Any) -> str
     return ""
 
 
-# ------------------------------------------------------------------------------------------------ The backup job's token
+# ----------------------------------------------------------------------------------------------- The backup job's token
 
 
 @pytest.mark.parametrize("helm", ["helm", "helm3"], indirect=True)
@@ -117,7 +117,7 @@ def test_own_secrets_do_not_expose_the_token_without_access_to_the_cluster(deplo
         assert deployment.template(**BACKUP | OWN_SECRETS | consent).one("CronJob")
 
 
-# -------------------------------------------------------------------------------------------------------------- tls.only
+# ------------------------------------------------------------------------------------------------------------- tls.only
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_hardened_installation_keeps_its_certificate(deployment: Deployment) -> 
     assert "tls.secretName" in refusal(deployment, before, files=(current,))
 
 
-# -------------------------------------------------------------------------------------------------- peers.authentication
+# ------------------------------------------------------------------------------------------------- peers.authentication
 
 
 @pytest.mark.parametrize("new", METHODS)

@@ -100,23 +100,19 @@ def test_tls_is_on_where_a_certificate_is_available(
     ],
     ids=str,
 )
-class TestClients:
-    def test_tls_protects_every_token_and_the_data(
-        self, deployment: Deployment, values: Object, expected: set[str]
-    ) -> None:
-        assert clients_with_tls(deployment.template(**ALL_CLIENTS, **values)) == expected
-
-    def test_only_the_agent_gets_a_private_key(
-        self, deployment: Deployment, values: Object, expected: set[str]
-    ) -> None:
-        keys = {
-            (kind, container["name"]): readable_keys(pod, container)
-            for kind, pod in pods(deployment.template(**ALL_CLIENTS, **values)).items()
-            for container in pod.get("initContainers", []) + pod["containers"]
-        }
-        assert keys.pop(("StatefulSet", "agent")) == {"*"}
-        assert set().union(*keys.values()) <= {"token", "ca.crt", "tls.crt"}
-        assert keys["CronJob", "upload"] == keys["StatefulSet", "web"] == set()
+def test_clients_protect_tokens_and_data_with_tls_and_get_no_private_key(
+    deployment: Deployment, values: Object, expected: set[str]
+) -> None:
+    chart = deployment.template(**ALL_CLIENTS, **values)
+    assert clients_with_tls(chart) == expected
+    keys = {
+        (kind, container["name"]): readable_keys(pod, container)
+        for kind, pod in pods(chart).items()
+        for container in pod.get("initContainers", []) + pod["containers"]
+    }
+    assert keys.pop(("StatefulSet", "agent")) == {"*"}
+    assert set().union(*keys.values()) <= {"token", "ca.crt", "tls.crt"}
+    assert keys["CronJob", "upload"] == keys["StatefulSet", "web"] == set()
 
 
 @pytest.mark.parametrize("kind", ["StatefulSet", "DaemonSet"])

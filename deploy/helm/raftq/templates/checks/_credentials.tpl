@@ -11,7 +11,12 @@ Arguments: context, running StatefulSet.
 {{- $mayRun := or (index . 0).Values.running.peersSecret (dig "status" "readyReplicas" 0 (index . 1)) -}}
 {{- $isUsed := and $mayRun (include "raftq.mountsSecret" (list (index . 1) $old)) -}}
 {{- if and $isUsed (ne (index . 0).Values.peers.secretName $old) -}}
-{{- fail (printf "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do not use it. Set `secretName: %[1]s` under `peers`. Alternatively, stop all members before the upgrade with `kubectl delete statefulset %[2]s --namespace %[3]s`, which keeps their data. By default, singletons also stop until the members are running again" $old $name (index . 0).Release.Namespace) -}}
+{{- fail (printf (print
+  "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do "
+  "not use it. Set `secretName: %[1]s` under `peers`. Alternatively, stop all members before the upgrade with `kubectl "
+  "delete statefulset %[2]s --namespace %[3]s`, which keeps their data. By default, singletons also stop until the "
+  "members are running again"
+) $old $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 
@@ -52,10 +57,14 @@ StatefulSet.
 {{- $variables := include "raftq.agentVariables" $root.Values.running.pod | fromJson -}}
 {{- if and $root.Values.tls.only (int (index . 1).spec.replicas) -}}
 {{- if not $variables.RAFTQ_HTTP_TLS_CERT -}}
-{{- fail "tls.only is true, but the running agents do not serve TLS yet, so this upgrade would lock out their clients and stop their singletons. First upgrade with `only: false` under `tls`, then switch all clients and singletons to https, and then set `only: true` under `tls` (docs/tls.md)" -}}
+{{- fail (print
+  "tls.only is true, but the running agents do not serve TLS yet, so this upgrade would lock out their clients and "
+  "stop their singletons. First upgrade with `only: false` under `tls`, then switch all clients and singletons to "
+  "https, and then set `only: true` under `tls` (docs/tls.md)"
+) -}}
 {{- end -}}
-{{- $isGenerated := eq (base $variables.RAFTQ_HTTP_TLS_CERT) (base (include "raftq.httpTlsFiles" $root | fromYaml).cert) -}}
-{{- if and $root.Values.tls.isGenerated (not $isGenerated) -}}
+{{- $certificate := (include "raftq.httpTlsFiles" $root | fromYaml).cert -}}
+{{- if and $root.Values.tls.isGenerated (ne (base $variables.RAFTQ_HTTP_TLS_CERT) (base $certificate)) -}}
 {{- fail (print
   "tls.only is true and the values name no certificate, but the running agents use one of your own, so a generated CA "
   "would lock out their clients and stop their singletons. To keep your certificate, restore tls.issuerRef or "
@@ -69,7 +78,7 @@ StatefulSet.
 Reject values with which the backup job would begin to send the API token in plain text, unless the user chose that.
 
 `tls.enabled: false` is also the default of earlier charts, which reused values keep. It is therefore a choice only if
-nothing is installed, or if the running agents serve TLS. An empty http_tls_cert is always one, because no chart sets it.
+nothing is installed, or if the running agents serve TLS. An empty http_tls_cert always is, because no chart sets it.
 */}}
 {{- define "raftq.validateBackupToken" -}}
 {{- $tls := .Values.tls -}}
@@ -78,9 +87,10 @@ nothing is installed, or if the running agents serve TLS. An empty http_tls_cert
 {{- $job := include "raftq.lookUpBackupJob" . | fromJson | dig "spec" "jobTemplate" "spec" "template" "spec" dict -}}
 {{- $saving := include "raftq.containerVariables" (list $job "save") | fromJson -}}
 {{- $isSent := and $saving.RAFTQ_TOKEN (hasPrefix "http://" (get $saving "RAFTQ_SERVER")) -}}
-{{- $isChosen := and $tls.isDeclined (include "raftq.agentVariables" .Values.running.pod | fromJson).RAFTQ_HTTP_TLS_CERT -}}
+{{- $agent := include "raftq.agentVariables" .Values.running.pod | fromJson -}}
+{{- $isChosen := and $tls.isDeclined $agent.RAFTQ_HTTP_TLS_CERT -}}
 {{- if not (or $job .Values.running.pod) -}}
-{{- /* This may be an upgrade without access to the cluster. With auth.reads, every chart gives the job the token. */ -}}
+{{- /* This may be an upgrade without access to the cluster. With auth.reads, the job always had the token. */ -}}
 {{- $isSent = .Values.auth.reads -}}
 {{- $isChosen = $tls.isDeclined -}}
 {{- end -}}

@@ -4,15 +4,18 @@
 {{- if $overrides -}}
 {{- range $key, $rule := include "raftq.overrideRules" . | fromYaml -}}
 {{- if and (hasKey $overrides $key) (not (include "raftq.followsRule" (list (index $overrides $key) $rule))) -}}
-{{- fail (printf "extraArgs or extraEnv sets --%s (RAFTQ_%s), but %s: remove the setting%s"
-  (replace "_" "-" $key) (upper $key) $rule.cause (empty $rule.use | ternary "" (printf ", and use %s instead" $rule.use))
-) -}}
+{{- $option := printf "--%s (RAFTQ_%s)" (replace "_" "-" $key) (upper $key) -}}
+{{- $instead := empty $rule.use | ternary "" (printf ", and use %s instead" $rule.use) -}}
+{{- fail (printf "extraArgs or extraEnv sets %s, but %s: remove the setting%s" $option $rule.cause $instead) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- range include "raftq.environment" . | fromYamlArray -}}
 {{- if include "raftq.isGiven" (list $ .name) -}}
-{{- fail (printf "extraEnv sets %s, which the chart already sets: use the corresponding chart value, or override the setting in extraArgs" .name) -}}
+{{- fail (printf (print
+  "extraEnv sets %s, which the chart already sets: use the corresponding chart value, or override the setting in "
+  "extraArgs"
+) .name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -183,6 +186,8 @@ http_tls_{{ $key }}:
 {{/* Return the paths at which the agent finds a token of the chart, as a JSON list. Arguments: context, key. */}}
 {{- define "raftq.tokenFiles" -}}
 {{- $files := list (include "raftq.tokenFile" .) -}}
-{{- if not (index . 0).Values.auth.secretName }}{{ $files = append $files (print "/etc/raftq/auth/" (index . 1)) }}{{ end -}}
+{{- if not (index . 0).Values.auth.secretName -}}
+{{- $files = append $files (print "/etc/raftq/auth/" (index . 1)) -}}
+{{- end -}}
 {{- toJson $files -}}
 {{- end -}}

@@ -28,7 +28,8 @@ Clients of the agents' HTTP API must verify the name {{ $tls.publicName }}, beca
 chart's Services.
 {{- else if $tls.enabled }}
 
-Clients in other pods reach the agents' HTTP API at https://{{ include "raftq.serverName" . }}:{{ int .Values.service.port }},
+Clients in other pods reach the agents' HTTP API at
+https://{{ include "raftq.serverName" . }}:{{ int .Values.service.port }},
 and need the CA certificate (docs/security.md). To save it{{ if $tls.isGenerated }} once the pods are ready{{ end }}:
   {{ $kubectl }} get secret {{ include "raftq.httpCertificateSecret" . }} \
     -o jsonpath='{.data.ca\.crt}' | base64 -d > raftq-ca.crt
@@ -42,8 +43,8 @@ The agents also accept plain HTTP. Once all clients and singletons use https, se
 {{- end }}
 {{- if and .Values.rbac.cli.create (not .Values.rbac.cli.subjects) }}
 
-To let a team adopt and list its singletons without access to the Secrets in this namespace, bind the Role {{ $name }}-cli
-to its group:
+To let a team adopt and list its singletons without access to the Secrets in this namespace, bind the Role
+{{ $name }}-cli to its group:
   {{ $kubectl }} create rolebinding TEAM-{{ $name }}-cli \
     --role={{ $name }}-cli --group=TEAM
 {{- end }}
