@@ -70,7 +70,7 @@ def test_names_sort_by_time_and_are_valid_on_smb(tmp_path):
 def test_manifest_saves_a_backup(raftq, cluster, tmp_path):
     _, cronjob = yaml.safe_load_all((REPOSITORY / "deploy/backup/cronjob.yaml").read_text())
     [container] = cronjob["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-    [mount] = container["volumeMounts"]
+    [mount] = [each for each in container["volumeMounts"] if each["name"] == "backups"]
     assert raftq(*(str(tmp_path) if each == mount["mountPath"] else each for each in container["command"][1:]))[0] == 0
     [file] = tmp_path.iterdir()
     assert re.fullmatch(rf"backup-{cluster}-.*Z\.raftq", file.name)

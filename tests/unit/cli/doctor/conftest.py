@@ -12,6 +12,8 @@ def planned(tmp_path):
         str(tmp_path),
         "--peers",
         "raftq-0=127.0.0.1:7400,raftq-1=nowhere.invalid:1",
+        "--raft-host",
+        "127.0.0.1",
     ]
     planned, _ = check_settings(flags)
     assert planned is not None

@@ -186,7 +186,7 @@ async def test_dns_and_peers_are_checked_in_the_configured_cluster_domain(monkey
     monkeypatch.setattr("raftq_k8s.cli.doctor.environment.DnsSource", make_source)
     monkeypatch.setattr(asyncio, "open_connection", connect)
     options = "--name raftq-0 --service raftq-headless --namespace n --initial-cluster-size 3 --cluster-domain my.own"
-    planned, _ = check_settings(options.split())
+    planned, _ = check_settings([*options.split(), "--raft-host", "127.0.0.1"])
     await check_dns(planned)
     await check_peers(planned)
     assert asked == ["my.own"] * 3
@@ -198,7 +198,7 @@ async def test_connected_members_that_dns_does_not_know_yet_are_only_a_warning(m
     monkeypatch.setattr("raftq_k8s.cli.doctor.environment.DnsSource", lambda *_, **__: source)
     monkeypatch.setattr(asyncio, "open_connection", connect)
     options = "--name raftq-0 --service raftq-headless --namespace n --initial-cluster-size 2 --cluster-domain my.own"
-    planned, _ = check_settings(options.split())
+    planned, _ = check_settings([*options.split(), "--raft-host", "127.0.0.1"])
     pod_ips = {"raftq-0": "10.0.0.1", "raftq-1": "10.0.0.2"}
     assert [each.state.value for each in await check_dns(planned, (), pod_ips)] == ["warning"]
     assert [each.state.value for each in await check_dns(planned, (), {"raftq-0": "10.0.0.1"})] == ["error"]
@@ -238,7 +238,7 @@ async def test_current_members_replace_the_initial_ones(monkeypatch):
     monkeypatch.setattr("raftq_k8s.cli.doctor.environment.DnsSource", Mock(return_value=source))
     monkeypatch.setattr(asyncio, "open_connection", AsyncMock(side_effect=ConnectionRefusedError))
     options = "--name raftq-0 --service raftq-headless --namespace n --initial-cluster-size 3"
-    planned, _ = check_settings(options.split())
+    planned, _ = check_settings([*options.split(), "--raft-host", "127.0.0.1"])
     for check in (check_dns, check_peers):
         [finding] = await check(planned, ["raftq-0", "raftq-3"])
         assert [each for each in range(4) if f"raftq-{each}" in finding.found] == [3]
