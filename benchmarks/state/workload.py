@@ -1,7 +1,6 @@
 """The keys that the benchmarks store, and the agents that store them."""
 
 import asyncio
-import secrets
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from benchmarks.shared.agents import secret_arguments
 from raftq_k8s.cli.demo.local_cluster import LocalAgent, LocalCluster
 from raftq_k8s.state.document import MAX_DOCUMENT_BYTES
 from raftq_k8s.state.json_text import BRACES, size_after_change
@@ -48,9 +48,7 @@ def ticket_pieces(keys: int, keys_per_piece: int) -> Iterator[dict[str, object]]
 async def agents_of(release: str | None, members: int, *, timed: bool) -> AsyncIterator[LocalCluster]:
     """Start agents with a shared secret, as the chart does. `release` is a commit, or `None` for the current code."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        secret = Path(folder, "secret")
-        secret.write_text(secrets.token_hex())
-        cluster = PatientCluster(Path(folder), members, ("--peer-secret-file", str(secret)))
+        cluster = PatientCluster(Path(folder), members, secret_arguments(Path(folder)))
         for agent in cluster.agents:
             run_by(agent, release)
             if timed:
