@@ -77,6 +77,13 @@ def test_manifest_saves_a_backup(raftq, cluster, tmp_path):
     assert document(file) == "{}"
 
 
+def test_backup_without_the_token_says_how_to_pass_it(raftq, node, tmp_path):
+    command = ("snapshot", "backup", str(tmp_path), "--server", node.guarded_url)
+    code, _, error = raftq(*command)
+    assert (code, "--token-file" in error) == (1, True)
+    assert raftq(*command, "--token-file", str(node.token_file))[0] == 0
+
+
 def test_newest_backups_are_kept(back_up, cluster, tmp_path):
     earlier = add(tmp_path, backup(cluster, 1))
     results = [back_up(2) for _ in range(3)]
