@@ -4,19 +4,24 @@ import json
 import ssl
 import tarfile
 from base64 import b64decode
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 
 import aiohttp
 import pytest
+from aiohttp import web
 
+from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
+from raftq_k8s.cli.adopt.connection import connect
 from raftq_k8s.cli.adopt.injection import AdoptedProgram, AgentsInfo, wrapper_patch
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.client import Client
 from raftq_k8s.controllers import generated_ca
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from tests.support.agents.agent_process import run_command
 from tests.support.agents.labelled_cluster import create_pods
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
+from tests.support.cli.fake_pods_api import FakePodsApi, identity, kubeconfig, pod
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import HISTORY
 from tests.support.releases.released_main import RELEASE, variables_of
@@ -24,6 +29,22 @@ from tests.support.releases.released_main import RELEASE, variables_of
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 SERVER = "https://raftq.shop.svc:7480"
+OTHER_CA = generated_ca.generate()["ca.crt"].decode()
+
+
+class NamespacedApi(FakePodsApi):
+    """Refuses to list the Deployments of all namespaces, and has a ConfigMap with a CA that the agents do not use."""
+
+    def _more_routes(self):
+        async def refuse(request):
+            return web.json_response({"message": "deployments is forbidden"}, status=403)
+
+        async def read(request):
+            return web.json_response({"metadata": identity("raftq-ca"), "data": {"ca.crt": OTHER_CA}})
+
+        return web.get("/apis/apps/v1/deployments", refuse), web.get(
+            "/api/v1/namespaces/team/configmaps/raftq-ca", read
+        )
 
 
 class Installation:
@@ -75,18 +96,32 @@ class Installation:
             agent.start()
             await self.until_all_see_all()
 
-    async def doctor(self, deployments, *, has_tls):
-        """Run the doctor with a kubeconfig, and return its findings about certificates and singletons."""
-        api = FakePodsApi(self.cluster.agents[0].http_port)
+    @contextmanager
+    def kubeconfig(self, *, has_tls, kind=FakePodsApi):
+        """Yield a Kubernetes API for commands, whose pods lead to the first agent, and the kubeconfig for it."""
+        api = kind(self.cluster.agents[0].http_port)
         try:
             variables = {"RAFTQ_HTTP_TLS_CERT": "/data/raftq.tls.pem"} if has_tls else {}
             api.pods = [pod(each.name, env=variables) for each in self.cluster.agents]
             api.secret = {"data": self.kube.secrets["raftq-auth"]["data"]}
-            api.lists["deployments"] = deployments
             (config := self.folder / "kubeconfig").write_text(kubeconfig(api.port, {"token": "mine"}))
-            ended = await run_command("--namespace", "shop", "doctor", "--json", KUBECONFIG=str(config))
+            yield api, str(config)
         finally:
             api.stop()
+
+    async def as_adopt_finds_it(self):
+        with self.kubeconfig(has_tls=True) as (api, config):
+            metadata = identity("raftq") | {"labels": api.pods[0]["metadata"]["labels"]}
+            api.lists["services"] = [{"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 7480}]}}]
+            options = ClusterOptions(kubeconfig=config, namespace="shop")
+            async with RemoteClient(options) as client, connect(client, options, None, None) as connection:
+                return connection.agents
+
+    async def doctor(self, deployments, **options):
+        """Run the doctor with a kubeconfig, and return its findings about certificates and singletons."""
+        with self.kubeconfig(**options) as (api, config):
+            api.lists["deployments"] = deployments
+            ended = await run_command("--namespace", "shop", "doctor", "--json", KUBECONFIG=config)
         found = json.loads(ended.output)["findings"]
         return [each for each in found if each["check"] in ("certificates", "singletons", "timeout")]
 
@@ -122,10 +157,15 @@ async def test_new_installation_serves_tls_that_never_expires_and_keeps_the_key_
         assert not any(each.get("certificates") for each in json.loads(view)["members"])
         assert "\nraftq_http_certificate_expiry_timestamp_seconds" not in metrics
 
-        other = generated_ca.generate()["ca.crt"].decode()
-        deployments = [singleton("good", SERVER, ca), singleton("stale", SERVER, other)]
+        adopted = await installation.as_adopt_finds_it()
+        assert (adopted.server, adopted.ca) == (SERVER, ca)
+
+        deployments = [singleton("good", SERVER, ca), singleton("stale", SERVER, OTHER_CA)]
         [finding] = await installation.doctor(deployments, has_tls=True)
         assert (finding["state"], "adopt team/stale" in finding["advice"]) == ("error", True)
+        deployments = [singleton("stale", SERVER, ConfigMapKey("raftq-ca").source)]
+        [finding] = await installation.doctor(deployments, has_tls=True, kind=NamespacedApi)
+        assert (finding["state"], "edit configmap raftq-ca" in finding["advice"]) == ("error", True)
 
         files = {"CERT": "raftq.tls.pem", "KEY": "raftq.tls.pem", "CA": "raftq.ca.crt"}
         in_pod = {f"RAFTQ_HTTP_TLS_{name}": str(agents[0].data / file) for name, file in files.items()}

@@ -26,7 +26,7 @@ from raftq_k8s.cli.remote.release_tls import ReleaseTls
 from raftq_k8s.client import ClientError
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.kube.resources import CONFIG_MAPS, DEPLOYMENTS, STATEFUL_SETS
+from raftq_k8s.kube.resources import CONFIG_MAPS, DEPLOYMENTS, STATEFUL_SETS, Resource
 from raftq_k8s.util.agent_address import parse_address, split_addresses, uses_tls
 from raftq_k8s.util.certificate_names import http_api_names
 
@@ -62,23 +62,21 @@ async def check_singleton_tls(client: CommandClient) -> list[Finding]:
         tls = remote.agent_tls()
     except KubeError:
         return []
-    workloads = await _list_workloads(remote, "")
-    if workloads is None:
-        namespaces = await _known_namespaces(client, remote)
-        lists = await asyncio.gather(*(_list_workloads(remote, each) for each in namespaces))
-        workloads = [workload for each in lists for workload in each or ()]
-    found = (find_singleton(kind, manifest, remote.pods[0]) for kind, manifest in workloads)
+    lists = await asyncio.gather(*(_list_workloads(client, remote, each) for each in _WORKLOADS))
+    found = (find_singleton(kind, manifest, remote.pods[0]) for each in lists for kind, manifest in each)
     singletons = await asyncio.gather(*(_with_config_map(remote, each) for each in found if each is not None))
     return [finding for each in singletons for finding in judge_singleton(each, tls)]
 
 
-async def _list_workloads(remote: "RemoteCluster", namespace: str) -> list[tuple[str, Manifest]] | None:
-    """Return the kind and manifest of each workload, or `None` if none can be listed. `""` means all namespaces."""
-    api = remote.api.in_namespace(namespace)
-    lists = await asyncio.gather(*(_read(remote, api.list(each)) for each in _WORKLOADS))
-    if all(each is None for each in lists):
-        return None
-    return [(kind.kind, each) for kind, listed in zip(_WORKLOADS, lists, strict=True) for each in listed or ()]
+async def _list_workloads(
+    client: CommandClient, remote: "RemoteCluster", resource: Resource[dict[str, Any]]
+) -> list[tuple[str, Manifest]]:
+    """Return the kind and manifest of each workload in all namespaces, or else in those that are known."""
+    lists = [await _read(remote, remote.api.in_namespace("").list(resource))]
+    if lists == [None]:
+        apis = map(remote.api.in_namespace, await _known_namespaces(client, remote))
+        lists = await asyncio.gather(*(_read(remote, each.list(resource)) for each in apis))
+    return [(resource.kind, manifest) for each in lists for manifest in each or ()]
 
 
 async def _read(remote: "RemoteCluster", request: Coroutine[Any, Any, _T]) -> _T | None:
