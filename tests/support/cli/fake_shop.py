@@ -40,7 +40,7 @@ class FakeShop(FakePodsApi):
         """CA certificate of the agents after `harden`."""
         self.config_maps = {}
         super().__init__(None)
-        self._http_port = self.port
+        self.http_port = self.port
         for pod in self.pods:
             pod["spec"]["containers"][0]["image"] = "localhost/raftq:0.2.0"
 
