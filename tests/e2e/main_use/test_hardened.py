@@ -107,7 +107,7 @@ def test_hardened_values_keep_their_promises(
 
     assert problem(ask("GET", "/metrics")) == (401, "token-missing")
     assert problem(ask("GET", "/metrics", token=data)) == (403, "invalid-token")
-    assert b"raftq_http_certificate_expiry_timestamp_seconds" in ask("GET", "/metrics", token=metrics).body
+    assert b"\nraftq_term " in ask("GET", "/metrics", token=metrics).body
 
     assert ask("PUT", "/v1/data/colour", "blue", data).status in (200, 201)
     assert problem(ask("POST", "/v1/pause", {"reason": "test"}, data)) == (403, "invalid-token")
@@ -233,6 +233,8 @@ def test_own_certificate_is_renewed_without_a_restart(access: Access, image: Ima
             return {tls.certificate(release.place(pod)) for pod in release.pods.values()}
 
         before, old = processes_of_agents(), eventually(served, "the first certificate")
+        metrics = ask_leader(release, "GET", "/metrics", token=release.generated("metrics-token")).body
+        assert b"\nraftq_http_certificate_expiry_timestamp_seconds " in metrics
 
         issue_certificate(tmp_path, name)
 

@@ -414,18 +414,17 @@ def test_installation_of_the_component_switches_to_the_filter(user: GuideReader)
     add_agent(user)
     first, token = user.wait_routed(), user.token()
     user.raftq("data put shelves 12")
-    assert user.credentials_on_volumes()
+    assert user.credentials_on_volumes() == []
     user.edit("ingress.yaml", "{port: 7480}", "{port: 7480}, {port: 7000}")
     user.edit("egress.yaml", "{port: 7480}", "{port: 7480}, {port: 7000}")
     user.shell("kubectl --namespace shop apply --filename ingress.yaml,egress.yaml")
 
     user.follow("store.yaml leader.yaml")
     user.kubectl("rollout", "status", "statefulset", "store")
-    user.follow("store.yaml | kubectl", FILTER_GUIDE)
-    user.kubectl("delete", "secret", "store-auth")
+    user.shell(from_guide("store.yaml leader.yaml", COMPONENT_GUIDE).replace(" leader.yaml", ""))
     assert (user.wait_routed()["cluster"], user.token()) == (first["cluster"], token)
     assert user.shell("raftq --namespace shop data get shelves").strip() == "12"
-    eventually(lambda: not user.credentials_on_volumes(), "the deletion of the old copies")
+    assert user.credentials_on_volumes() == []
 
 
 def install_without_pods(user: GuideReader, helm: str) -> str:

@@ -83,7 +83,8 @@ def wait_replaced(release: Release, clients: CheckedClients, version: str) -> No
 def upgraded(release: Release, image: Image, *options: str, figures: list[str], subject: str) -> Iterator[None]:
     """Upgrade before the block, and roll back after it. Check that no write was lost, and no answer was false."""
     before = cluster(release)
-    with CheckedClients(release) as clients:
+    # The hardened values admit 64 TLS handshakes from one address in 5 seconds.
+    with CheckedClients(release, pause_s=0.5 if isinstance(release, HardenedRelease) else 0.02) as clients:
         start = time.monotonic()
         release.upgrade(image, *options)
         wait_replaced(release, clients, VERSION)
@@ -154,13 +155,18 @@ def test_hardened_release_with_node_proxies_upgrades_and_rolls_back_under_enforc
             socket.create_connection((leader.address, 7400), timeout=2).close()
         [job, _] = generate_jobs(release, tmp_path)
         client = UntunedClient(release, image, "client", [route])
-        client.wait_on_leader(route)
-        with upgraded(release, image, figures=figures, subject="hardened, node proxies, enforced policies"):
+
+        def wait_routed() -> None:
+            """Only the pod is compared, because the web server has neither the token nor the CA to learn the term."""
             release.wait_node_proxies_replaced()
-            client.wait_on_leader(route)
+            seen, leader = len(client.answers(route)), release.wait_settled().name
+            eventually(lambda: leader in [each.pod for each in client.answers(route)[seen:]], "an answer", every_s=0.5)
+
+        wait_routed()
+        with upgraded(release, image, figures=figures, subject="hardened, node proxies, enforced policies"):
+            wait_routed()
             assert_prometheus_scrapes(release, job, tmp_path)
-        release.wait_node_proxies_replaced()
-        client.wait_on_leader(route)
+        wait_routed()
         figures.append(
             f"meanwhile, {client.failures(route)} of {len(client.answers(route))} failed at the node proxies"
         )

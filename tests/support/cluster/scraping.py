@@ -25,7 +25,8 @@ def generate_jobs(release: Release, folder: Path) -> list[dict[str, Any]]:
 
 def assert_prometheus_scrapes(release: Release, job: Mapping[str, Any], folder: Path) -> None:
     """Check that Prometheus gets the metrics of each member exactly once with a scrape configuration."""
-    pods = json.loads(release.kubectl("get", "pods", "--field-selector=status.phase=Running", "--output=json"))["items"]
+    selectors = ("--selector=app.kubernetes.io/name", "--field-selector=status.phase=Running")
+    pods = json.loads(release.kubectl("get", "pods", *selectors, "--output=json"))["items"]
     targets = scraped(job, pods, folder)
     assert sorted(each["pod"] for each in targets) == sorted(release.members)
     discovered = [{"targets": [each["__address__"]], "labels": {"pod": each["pod"]}} for each in targets]
