@@ -17,10 +17,6 @@ Selector: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", sele
 _READ_BYTES = 65536
 
 
-class TlsFailed(OSError):
-    """No verified TLS connection could be set up. The message gives the cause and the remedy."""
-
-
 class Tls(Protocol):
     @property
     def would_block(self) -> tuple[type[OSError], ...]:

@@ -10,11 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from raftq_k8s.run.agent_choice import Address, AgentChoice, AgentFailure
-from raftq_k8s.run.agent_connection import AgentConnection, Tls, TlsFailed
+from raftq_k8s.run.agent_connection import AgentConnection, Tls
 from raftq_k8s.run.connect_timeout import ConnectTimeout
 from raftq_k8s.run.election_client import FAILED_HEADER, TRIALS_HEADER, ElectionRequest
 from raftq_k8s.run.http_messages import IncompleteResponse, MalformedResponse, Response
 from raftq_k8s.run.names import Names
+from raftq_k8s.run.tls_failure import TlsFailed
 from raftq_k8s.util.agent_address import (
     GATEWAY_ERRORS,
     PROBLEM_PREFIX,
