@@ -11,6 +11,9 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.controllers import auth_copies, generated_ca
@@ -20,6 +23,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.storage.disk_space import RESERVE_FILE
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
+from raftq_k8s.util import certificates
 from raftq_k8s.util.tls_files import handshake_in_memory
 from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -248,7 +252,19 @@ async def test_half_of_another_ca_is_not_completed(api: FakeKubeApi, member: Mem
     assert member.is_trusted_by(CA)
 
 
+def constrained_to(domain: str) -> dict[str, str]:
+    other = certificates.load_authority(OTHER["ca.crt"].encode(), OTHER["ca.key"].encode())
+    old = other.certificate
+    extensions = list(old.extensions)
+    validity = (old.not_valid_before_utc, old.not_valid_after_utc)
+    builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), 1, *validity, extensions)
+    builder = builder.add_extension(x509.NameConstraints([x509.DNSName(domain)], None), critical=True)
+    return OTHER | {"ca.crt": builder.sign(other.key, SHA256()).public_bytes(Encoding.PEM).decode()}
+
+
 UNUSABLE = {
+    "name constraints": constrained_to("example.org"),
+    "cut second certificate": OTHER | {"ca.crt": OTHER["ca.crt"] + CA["ca.crt"][:-60]},
     "only the certificate": {"ca.crt": OTHER["ca.crt"]},
     "only the key": {"ca.key": OTHER["ca.key"]},
     "mismatch": {"ca.crt": CA["ca.crt"], "ca.key": OTHER["ca.key"]},
