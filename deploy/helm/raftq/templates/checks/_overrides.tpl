@@ -66,7 +66,7 @@ raft_port: {allowed: ["7400"], cause: the chart's Services and NetworkPolicies u
 http_port: {allowed: ["7480"], cause: the chart's Services and probes use the port 7480, use: service.port}
 raft_host:
   forbidden: {{ print $loopback (eq .Values.peers.authentication "none" | ternary "|^$" "") | quote }}
-  cause: the headless Service leads the members to the pod's addresses
+  cause: the headless Service gives the members the pod's addresses
 http_host:
   {{- if .Values.proxy.ports }}
   allowed: ["", 0.0.0.0]
