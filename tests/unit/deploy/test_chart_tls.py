@@ -98,7 +98,6 @@ def test_tls_is_on_where_a_certificate_is_available(
         ({"files": (HARDENED,), "tls": {"secretName": "mine"}}, CLIENTS),
         ({"tls": {"secretName": "mine", "publicName": "raftq.example.org"}}, CLIENTS),
     ],
-    ids=str,
 )
 def test_clients_protect_tokens_and_data_with_tls_and_get_no_private_key(
     deployment: Deployment, values: Object, expected: set[str]
