@@ -466,7 +466,7 @@ def test_namespace_administrator_gets_a_release_without_the_direct_route(termina
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_ticket_seller_of_the_guide_continues_in_the_next_leader(terminal: Terminal, image: Image) -> None:
     install(terminal, image, {})
-    outputs = follow(commands_of("docs/keep-state.md", without="curl|RAFT_TERM|venv"), terminal)
+    outputs = follow(commands_of("docs/keep-state.md", without="^raftq agent|curl|RAFT_TERM|venv"), terminal)
     first, second = (json.loads(output_of(outputs, f"orders/{name}")) for name in ("first", "second"))
     assert (first["ticket"], second["ticket"]) == (1, 2)
     assert first["pod"] != second["pod"]
