@@ -148,6 +148,7 @@ async def test_invalid_setting_ends_agent_before_it_writes(tmp_path, arguments, 
     data = tmp_path / "data"
     data.mkdir()
     base = ["--name", "raftq-0", "--service", "raftq-headless", "--namespace", "there", "--data", str(data)]
+    base += ["--raft-host", "127.0.0.1"]
     free, other = free_ports(2)
     known = {"config": tmp_path / "raftq.toml", "free": free, "other": other}
     given = [argument.format(**known) for argument in arguments]
@@ -158,7 +159,8 @@ async def test_invalid_setting_ends_agent_before_it_writes(tmp_path, arguments, 
 async def test_agent_explains_that_both_of_its_ports_are_the_same(tmp_path, snapshot):
     (port,) = map(str, free_ports(1))
     base = ["--name", "raftq-0", "--service", "raftq-headless", "--namespace", "there", "--data", tmp_path]
-    done = await run_command("agent", *base, "--raft-port", port, "--http-port", port, "--http-host", "127.0.0.1")
+    base += ["--raft-host", "127.0.0.1", "--http-host", "127.0.0.1"]
+    done = await run_command("agent", *base, "--raft-port", port, "--http-port", port)
     assert (done.code, done.output, list(tmp_path.iterdir())) == (2, "", [])
     snapshot(done.errors, {port: "PORT", os.strerror(errno.EADDRINUSE): "EADDRINUSE"})
 
