@@ -1,6 +1,5 @@
 """Starts a local cluster of agents in a temporary directory."""
 
-import secrets
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,18 +8,11 @@ from pathlib import Path
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent, LocalCluster
 
 
-def secret_arguments(folder: Path) -> tuple[str, ...]:
-    """Create a shared secret, and return the agents' arguments for it. Members then use TLS, as in the chart."""
-    secret = folder / "secret"
-    secret.write_text(secrets.token_hex())
-    return "--peer-secret-file", str(secret)
-
-
 @asynccontextmanager
 async def running_agents(profile: str = "fast", members: int = 3) -> AsyncIterator[LocalCluster]:
     """Start a cluster, and yield it when it has a leader and all agents are ready."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        arguments = ("--profile", profile, "--log-level", "warning", *secret_arguments(Path(folder)))
+        arguments = ("--profile", profile, "--log-level", "warning")
         async with LocalCluster(Path(folder), members, arguments) as cluster:
             await cluster.leader()
             await cluster.all_ready()

@@ -1,6 +1,7 @@
 """The keys that the benchmarks store, and the agents that store them."""
 
 import asyncio
+import secrets
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager
@@ -9,7 +10,6 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.shared.agents import secret_arguments
 from raftq_k8s.cli.demo.local_cluster import LocalAgent, LocalCluster
 from raftq_k8s.state.document import MAX_DOCUMENT_BYTES
 from raftq_k8s.state.json_text import BRACES, size_after_change
@@ -45,10 +45,12 @@ def ticket_pieces(keys: int, keys_per_piece: int) -> Iterator[dict[str, object]]
 
 
 @asynccontextmanager
-async def agents_of(release: str | None, members: int, *, timed: bool) -> AsyncIterator[LocalCluster]:
-    """Start agents with a shared secret, as the chart does. `release` is a commit, or `None` for the current code."""
+async def agents_of(
+    release: str | None, members: int, *, timed: bool, has_secret: bool = False
+) -> AsyncIterator[LocalCluster]:
+    """Start agents with the default settings. `release` is a commit, or `None` for the current code."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        cluster = PatientCluster(Path(folder), members, secret_arguments(Path(folder)))
+        cluster = PatientCluster(Path(folder), members, _secret_arguments(folder) if has_secret else ())
         for agent in cluster.agents:
             run_by(agent, release)
             if timed:
@@ -66,6 +68,12 @@ async def take_longest_stall_ms(cluster: LocalCluster) -> int:
         stalls += map(int, file.read_text().split())
         file.write_text("")
     return max(stalls, default=0)
+
+
+def _secret_arguments(folder: str) -> tuple[str, ...]:
+    secret = Path(folder, "secret")
+    secret.write_text(secrets.token_hex())
+    return "--peer-secret-file", str(secret)
 
 
 def _stalls_file(agent: LocalAgent) -> Path:
