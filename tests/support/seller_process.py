@@ -62,12 +62,13 @@ async def running_seller(command: Sequence[str | Path], agent_url: str, token: s
 
 @asynccontextmanager
 async def listening_seller(
-    command: Sequence[str | Path], agent_url: str, token_file: Path | None
+    command: Sequence[str | Path], agent_url: str, token_file: Path | None, ca_file: Path | None = None
 ) -> AsyncIterator[SellerProcess]:
     """Start a seller, wait until it listens, and kill it at the end. pytest shows its output if the test fails."""
     [port] = free_ports(1)
     variables = {"AGENT_URL": agent_url, "LISTEN_HOST": HOST, "LISTEN_PORT": str(port)}
     variables["TOKEN_FILE"] = str(token_file or "")
+    variables["CA_FILE"] = str(ca_file or "")
     variables["GORACE"] = "halt_on_error=1 atexit_sleep_ms=0"  # a data race in the Go seller fails the test
     process = await processes.create_subprocess_exec(*command, env=os.environ | variables, stdin=subprocess.DEVNULL)
     try:

@@ -51,8 +51,8 @@ def seller_values(image: Image) -> Object:
     [seller] = values["extraContainers"]
     seller["image"] = image.name
     seller["resources"]["limits"] = {"memory": "256Mi"}
-    seller["env"].append({"name": "AGENT_URL", "value": "https://localhost:7480"})
-    seller["env"].append({"name": "SSL_CERT_FILE", "value": "/etc/raftq-client/ca.crt"})
+    [address] = [each for each in seller["env"] if each["name"] == "AGENT_URL"]
+    address["value"] = "https://localhost:7480"
     return values
 
 

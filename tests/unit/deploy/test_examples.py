@@ -40,6 +40,8 @@ def test_container_finds_the_token_that_the_agents_write(deployment: Deployment,
     options = dict(pairwise(container.get("args", ())))
     variables = {each["name"]: each.get("value") for each in container.get("env", ())}
     assert options.get("--token-file", variables.get("TOKEN_FILE")) == files["token"]
+    if container["name"] == "tickets":
+        assert variables["CA_FILE"] == files["ca.crt"]
 
 
 @pytest.mark.parametrize("example", WITH_TOKEN)
