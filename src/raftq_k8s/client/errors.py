@@ -11,7 +11,10 @@ import msgspec
 
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
-CHECK_THE_FILE = "check the path. In a new installation, try again when Kubernetes has mounted the Secret's keys"
+CHECK_THE_FILE = (
+    "check the path, and that the container mounts the Secret. In a new installation, try again when Kubernetes has "
+    "mounted the Secret's keys"
+)
 """The remedy for a token file or a CA file that has never been usable."""
 
 

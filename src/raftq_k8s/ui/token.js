@@ -32,8 +32,9 @@ export function TokenForm({ refusal, action, onToken, children }) {
     ${error && html`<p id="token-error" class="bad" role="alert">${error}</p>`}
     <button>${isChecking ? "Checking…" : action}</button>
     <p class="muted">
-      The browser keeps the API token only for this tab. On Kubernetes, the token is in the
-      Secret <code>NAME-auth</code> by default, where NAME is the name of the StatefulSet.
+      The browser keeps the API token only for this tab. On Kubernetes, the token is by default in the
+      key <code>token</code> of the Secret <code>NAME-auth</code>, such as <code>raftq-auth</code>, where NAME is the
+      name of the StatefulSet.
     </p>
   </form>`;
 }
