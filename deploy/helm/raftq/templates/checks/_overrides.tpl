@@ -178,7 +178,7 @@ http_tls_only:
 http_tls_{{ $key }}:
   allowed: [{{ quote $file }}]
   cause: the chart's own clients expect the certificate that the values under `tls` describe
-  use: tls.enabled and tls.secretName
+  use: tls.enabled, with tls.secretName if you have a certificate of your own,
 {{- end }}
 {{- end }}
 {{- end -}}

@@ -37,9 +37,11 @@ and need the CA certificate (docs/security.md). To save it{{ if $tls.isGenerated
 
 NOTE: TLS is off, so clients send the API token and the data in plain text. To encrypt them, set `enabled: true` under
 `tls`{{ if not (include "raftq.usesAuthSecret" .) }}, and name a certificate there{{ end }} (docs/tls.md).
+{{- if hasKey (include "raftq.givenSettings" . | fromJson) "http_tls_cert" }} Also remove --http-tls-cert= from extraArgs.{{ end }}
 {{- end }}
 {{- if and $tls.enabled (not $tls.only) }}
-The agents also accept plain HTTP. Once all clients and singletons use https, set `only: true` under `tls`.
+The agents also accept plain HTTP. Once all clients use https, including an application in the agents' pods, set
+`only: true` under `tls`.
 {{- end }}
 {{- if and .Values.rbac.cli.create (not .Values.rbac.cli.subjects) }}
 
