@@ -262,7 +262,17 @@ def constrained_to(domain: str) -> dict[str, str]:
     return OTHER | {"ca.crt": builder.sign(other.key, SHA256()).public_bytes(Encoding.PEM).decode()}
 
 
+def with_units(count: int) -> dict[str, str]:
+    other = certificates.load_authority(OTHER["ca.crt"].encode(), OTHER["ca.key"].encode())
+    old = other.certificate
+    name = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, "x" * 60)] * count)
+    validity = (old.not_valid_before_utc, old.not_valid_after_utc)
+    builder = x509.CertificateBuilder(name, name, old.public_key(), 1, *validity, list(old.extensions))
+    return OTHER | {"ca.crt": builder.sign(other.key, SHA256()).public_bytes(Encoding.PEM).decode()}
+
+
 UNUSABLE = {
+    "long subject": with_units(300),
     "name constraints": constrained_to("example.org"),
     "cut second certificate": OTHER | {"ca.crt": OTHER["ca.crt"] + CA["ca.crt"][:-60]},
     "only the certificate": {"ca.crt": OTHER["ca.crt"]},
