@@ -252,28 +252,21 @@ async def test_half_of_another_ca_is_not_completed(api: FakeKubeApi, member: Mem
     assert member.is_trusted_by(CA)
 
 
-def constrained_to(domain: str) -> dict[str, str]:
+def reissued(subject: x509.Name | None = None, *constraints: x509.ExtensionType) -> dict[str, str]:
+    """Return the CA `OTHER` with another subject, or with further critical extensions."""
     other = certificates.load_authority(OTHER["ca.crt"].encode(), OTHER["ca.key"].encode())
     old = other.certificate
-    extensions = list(old.extensions)
-    validity = (old.not_valid_before_utc, old.not_valid_after_utc)
-    builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), 1, *validity, extensions)
-    builder = builder.add_extension(x509.NameConstraints([x509.DNSName(domain)], None), critical=True)
-    return OTHER | {"ca.crt": builder.sign(other.key, SHA256()).public_bytes(Encoding.PEM).decode()}
-
-
-def with_units(count: int) -> dict[str, str]:
-    other = certificates.load_authority(OTHER["ca.crt"].encode(), OTHER["ca.key"].encode())
-    old = other.certificate
-    name = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, "x" * 60)] * count)
+    name = subject or old.subject
     validity = (old.not_valid_before_utc, old.not_valid_after_utc)
     builder = x509.CertificateBuilder(name, name, old.public_key(), 1, *validity, list(old.extensions))
+    for constraint in constraints:
+        builder = builder.add_extension(constraint, critical=True)
     return OTHER | {"ca.crt": builder.sign(other.key, SHA256()).public_bytes(Encoding.PEM).decode()}
 
 
 UNUSABLE = {
-    "long subject": with_units(300),
-    "name constraints": constrained_to("example.org"),
+    "long subject": reissued(x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, "x" * 60)] * 300)),
+    "name constraints": reissued(None, x509.NameConstraints([x509.DNSName("example.org")], None)),
     "cut second certificate": OTHER | {"ca.crt": OTHER["ca.crt"] + CA["ca.crt"][:-60]},
     "only the certificate": {"ca.crt": OTHER["ca.crt"]},
     "only the key": {"ca.key": OTHER["ca.key"]},
