@@ -14,6 +14,7 @@ rewritten, from the text of their members, so all replicas produce the same byte
 
 import json
 import re
+from collections import Counter
 from collections.abc import Mapping
 from itertools import accumulate
 from typing import Any, Final
@@ -79,17 +80,42 @@ def _validate(body: bytes, max_depth: int) -> bytes:
 def encode_value(value: Any) -> bytes:
     """Encode a Python value as JSON.
 
-    Raises `ValueError` for NaN and infinity, which JSON cannot represent. msgspec alone would silently write `null` for
-    them.
+    Raises `ValueError` where msgspec alone would silently lose data: it writes `null` for NaN and infinity, and the
+    same name twice for keys such as `7` and `"7"`. JSON that is already encoded, as `msgspec.Raw`, is left as it is.
     """
     text = _encode(value)
-    if b"null" in text:
-        json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=_leave_out), allow_nan=False)
+    has_null = b"null" in text
+    if has_null or b"{" in text:
+        plain, omitted_bytes = _to_builtins(value)
+        if has_null:
+            json.dumps(plain, allow_nan=False)
+        if len(_encode(plain)) + omitted_bytes != len(text):  # equal keys have merged, so find out which
+            json.loads(text, object_pairs_hook=_refuse_equal_keys, parse_int=str)
     return text
 
 
-def _leave_out(value: Any) -> None:
-    """Replace already encoded JSON (`msgspec.Raw`) with `None` while `encode_value` checks for NaN and infinity."""
+def _to_builtins(value: Any) -> tuple[Any, int]:
+    """Return `value` with strings as keys and `None` for each `msgspec.Raw`, and how much shorter its JSON then is."""
+    omitted_bytes = 0
+
+    def convert(other: Any) -> int | None:
+        nonlocal omitted_bytes
+        if not isinstance(other, msgspec.Raw):
+            return _plain_int(other)
+        omitted_bytes += len(other) - len(b"null")
+        return None
+
+    plain = msgspec.to_builtins(value, str_keys=True, enc_hook=convert)
+    return plain, omitted_bytes
+
+
+def _refuse_equal_keys(members: list[tuple[str, Any]]) -> None:
+    for name, count in Counter(name for name, _ in members).items():
+        if count > 1:
+            raise ValueError(
+                f"two keys of a dictionary are both {name[:64]!r} in JSON, where every key is a string: use str(key) "
+                "as the key, or in a function of State, name the type, as in data.get(key, {}, type=dict[int, int])"
+            )
 
 
 def _depth(text: bytes) -> int:

@@ -2,7 +2,13 @@
 
 import json
 import tracemalloc
+from collections import Counter
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
 from fractions import Fraction
+from http import HTTPStatus
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -192,6 +198,24 @@ def test_number_that_json_does_not_have_is_rejected(value: object) -> None:
 def test_number_of_an_unknown_type_is_not_truncated_to_an_integer() -> None:
     with pytest.raises(TypeError):
         encode_value(Fraction(3, 2))
+
+
+@dataclass
+class Stock:
+    sold: dict
+
+
+@pytest.mark.parametrize("key", [7, 1.5, 1e20, UUID(int=7), date(2027, 1, 1), Decimal("1.0"), HTTPStatus.OK], ids=repr)
+@pytest.mark.parametrize("wrap", [dict, Counter, Stock, lambda sold: [None, {"a": sold}, msgspec.Raw(b"1")]])
+def test_only_keys_that_are_equal_in_json_are_rejected(key, wrap) -> None:
+    [name] = json.loads(encode_value({key: 1}))
+    assert f'{{"{name}":1,"other":2}}'.encode() in encode_value(wrap({key: 1, "other": 2}))
+    with pytest.raises(ValueError, match=f"both {name!r}"):
+        encode_value(wrap({name: 1, key: 2}))
+
+
+def test_encoded_json_keeps_its_duplicate_names() -> None:
+    assert encode_value({7: msgspec.Raw(b'{"a":1,"a":2}')}) == b'{"7":{"a":1,"a":2}}'
 
 
 def test_null_and_encoded_json_are_values() -> None:
