@@ -31,6 +31,7 @@ __all__ = [  # noqa: F405
     "CloseSession",
     "DeleteKey",
     "DiskFull",
+    "DocumentChanged",
     "DocumentNotObject",
     "DocumentTooLarge",
     "Failover",
@@ -90,6 +91,7 @@ __all__ = [  # noqa: F405
     "VolumeLocked",
     "VolumeUnusable",
     "WriteFailed",
+    "WriteRejected",
     "encode_command",
 ]
 

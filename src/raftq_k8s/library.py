@@ -8,6 +8,7 @@ from raftq_k8s.eventbus.bus import RaftNode as RaftNode
 from raftq_k8s.node.config import PersistAgent as PersistAgent
 from raftq_k8s.node.config import RaftqOptions as RaftqOptions
 from raftq_k8s.node.errors import BadMessage as BadMessage
+from raftq_k8s.node.errors import DocumentChanged as DocumentChanged
 from raftq_k8s.node.errors import NoLeader as NoLeader
 from raftq_k8s.node.errors import NotLeader as NotLeader
 from raftq_k8s.node.errors import NotStarted as NotStarted
@@ -21,6 +22,7 @@ from raftq_k8s.node.errors import TooManySessions as TooManySessions
 from raftq_k8s.node.errors import TransferFailed as TransferFailed
 from raftq_k8s.node.errors import UnknownEvent as UnknownEvent
 from raftq_k8s.node.errors import VolumeFull as VolumeFull
+from raftq_k8s.node.errors import WriteRejected as WriteRejected
 from raftq_k8s.node.raftq import Raftq as Raftq
 from raftq_k8s.node.status import Failover as Failover
 from raftq_k8s.node.status import MemberStatus as MemberStatus

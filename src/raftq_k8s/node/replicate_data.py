@@ -6,9 +6,14 @@ The caller has usually built the new document from `get_data()`. These rules kee
 2. A new leader may lack writes of earlier terms until it is established. A call that was made before that moment waits
    for it, and fails if the document has changed meanwhile.
 3. Calls enter the log in the order in which they start to run, whether or not they had to wait.
+4. After `get_data()`, a call succeeds only if the document is as it was read, or as a finished call on top of that read
+   has left it. The read is kept in a context variable, so it counts in the same thread or task, and in the tasks that
+   are created there later. A read elsewhere, such as that of a status page, does not restrict a call.
 """
 
 import asyncio
+from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from raftq_k8s.node import errors
@@ -34,8 +39,15 @@ class _ReplicatingNode(Protocol):
     async def next_leadership(self, seen: LeadershipState) -> LeadershipState: ...
 
     async def submit(
-        self, command: commands.ReplaceDocument, timeout_s: float | None, *, only_in: Term | None = None
-    ) -> errors.SubmitResult: ...
+        self, command: commands.DocumentCommand, timeout_s: float | None, *, only_in: Term | None = None
+    ) -> errors.WriteOutcome: ...
+
+
+@dataclass
+class _KnownRevision:
+    """The revision that `get_data()` returned, or that the last call on top of that read has written."""
+
+    revision: int
 
 
 class CallerView(NamedTuple):
@@ -43,6 +55,10 @@ class CallerView(NamedTuple):
 
     leadership: LeadershipState
     revision: int
+    known: _KnownRevision | None
+    """What the caller knows of the document, or `None` if it has never read it."""
+    conditions: tuple[commands.RevisionCondition, ...]
+    """The condition on that revision. It is fixed at the call, because a concurrent call can advance `known`."""
 
 
 class DocumentReplacer:
@@ -52,6 +68,15 @@ class DocumentReplacer:
         self._term = NO_TERM
         self._inherited_revision = 0
         """Revision of the document after this node was established in `_term`, and before it submitted any call."""
+        self._known: ContextVar[_KnownRevision | None] = ContextVar("raftq known revision", default=None)
+
+    def record_read(self, revision: int) -> None:
+        self._known.set(_KnownRevision(revision))
+
+    def caller_view(self) -> CallerView:
+        known = self._known.get()
+        conditions = (commands.RevisionCondition(None, (known.revision,)),) if known else ()
+        return CallerView(self._node.leadership(), self._node.state.document.revision, known, conditions)
 
     async def replace(self, data: object, view: CallerView) -> None:
         """Replace the document, and wait for the commit. Raises `NotLeader` and the errors of `Raftq.submit`."""
@@ -61,6 +86,8 @@ class DocumentReplacer:
             raise errors.BadMessage(f"replicateData requires a JSON value as its message: {error}") from None
         if view.leadership.role != "leader":
             raise errors.NotLeader(view.leadership.leader)
+        replacement = commands.ReplaceDocument(text)
+        command = commands.Transaction(view.conditions, (replacement,)) if view.conditions else replacement
         loop = asyncio.get_running_loop()
         options = self._node.options
         deadline = loop.time() + commit_timeout_s(options)
@@ -70,7 +97,7 @@ class DocumentReplacer:
                     async with asyncio.timeout_at(deadline):
                         await self._require_earlier_writes(view)
             timeout_s = max(0.0, deadline - loop.time())
-            result = await self._node.submit(commands.ReplaceDocument(text), timeout_s, only_in=view.leadership.term)
+            result = await self._node.submit(command, timeout_s, only_in=view.leadership.term)
         except TimeoutError:
             raise errors.NotLeaderYet from None
         except errors.NoLeader:
@@ -80,10 +107,12 @@ class DocumentReplacer:
                 f"cannot replicate the data: its {len(text)} bytes do not fit into one encoded message; raise "
                 f"max_message_bytes (now {options.max_message_bytes}) on all nodes, or write single keys with submit"
             ) from None
-        if isinstance(result, commands.DocumentTooLarge):
-            raise errors.TooLarge(
-                f"cannot replicate the data: the document would exceed its size limit of {result.limit_bytes} bytes"
-            )
+        except errors.WriteRejected as error:  # only its size can keep a document from being replaced
+            raise errors.TooLarge(f"cannot replicate the data: {error}") from None
+        if isinstance(result, commands.RevisionMismatch):
+            raise errors.DocumentChanged
+        if view.known:
+            view.known.revision = result.revision
 
     async def _require_earlier_writes(self, view: CallerView) -> None:
         """Wait until the leader is established, and raise `NotLeaderYet` if the caller's document was out of date."""

@@ -61,7 +61,7 @@ class DeleteKey(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="del
 
 
 class PatchDocument(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="patch"):
-    """Apply a JSON merge patch (RFC 7396) to the whole document.
+    """Apply a JSON merge patch (RFC 7396), which must be a JSON object, to the whole document.
 
     Values that the patch does not touch keep their exact text and their revision.
     """
@@ -269,7 +269,8 @@ def may_enter_log(command: bytes) -> bool:
     """Return whether a client's encoded command is safe to append to the log.
 
     It must be in the canonical encoding and contain only valid JSON, so that every member reads it in the same way.
-    `AdvanceTime` is refused, because only the leader may propose it.
+    `AdvanceTime` is refused, because only the leader may propose it. So is a patch that is not an object, which would
+    erase the document. The state machine still applies such a patch, because stored logs can contain one.
     """
     try:
         decoded = decode(command)
@@ -293,11 +294,11 @@ def _has_valid_json(command: DocumentCommand | UploadCommand) -> bool:
     match command:
         case PutKey(value=text) | PutKeyIf(value=text):
             return json_text.validate_value(text) == text
-        case ReplaceDocument(document=text) | PatchDocument(patch=text):
+        case ReplaceDocument(document=text):
             return json_text.validate_document(text) == text
         case Transaction(operations=operations):
             return all(map(_has_valid_json, operations))
-        case UploadKeys(members=text):
+        case PatchDocument(patch=text) | UploadKeys(members=text):
             return json_text.is_object(text) and json_text.validate_document(text) == text
         case DeleteKey() | FinishUpload():
             return True
@@ -421,7 +422,8 @@ class TimeAdvanced(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     expired: int
 
 
-DocumentRejection: TypeAlias = DocumentNotObject | DocumentTooLarge | PatchTooExpensive | RevisionMismatch
+ImpossibleWrite: TypeAlias = DocumentNotObject | DocumentTooLarge | PatchTooExpensive
+DocumentRejection: TypeAlias = ImpossibleWrite | RevisionMismatch
 DocumentResult: TypeAlias = Applied | TransactionApplied | DocumentRejection
 SessionRejection: TypeAlias = SessionLimitReached | UnknownSession | ReplyExpired | SequenceConflict
 CommandResult: TypeAlias = DocumentResult | Recorded | SessionOpened | SessionClosed | SessionRejection | TimeAdvanced

@@ -1,15 +1,17 @@
 """A node is told that it leads, and may replace the document, only when it has every acknowledged write."""
 
 import asyncio
+import contextlib
 import inspect
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest import mock
 
 import pytest
 
-from raftq_k8s import NotLeader, Raftq, RaftRole, TooLarge
+from raftq_k8s import BadMessage, DocumentChanged, NotLeader, PutKey, Raftq, RaftRole, TooLarge
 from tests.support.fake_time import clock, in_fake_time
 from tests.support.paths import REPOSITORY
 from tests.support.raft.library_network import JsonStore, LibraryNetwork
@@ -128,6 +130,100 @@ async def test_update_of_the_manual_keeps_concurrent_changes():
         exec(code, program)
         await asyncio.gather(*(program["update"]({str(n): n}) for n in range(10)))
         assert node.get_data() == {str(n): n for n in range(10)}
+
+
+async def read_and_write(node, change):
+    await node.dispatch("replicateData", node.get_data() | change)
+
+
+def write_in_a_new_task(node, change):
+    async def write(document):
+        await node.dispatch("replicateData", document)
+
+    return asyncio.create_task(write({**node.get_data(), **change}))
+
+
+@pytest.mark.parametrize("update", [read_and_write, write_in_a_new_task])
+@in_fake_time
+async def test_updates_without_a_lock_lose_no_acknowledged_key(update):
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        outcomes = await asyncio.gather(*(update(node, {str(n): n}) for n in range(10)), return_exceptions=True)
+        assert [type(outcome) for outcome in outcomes[1:]] == [DocumentChanged] * 9
+        assert (outcomes[0], node.get_data()) == (None, {"0": 0})
+
+
+@in_fake_time
+async def test_updates_that_retry_after_not_leader_all_take_effect_beside_other_writes():
+    async def update(key):
+        while True:
+            with contextlib.suppress(NotLeader):
+                return await read_and_write(node, {key: 1})
+
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        await asyncio.gather(*map(update, "abcde"), *(node.submit(PutKey(key, b"1"), 5) for key in "fghij"))
+        assert node.get_data() == dict.fromkeys("abcdefghij", 1)
+
+
+@in_fake_time
+async def test_copy_from_the_start_never_erases_what_a_restart_has_restored():
+    async with LibraryNetwork() as network:
+        node = await elected_after_restart(network)
+        early = node.get_data()
+        assert (early, await network.leader()) == ({}, node)
+        for _ in range(2):  # a retry with the same copy is no better
+            with pytest.raises(DocumentChanged):
+                await node.dispatch("replicateData", early | {"started": True})
+        await read_and_write(node, {"started": True})
+        assert node.get_data() == {"orders": 1, "started": True}
+
+
+@in_fake_time
+async def test_read_in_a_thread_protects_that_threads_write():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        with ThreadPoolExecutor(1) as thread:
+            document = thread.submit(node.get_data).result()
+            await node.submit(PutKey("later", b"1"), 5)
+            call = thread.submit(node.dispatch, "replicateData", document).result()
+        with pytest.raises(DocumentChanged):
+            await call
+
+
+@in_fake_time
+async def test_only_writer_can_keep_its_copy():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        document = node.get_data()
+        for key in "abc":
+            document[key] = 1
+            await asyncio.create_task(node.dispatch("replicateData", document))
+        assert node.get_data() == dict.fromkeys("abc", 1)
+
+
+@in_fake_time
+async def test_read_of_another_task_or_node_does_not_restrict_a_write():
+    async def show(node):
+        return node.get_data()
+
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        for other in set(network.nodes.values()) - {node}:
+            other.get_data()
+        await asyncio.create_task(show(node))
+        await node.submit(PutKey("old", b"1"), 5)
+        await node.dispatch("replicateData", {"new": 1})
+        assert node.get_data() == {"new": 1}
+
+
+@in_fake_time
+async def test_count_under_a_number_is_refused_instead_of_lost():
+    async with LibraryNetwork("a") as network:
+        node = await network.leader()
+        await read_and_write(node, {7: 1})
+        with pytest.raises(BadMessage, match="both '7'"):
+            await read_and_write(node, {7: 1})
 
 
 @in_fake_time

@@ -1,5 +1,7 @@
 """Which commands may enter the log, and how they are encoded. Holds on every interpreter and release."""
 
+import json
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -102,9 +104,12 @@ def test_command_that_members_may_read_differently_does_not_enter_the_log(comman
 
 
 @given(one_command)
-def test_valid_command_may_enter_the_log(command: DocumentCommand) -> None:
-    assert may_enter_log(encode(command))
-    assert may_enter_log(encode(SessionCommand(1, 1, encode(command))))
+def test_valid_command_may_enter_the_log_unless_its_patch_is_no_object(command: DocumentCommand) -> None:
+    operations = command.operations if isinstance(command, Transaction) else (command,)
+    patches = [json.loads(each.patch) for each in operations if isinstance(each, PatchDocument)]
+    is_allowed = all(isinstance(patch, dict) for patch in patches)
+    assert may_enter_log(encode(command)) == is_allowed
+    assert may_enter_log(encode(SessionCommand(1, 1, encode(command)))) == is_allowed
 
 
 @given(one_command.map(encode) | st.just(encode(CloseSession(300))), st.integers(0, 40), st.integers(0, 3), st.binary())
