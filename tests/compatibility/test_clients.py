@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -78,6 +79,34 @@ async def main():
 
 asyncio.run(main())
 """
+READ_OPTIONS = """
+import asyncio, sys
+from raftq_k8s.client import Client, State
+
+async def move(data):
+    for key, value in (await data.keys("job/", limit=1)).items():
+        data.delete(key)
+        data.put("done", await data.get("done", 0) + value)
+
+async def main():
+    async with Client([sys.argv[1]]) as client:
+        await client.replace({"job/a": 1, "job/b": 2})
+        for consistency in "linearizable", "lease", "local":
+            assert (await client.get("job/a", consistency=consistency)).value == 1
+            assert await client.get("k" * 9000, consistency=consistency) is None
+            assert len((await client.document(consistency=consistency)).value) == 2
+            assert list((await client.keys(limit=1, consistency=consistency)).keys) == ["job/a"]
+        await State(client).run(move)
+        assert (await client.document()).value == {"job/b": 2, "done": 1}
+
+asyncio.run(main())
+"""
+ONE_CALL = """
+import asyncio, sys
+from raftq_k8s.client import Client, Patch
+
+asyncio.run(Client(sys.argv[1]).{})
+"""
 
 
 class Pair(NamedTuple):
@@ -123,6 +152,61 @@ async def test_listing_keeps_its_limit(pair: Pair) -> None:
     await client.patch({"job/b": 1, "job/a": 2, "job/c": 3})
     assert list((await client.keys("job/", limit=2)).keys) == ["job/b", "job/a"]
     assert await State(client).run(StateData.keys, "job/", limit=2) == {"job/b": 1, "job/a": 2}
+
+
+async def test_patch_that_is_no_object_erases_nothing(pair: Pair) -> None:
+    await Client(pair.agent.url).replace({"kept": 1})
+    for call in "patch(None)", "transact([Patch([])])", """transact_json(b'{"do": [{"patch": null}]}')""":
+        ended = await run_python("-c", ONE_CALL.format(call), pair.agent.url, **variables_of(pair.program))
+        assert ended.code == 1
+    for command in ("patch", "null"), ("txn", '{"do": [{"patch": []}]}'):
+        arguments = "-m", "raftq_k8s.cli.main", "data", *command, "--server", pair.agent.url
+        assert (await run_python(*arguments, **variables_of(pair.program))).code in (1, 2)
+    await output_of(pair.program, "-c", ONE_CALL.format("transact([Patch({'added': 2})])"), pair.agent.url)
+    assert (await Client(pair.agent.url).document()).value == {"kept": 1, "added": 2}
+
+
+async def test_reads_with_each_option(pair: Pair) -> None:
+    await output_of(pair.program, "-c", READ_OPTIONS, pair.agent.url)
+
+
+async def test_data_and_backup_commands(pair: Pair, tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup.raftq")
+    await printed_by(pair, "data", "replace", '{"a/1": 1}')
+    await printed_by(pair, "snapshot", "save", backup)
+    await printed_by(pair, "data", "put", "a/2", "2", "--if-revision", "0")
+    await printed_by(pair, "data", "patch", '{"a/3": 3}')
+    await printed_by(pair, "data", "txn", '{"if": [{"key": "a/3", "exists": true}], "do": [{"delete": "a/3"}]}')
+    await printed_by(pair, "data", "delete", "a/1")
+    listing = await printed_by(pair, "data", "get", "--prefix", "a/", "--consistency", "local", "--json")
+    assert list(json.loads(listing)["keys"]) == ["a/2"]
+    await printed_by(pair, "data", "restore", backup)
+    assert json.loads(await printed_by(pair, "data", "get")) == {"a/1": 1}
+
+
+@pytest.mark.parametrize("versions", MIXED)
+async def test_watch_resumes_after_a_restart_of_the_agent(
+    tmp_path: Path, versions: tuple[str | None, str | None]
+) -> None:
+    """The second request has `after`, `prefix` and `require_leader`, and also the header `Last-Event-ID`."""
+    program, agent_main = versions
+    cluster = PatientCluster(tmp_path, 1)
+    [agent] = cluster.agents
+    run_by(agent, agent_main)
+    async with cluster:
+        await cluster.all_ready()
+        options = "--json", "--after", "0", "--prefix", "a/", "--server", agent.url
+        async with (
+            asyncio.timeout(WAIT_S),
+            running_command("data", "watch", *options, **variables_of(program)) as watch,
+        ):
+            await Client(agent.url).put("a/1", 1)
+            assert json.loads(await watch.output.readline())["key"] == "a/1"
+            await agent.kill()
+            agent.start()
+            await cluster.all_ready()
+            await Client(agent.url).put("a/2", 2)
+            assert json.loads(await watch.output.readline())["key"] == "a/2"
 
 
 async def printed_by(pair: Pair, *command: str) -> str:

@@ -16,7 +16,7 @@ from raftq_k8s.client.http import HttpResponse
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
 from tests.support.releases.documented_api import UNPROMISED_FIELDS, documented
-from tests.support.releases.released_main import RELEASE, run_by
+from tests.support.releases.released_main import RELEASE, run_by, source_of
 
 pytestmark = [HISTORY.mark, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents-of-two-releases")]
 
@@ -76,6 +76,7 @@ DOCUMENT = Call("PUT", "/v1/data", b'{"colour": "blue", "size": 2}')
 """It comes before each of the successful ones."""
 SUCCESSFUL = (
     Call("PUT", "/v1/data/new", b'"blue"'),
+    Call("PUT", "/v1/data/colour?redirect=1", b'"red"'),
     Call("GET", "/v1/data/colour"),
     Call("GET", "/v1/data?prefix=col"),
     Call("PATCH", "/v1/data", b'{"size": 3}'),
@@ -109,6 +110,21 @@ async def test_response_has_all_fields_and_headers(agents: Agents, call: Call) -
     assert todays.status == released.status < 300
     assert lowered(released) - lowered(todays) <= {"connection"}
     assert set(keys(released)) - set(keys(todays)) == set()
+
+
+_QUERY = re.compile(r"""v1/(?:data|events|snapshot)[\w/]*\?[^\s"'`]+""")
+
+
+async def test_queries_in_the_releases_manual_web_ui_and_examples_are_served(agents: Agents) -> None:
+    patterns = "README.md", "docs/**/*.md", "examples/**/*.go", "examples/**/*.py", "src/raftq_k8s/ui/*.js"
+    text = "\n".join(file.read_text() for pattern in patterns for file in source_of(RELEASE).glob(pattern))
+    targets = {re.sub(r"%[sd]|\$\{.*\}|(?<=after=)\d+", "0", found) for found in _QUERY.findall(text)}
+    assert len(targets) >= 8
+    await agents.todays.request("PUT", "/v1/data/shape", b"1")
+    async with ClientSession() as http:
+        for target in sorted(targets):
+            async with http.get(f"{agents.todays.url}/{target}") as response:
+                assert response.status == 200, target
 
 
 def lowered(response: HttpResponse) -> set[str]:

@@ -12,6 +12,7 @@ from raftq_k8s.api.agent import is_health_probe
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.field_docstrings import field_docstrings
 from raftq_k8s.api.http import OPERATIONS
+from raftq_k8s.api.query_parameters import DATA_ACCESS
 from raftq_k8s.api.spec import Json, Operation
 from raftq_k8s.api.tls import TLS_PATH
 
@@ -102,6 +103,8 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
         431: "the request headers are too large",
         500: "an internal error occurred in the agent",
     }
+    if operation.access in DATA_ACCESS:
+        problems[400] = "the request is malformed, has an unknown or repeated query parameter, or has too many headers"
     if not is_health_probe(path):
         problems[429] = spec.LIMIT_REACHED
         if path != TLS_PATH:

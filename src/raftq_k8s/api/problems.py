@@ -79,6 +79,15 @@ def too_many_connections(members: Mapping[str, object] | None = None) -> Problem
     )
 
 
+def bad_parameter(reason: str) -> Problem:
+    return Problem(400, "bad-parameter", "Invalid parameter", f"{reason}; nothing was done")
+
+
+def not_a_merge_patch(reason: str) -> Problem:
+    headers = {"Accept-Patch": "application/merge-patch+json"}
+    return Problem(415, "not-a-merge-patch", "Not a merge patch", f"{reason}; nothing was done", headers=headers)
+
+
 def not_json(error: Exception) -> Problem:
     return Problem(400, "not-json", "Invalid JSON", f"the request body is not valid JSON, or cannot be stored: {error}")
 

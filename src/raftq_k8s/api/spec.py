@@ -67,6 +67,7 @@ TLS_REQUIRED = "the request used plain HTTP although `http_tls_only` is on"
 LIMIT_REACHED = "the request exceeds the limit that `limit` names: retry after the seconds in `Retry-After`"
 OVERLOADED = f"too many requests are already waiting to be processed, or {LIMIT_REACHED}"
 ANY: Json = {}
+OBJECT: Json = {"type": "object"}
 TEXT: Json = {"type": "string"}
 NUMBER: Json = {"type": "integer", "minimum": 0, "maximum": (1 << 63) - 1}
 TEXT_OR_NULL: Json = {"type": ["string", "null"]}
@@ -107,7 +108,7 @@ WRITE_PROBLEMS = {
 }
 INVALID_WRITE = {422: f"the request body is invalid, {WRITE_PROBLEMS[422]}"}
 EXPENSIVE_PATCH = {413: "the request body is too large, or the objects that a patch would merge are too large"}
-MISTAKEN_PATCH = {415: "the patch is a JSON Patch (RFC 6902), or was encoded twice"}
+MISTAKEN_PATCH = {415: "the patch is not a JSON object"}
 REFUSED = {409: "the agent refused the request for the reason given in `detail`; nothing was done"}
 PLAIN = response(TEXT, content_type="text/plain")
 EVENTS = "text/event-stream"

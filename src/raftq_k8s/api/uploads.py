@@ -12,13 +12,15 @@ from aiohttp import web
 from raftq_k8s.api import problems, spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.data import write_conditions
-from raftq_k8s.api.http import BodyReader, JsonReader, json_response, redirect_to_leader, route
+from raftq_k8s.api.http import BodyReader, JsonReader, json_response, redirect_if_asked, redirect_to_leader, route
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.transactions import DocumentWriter
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.config import UPLOAD_VERSION
 from raftq_k8s.state import commands
 from raftq_k8s.state.json_text import InvalidJson, is_object, validate_document
+
+_PARAMETERS = (spec.REDIRECT, spec.IDEMPOTENCY_KEY | {"required": True})
 
 
 class FinishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,8 +47,8 @@ class UploadApi:
         spec.WRITE_PROBLEMS
         | spec.INVALID_WRITE
         | {409: "the session has expired or was closed, or the cluster does not support uploads yet"},
-        (spec.IDEMPOTENCY_KEY | {"required": True},),
-        spec.body({"type": "object"}),
+        _PARAMETERS,
+        spec.body(spec.OBJECT),
     )
     async def add_keys(self, request: web.BaseRequest) -> web.StreamResponse:
         """Upload some keys of a document that is too large for a single request."""
@@ -76,7 +78,7 @@ class UploadApi:
             409: "the upload does not have the expected number of keys, the session has expired or was closed, or the "
             "cluster does not support uploads yet"
         },
-        (spec.IDEMPOTENCY_KEY | {"required": True},),
+        _PARAMETERS,
         spec.body(FinishRequest),
     )
     async def finish(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -92,6 +94,7 @@ class UploadApi:
         Only the leader can upgrade the version, so other nodes raise `Redirect` in that case. Raise `Problem` if the
         upgrade does not finish in time. The leader remembers the request, and may still upgrade the version later.
         """
+        redirect_if_asked(self._raftq, request)
         if self._raftq.members.version >= UPLOAD_VERSION:
             return
         redirect_to_leader(self._raftq, request)

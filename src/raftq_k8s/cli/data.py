@@ -17,6 +17,7 @@ from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Presence, Value
 from raftq_k8s.client.http import key_path
+from raftq_k8s.state.write_text import check_patch, check_transaction
 from raftq_k8s.util.text_input import decode_text, to_utf8
 
 commands = typer.Typer()
@@ -177,12 +178,16 @@ async def patch(
     client: Client,
     as_json: bool,
     change: Annotated[
-        str, typer.Argument(metavar="PATCH", help="JSON merge patch (RFC 7396), or - to read it from standard input.")
+        str,
+        typer.Argument(
+            metavar="PATCH",
+            help="JSON merge patch (RFC 7396), which is an object, or - to read it from standard input.",
+        ),
     ],
     if_revision: IfDocumentRevision = None,
 ) -> None:
     """Change several keys atomically with a JSON merge patch. A null value deletes its key."""
-    revision = await client.patch(_read_json(change), if_revision=if_revision)
+    revision = await client.patch(_read_checked(change, check_patch), if_revision=if_revision)
     print_result(as_json, {"revision": revision}, f"revision {revision}")
 
 
@@ -247,7 +252,7 @@ async def txn(
 
     If any condition is not met, nothing is changed and the exit code is 1.
     """
-    done = await client.transact_json(bytes(_read_json(transaction)))
+    done = await client.transact_json(bytes(_read_checked(transaction, check_transaction)))
     print_result(as_json, {"revision": done.revision, "existed": done.existed}, f"revision {done.revision}")
 
 
@@ -312,6 +317,16 @@ def _read(argument: str, convert: Callable[[bytes], AnyStr]) -> AnyStr:
         return convert(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"))
     except UnicodeError as error:
         raise typer.BadParameter(str(error)) from None
+
+
+def _read_checked(argument: str, check: Callable[[bytes], None]) -> msgspec.Raw:
+    """Read JSON, and turn a `ValueError` of `check` into a usage error."""
+    text = _read_json(argument)
+    try:
+        check(bytes(text))
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+    return text
 
 
 def _read_json(argument: str) -> msgspec.Raw:

@@ -5,12 +5,16 @@ Each attempt has a connection of its own, so that a Service can route it to anot
 
 Each agent keeps its own history of changes, so `Compacted` is raised only after every server has been tried. An agent
 that has not applied all the missing changes does not count: it may be stuck, and would hide the error permanently.
+
+A stream of changes is resumed only in the cluster in which it began: the request names that cluster, and the agents of
+any other respond with `compacted`. Agents of earlier releases neither name their cluster nor check it.
 """
 
 import asyncio
 import random
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from dataclasses import dataclass
 
 from raftq_k8s.client import http, retries
 from raftq_k8s.client.attempt_outcomes import (
@@ -28,6 +32,7 @@ from raftq_k8s.client.retry_policy import RetryBudget, RetrySafety, error_if_non
 from raftq_k8s.client.shared_transport import SharedTransport
 from raftq_k8s.util.connection_errors import describe_error
 
+CLUSTER_HEADER = "x-raftq-cluster"
 DISCONNECTED = http.ServerSentEvent("", b"")
 """What `resuming_events` yields when an established stream has ended. A server's events always have a name."""
 
@@ -42,8 +47,14 @@ _NO_LEADER_DELAY_S = 1.0
 """Longest wait in seconds after the response `no-leader`."""
 
 
+@dataclass
+class StreamOrigin:
+    cluster: str | None = None
+    """ID of the cluster to which the stream is bound. If it is `None`, the first server that names its own sets it."""
+
+
 async def resuming_events(
-    transport: RetryingTransport, request: HttpRequest, reconnect_timeout_s: float
+    transport: RetryingTransport, request: HttpRequest, reconnect_timeout_s: float, origin: StreamOrigin | None = None
 ) -> AsyncGenerator[http.ServerSentEvent, None]:
     """Yield the events of a server-sent event stream. If a server fails, resume the stream on the next server.
 
@@ -55,6 +66,7 @@ async def resuming_events(
     endpoints = transport.endpoints
     timeout_s = min(transport.timeout_s, reconnect_timeout_s)
     budget = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now())
+    origin = origin or StreamOrigin()
     last_id = ""
     failures = 0
     failed: dict[str, AttemptOutcome] = {}
@@ -68,7 +80,7 @@ async def resuming_events(
         connected = False
         min_revision = (compacted.oldest or 0) if compacted else 0
         try:
-            async with aclosing(_read_events(transport.http, server, resumed, min_revision)) as batches:
+            async with aclosing(_read_events(transport.http, server, resumed, min_revision, origin)) as batches:
                 async for events, batch_id in batches:
                     connected = has_begun = True
                     compacted = None
@@ -113,13 +125,15 @@ class _StreamUnavailable(Exception):
 
 
 async def _read_events(
-    transport: SharedTransport, server: str, request: HttpRequest, min_revision: int
+    transport: SharedTransport, server: str, request: HttpRequest, min_revision: int, origin: StreamOrigin
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
     """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
 
     `events` is empty if the chunk completes no event, as for a keep-alive. Nothing is yielded if the server has not
     reached `min_revision`.
     """
+    if origin.cluster:
+        request = request._replace(query={**request.query, "cluster": origin.cluster})
     decoder = http.EventStreamDecoder()
     async with aclosing(transport.stream(server, request, retries.STREAM_IDLE_TIMEOUT_S)) as stream:
         try:
@@ -133,6 +147,7 @@ async def _read_events(
         applied = head.headers.get("x-raftq-applied-index", "")
         if applied.isdecimal() and int(applied) < min_revision:
             return
+        origin.cluster = origin.cluster or head.headers.get(CLUSTER_HEADER)
         async for chunk in stream:
             assert isinstance(chunk, bytes)
             yield decoder.feed(chunk), decoder.last_event_id

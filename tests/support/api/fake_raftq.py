@@ -22,7 +22,7 @@ from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
-from raftq_k8s.node.errors import KeyTooLong
+from raftq_k8s.node.errors import KeyTooLong, WriteRejected
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.raft.membership import ConfigurationChange
@@ -162,7 +162,10 @@ class FakeRaftq:
         await asyncio.sleep(0)
         if self.error is not None:
             raise self.error
-        return self.apply(command)
+        result = self.apply(command)
+        if isinstance(result, commands.ImpossibleWrite):
+            raise WriteRejected(result)
+        return result
 
     async def read(self, timeout_s: float) -> None:
         await self._read("linearizable")

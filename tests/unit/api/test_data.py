@@ -81,7 +81,7 @@ async def test_deleting_a_key_twice_is_404(http: ClientSession) -> None:
         ("100%25", "100%"),
         ("100%zz", "100%zz"),
         ("a/", "a/"),
-        ("%61?consistency=local", "a"),
+        ("%61?redirect=0", "a"),
         ("x" * 512, "x" * 512),
     ],
 )

@@ -81,7 +81,7 @@ async def test_invalid_session_is_404(http: ClientSession, raftq: FakeRaftq, ses
 @pytest.mark.parametrize("key", ["", "1", "1/", "/1", "a/1", "1/2/3", '"1/2', "-1/2", "1/9223372036854775808", "1 / 2"])
 async def test_invalid_idempotency_key_is_refused(http: ClientSession, raftq: FakeRaftq, key: str) -> None:
     for method, path in ("PUT", "/v1/data/a"), ("DELETE", "/v1/data/a"), ("PUT", "/v1/data"), ("PATCH", "/v1/data"):
-        async with http.request(method, path, data=b"1", headers={"Idempotency-Key": key}) as response:
+        async with http.request(method, path, data=b"{}", headers={"Idempotency-Key": key}) as response:
             await problem(response, 400)
     assert raftq.submitted == []
 
@@ -122,7 +122,7 @@ async def test_transaction_has_one_revision(http: ClientSession, raftq: FakeRaft
     await http.put("/v1/data/a", data=b"1")
     body = (
         b'{"if": [{"key": "a", "revision": 1}, {"key": "b", "exists": false}, {"key": "a", "exists": true},'
-        b' {"revision": 1}, {"key": null, "exists": true}],'
+        b' {"revision": 1}, {"key": null, "revision": 1}],'
         b' "do": [{"put": "b", "value": {"n" : 1.10}}, {"delete": "a"}, {"patch": {"c": 1}}, {"delete": "x"}]}'
     )
     async with http.post("/v1/transactions", data=body) as response:
@@ -138,7 +138,7 @@ async def test_transaction_has_one_revision(http: ClientSession, raftq: FakeRaft
             RevisionCondition("b", (0,)),
             RevisionCondition("a", None),
             RevisionCondition(None, (1,)),
-            RevisionCondition(None, None),
+            RevisionCondition(None, (1,)),
         ),
         (PutKey("b", b'{"n" : 1.10}'), DeleteKey("a"), PatchDocument(b'{"c": 1}'), DeleteKey("x")),
     )
@@ -198,6 +198,13 @@ async def test_invalid_json_is_refused(http: ClientSession, raftq: FakeRaftq, bo
         {"do": [], "if": [{"key": "a", "revision": "1"}]},
         {"do": [], "if": [{"key": "", "revision": 1}]},
         {"do": [], "if": [{"exists": False}]},
+        {"do": [], "if": [{"exists": True}]},
+        {"do": [], "if": [{"key": None, "exists": True}]},
+        {"do": [], "if": [{"key": "a", "revision": None}]},
+        {"do": [], "if": [None]},
+        {"do": [], "if": None},
+        {"do": [], "term": None},
+        {"do": None},
         {"do": [], "if": [{"revision": 1, "was": 1}]},
     ],
 )

@@ -57,6 +57,25 @@ def test_patch_changes_several_keys(raftq):
     assert json.loads(raftq("data", "get", "c/d", "--json")[1])["value"] == 3
 
 
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("patch", b"null\n"),
+        ("patch", b"[]"),
+        ("patch", b""),
+        ("replace", b"\n"),
+        ("txn", b'{"do": [{"patch": null}]}'),
+        ("txn", b'{"if": [{"key": "a", "exists": false}], "if": [], "do": [{"delete": "a"}]}'),
+    ],
+)
+def test_input_that_would_lose_data_is_a_usage_error(raftq, monkeypatch, command, text):
+    raftq("data", "put", "a", "1")
+    set_stdin(monkeypatch, text)
+    code, _, err = raftq("data", command, "-")
+    assert (code, len(err.splitlines())) == (2, 1)
+    assert json.loads(raftq("data", "get")[1]) == {"a": 1}
+
+
 @pytest.mark.parametrize("key", ["", "\udcff"])
 def test_invalid_key_is_a_usage_error(raftq, key):
     for command in ("get",), ("put", "1"), ("delete",):
