@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math/big"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -104,6 +106,17 @@ func rejecting(text string, status int) func(string) int {
 
 type function = func(*Tx) error
 
+// transact is Transact for a function without a result.
+func transact(ctx context.Context, agent *Agent, decide function) error {
+	_, err := Transact(ctx, agent, func(tx *Tx) (any, error) { return nil, decide(tx) })
+	return err
+}
+
+func has(tx *Tx, key string) bool {
+	_, exists := Get[any](tx, key)
+	return exists
+}
+
 // scene is an Agent that talks to a fakeAgent.
 type scene struct {
 	*testing.T
@@ -139,7 +152,7 @@ func (s scene) start(ctx context.Context, decide function) <-chan error {
 			_ = recover()
 			outcome <- err
 		}()
-		err = s.Transact(ctx, decide)
+		err = transact(ctx, s.Agent, decide)
 	}()
 	return outcome
 }
@@ -211,8 +224,7 @@ func (s scene) wantTransactions(wanted int) {
 
 func add(key string, amount int) function {
 	return func(tx *Tx) error {
-		var number int
-		tx.Get(key, &number)
+		number, _ := Get[int](tx, key)
 		tx.Put(key, number+amount)
 		return nil
 	}
@@ -233,12 +245,177 @@ func TestFunctionSeesItsOwnWrites(t *testing.T) {
 		_ = add("a b/ü", 30)(tx)
 		tx.Delete("gone")
 		tx.Put("null", nil)
-		if tx.Get("gone", new(any)) || !tx.Get("null", new(any)) {
+		if has(tx, "gone") || !has(tx, "null") {
 			return errors.New("a deleted key exists, or a key with null does not")
 		}
 		return nil
 	}), nil)
 	s.wantDocument(map[string]string{"a b/ü": "100", "null": "null"})
+}
+
+func TestDiscardedRunLeavesNothingInTheValuesOrTheResult(t *testing.T) {
+	s := newScene(t)
+	s.change(func(f *fakeAgent) {
+		f.interfere = func(string) int { f.interfere = nil; f.set("rival", "1"); return 0 }
+	})
+	cart, err := Transact(context.Background(), s.Agent, func(tx *Tx) ([]string, error) {
+		cart, _ := Get[[]string](tx, "cart")
+		cart = append(cart, fmt.Sprint(has(tx, "rival")))
+		tx.Put("cart", cart)
+		return cart, nil
+	})
+	if err != nil || !slices.Equal(cart, []string{"true"}) {
+		t.Errorf("the call returned %q and %v", cart, err)
+	}
+	s.wantDocument(map[string]string{"cart": `["true"]`, "rival": "1"})
+}
+
+func TestFailedCallReturnsTheZeroValue(t *testing.T) {
+	s := newScene(t)
+	s.change(func(f *fakeAgent) { f.interfere = rejecting("unconfirmed", 504) })
+	for name, decide := range map[string]func(*Tx) (int, error){
+		"refusal":         func(*Tx) (int, error) { return 7, errors.New("refused") },
+		"invalid key":     func(tx *Tx) (int, error) { tx.Delete(""); return 7, nil },
+		"unknown outcome": func(tx *Tx) (int, error) { tx.Delete("unconfirmed"); return 7, nil },
+	} {
+		if result, err := Transact(context.Background(), s.Agent, decide); result != 0 || err == nil {
+			t.Errorf("%s: the call returned %d and %v", name, result, err)
+		}
+	}
+}
+
+func TestTxPanicsAfterItsFunctionHasReturned(t *testing.T) {
+	s := newScene(t)
+	tx, _ := Transact(context.Background(), s.Agent, func(tx *Tx) (*Tx, error) { return tx, nil })
+	for name, use := range map[string]func(){
+		"Get":    func() { has(tx, "a") },
+		"Keys":   func() { tx.Keys("a", 1) },
+		"Put":    func() { tx.Put("a", 1) },
+		"Delete": func() { tx.Delete("a") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			defer func() { _ = recover() }()
+			use()
+			t.Error("it has returned")
+		})
+	}
+}
+
+func TestGoroutinesOfAFunctionCanShareItsTx(t *testing.T) {
+	s := newScene(t)
+	wanted := map[string]string{}
+	s.wantOutcomes(s.together(func(tx *Tx) error {
+		var running sync.WaitGroup
+		for i := range maxItems {
+			wanted[fmt.Sprint(i)] = "1"
+			running.Add(1)
+			go func() {
+				defer running.Done()
+				_ = add(fmt.Sprint(i), 1)(tx)
+			}()
+		}
+		running.Wait()
+		return nil
+	}), nil)
+	s.wantDocument(wanted)
+}
+
+func TestPutRefusesOnlyValuesThatJSONWouldLose(t *testing.T) {
+	type hidden struct{ count int }
+	type counts map[string]int
+	type shown struct{ Count int }
+	type mixed struct {
+		Name  string
+		count int
+	}
+	type tagged struct {
+		shown
+		_     int
+		cache hidden `json:"-"`
+	}
+	for want, values := range map[error][]any{
+		ErrInvalid: {
+			hidden{1}, &mixed{}, []hidden{{}}, map[string]any{"a": [1]*hidden{{}}}, struct{ hidden }{},
+			struct{ counts }{}, struct{ Failure error }{errors.New("lost")}, *big.NewInt(1), []any{float64(1 << 53)},
+		},
+		nil: {
+			nil, (*hidden)(nil), struct{}{}, tagged{}, time.Now(), big.NewInt(1), &struct{ Sum big.Int }{},
+			json.RawMessage("1"), []byte("a"), float64(1 << 60), []any{1 << 60, float64(1<<53 - 1), 6e23, nil},
+		},
+	} {
+		s := newScene(t)
+		for _, value := range values {
+			if err := s.together(func(tx *Tx) error { tx.Put("a", value); return nil })[0]; !errors.Is(err, want) {
+				t.Errorf("Put of %#v returned %v", value, err)
+			}
+		}
+	}
+}
+
+// copying returns a function that reads the key "from" as a T, and puts its value into the key "to".
+func copying[T any](tx *Tx) error {
+	value, _ := Get[T](tx, "from")
+	tx.Put("to", value)
+	return nil
+}
+
+func TestGetRefusesATypeThatWouldLoseAPartOfTheValue(t *testing.T) {
+	const stored = `{"id":-9007199254740993}`
+	s := newScene(t)
+	s.change(func(f *fakeAgent) { f.set("from", stored) })
+	for i, lossy := range []function{
+		func(tx *Tx) error { Get[any](tx, "from"); return nil },
+		func(tx *Tx) error { Get[map[string]any](tx, "from"); return nil },
+		func(tx *Tx) error { Get[struct{ ID any }](tx, "from"); return nil },
+		func(tx *Tx) error { Get[struct{ id int64 }](tx, "from"); return nil },
+	} {
+		if err := s.together(lossy)[0]; err == nil || IsTemporary(err) {
+			t.Errorf("call %d returned %v", i, err)
+		}
+	}
+	for _, exact := range []function{
+		copying[map[string]int64], copying[map[string]json.Number], copying[json.RawMessage],
+	} {
+		s.wantOutcomes(s.together(exact), nil)
+		s.wantDocument(map[string]string{"from": stored, "to": stored})
+	}
+}
+
+func TestOnlyErrorsThatPassAreTemporary(t *testing.T) {
+	s := newScene(t)
+	for want, statuses := range map[bool][]int{true: {429, 500, 503, 504}, false: {401, 403, 409, 413, 507}} {
+		for _, status := range statuses {
+			s.change(func(f *fakeAgent) { f.interfere = rejecting("", status) })
+			if err := s.together(add("n", 1))[0]; IsTemporary(err) != want {
+				t.Errorf("IsTemporary is %t for: %v", !want, err)
+			}
+		}
+	}
+	failureAt := func(address string) error {
+		return transact(context.Background(), NewAgent(address, ""), add("n", 1))
+	}
+	untrusted := httptest.NewTLSServer(nil)
+	defer untrusted.Close()
+	stopped := httptest.NewServer(nil)
+	stopped.Close()
+	for err, want := range map[error]bool{
+		failureAt(stopped.URL):                                                    true,
+		failureAt(untrusted.URL):                                                  false,
+		failureAt(strings.Replace(s.address, "http", "https", 1)):                 false,
+		failureAt(strings.Replace(s.address, "http://127.0.0.1", "localhost", 1)): false,
+
+		ErrNotLeader: true, ErrOverloaded: true, context.DeadlineExceeded: true,
+		ErrInvalid: false, errors.New("refused"): false, nil: false,
+	} {
+		if IsTemporary(err) != want {
+			t.Errorf("IsTemporary is %t for: %v", !want, err)
+		}
+	}
+}
+
+func TestExpiryRefusesAnAgeWithoutAUnit(t *testing.T) {
+	s := newScene(t)
+	s.wantOutcomes([]error{s.WaitAndExpire(context.Background(), "order/", 3600)}, ErrInvalid)
 }
 
 func TestWaitingCallsShareATransaction(t *testing.T) {
@@ -257,7 +434,7 @@ func TestNoCallJoinsATransactionAfterTheTimeForCollecting(t *testing.T) {
 
 func TestSharedTransactionsStayWithinTheLimits(t *testing.T) {
 	for name, use := range map[string]func(tx *Tx, key string){
-		"reads":  func(tx *Tx, key string) { tx.Get(key, new(int)) },
+		"reads":  func(tx *Tx, key string) { has(tx, key) },
 		"writes": func(tx *Tx, key string) { tx.Put(key, 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -283,6 +460,8 @@ func TestSharedTransactionsStayWithinTheLimits(t *testing.T) {
 
 func TestFailedCallDoesNotAffectTheOthers(t *testing.T) {
 	refusal := errors.New("refused")
+	other := newScene(t)
+	nested := func(*Tx) error { return transact(context.Background(), other.Agent, add("n", 1)) }
 	for name, test := range map[string]struct {
 		fail function
 		want error
@@ -290,6 +469,7 @@ func TestFailedCallDoesNotAffectTheOthers(t *testing.T) {
 		"refusal":        {func(*Tx) error { return refusal }, refusal},
 		"panic":          {func(*Tx) error { panic("bug") }, errDidNotReturn},
 		"Goexit":         {func(*Tx) error { runtime.Goexit(); return nil }, errDidNotReturn},
+		"nested call":    {nested, errDidNotReturn},
 		"invalid key":    {add("\xff", 1), ErrInvalid},
 		"invalid value":  {func(tx *Tx) error { tx.Put("a", func() {}); return nil }, ErrInvalid},
 		"invalid prefix": {func(tx *Tx) error { tx.Keys("\xff", 1); return nil }, ErrInvalid},
@@ -325,7 +505,7 @@ func TestCallFailsAloneAtItsFirstReadBeyondTheLimit(t *testing.T) {
 	found := 0
 	readAll := func(tx *Tx) error {
 		for i := range 1000 {
-			if tx.Get(fmt.Sprint(i), new(int)) {
+			if has(tx, fmt.Sprint(i)) {
 				found++
 			}
 		}
@@ -402,7 +582,7 @@ func TestConflictRunsTheFunctionsAgainEvenAfterARefusal(t *testing.T) {
 		f.interfere = func(string) int { f.interfere = nil; f.set("stock", "5"); return 0 }
 	})
 	take := func(tx *Tx) error {
-		if !tx.Get("stock", new(int)) {
+		if !has(tx, "stock") {
 			return errors.New("sold out")
 		}
 		return add("stock", -1)(tx)
@@ -452,7 +632,7 @@ func TestCallsFollowTheLeadership(t *testing.T) {
 		want error
 	}{{1, nil}, {3, nil}, {-1, ErrNotLeader}, {0, ErrNotLeader}, {0, ErrNotLeader}, {5, nil}} {
 		s.change(func(f *fakeAgent) { f.term = step.term })
-		s.wantOutcomes([]error{s.Transact(context.Background(), add("n", 1))}, step.want)
+		s.wantOutcomes([]error{transact(context.Background(), s.Agent, add("n", 1))}, step.want)
 	}
 	s.wantDocument(map[string]string{"n": "3"})
 }
@@ -467,7 +647,7 @@ func TestFullQueueRefusesACallAtOnceAndServesTheOthers(t *testing.T) {
 	for len(s.queue) < queueLength {
 		time.Sleep(time.Millisecond)
 	}
-	s.wantOutcomes([]error{s.Transact(context.Background(), add("n", 1000))}, ErrOverloaded)
+	s.wantOutcomes([]error{transact(context.Background(), s.Agent, add("n", 1000))}, ErrOverloaded)
 	release()
 	for _, outcome := range admitted {
 		s.wantOutcomes([]error{<-outcome}, nil)
@@ -487,10 +667,10 @@ func TestCallThatCannotStartInTimeIsRefusedWhileTheTurnIsStillHeld(t *testing.T)
 	s := newScene(t)
 	release := s.holdTurn()
 	s.startWithin = time.Millisecond
-	s.wantOutcomes([]error{s.Transact(context.Background(), add("n", 1000))}, ErrOverloaded)
+	s.wantOutcomes([]error{transact(context.Background(), s.Agent, add("n", 1000))}, ErrOverloaded)
 	s.startWithin = time.Hour
 	release()
-	s.wantOutcomes([]error{s.Transact(context.Background(), add("n", 1))}, nil)
+	s.wantOutcomes([]error{transact(context.Background(), s.Agent, add("n", 1))}, nil)
 	s.wantDocument(map[string]string{"n": "1"})
 }
 
@@ -498,7 +678,7 @@ func TestStartedCallOutlastsTheTimeForStarting(t *testing.T) {
 	s := newScene(t)
 	s.startWithin = time.Millisecond
 	for hasStarted := false; !hasStarted; s.startWithin *= 2 { // a busy machine may need longer to start it
-		err := s.Transact(context.Background(), func(*Tx) error {
+		err := transact(context.Background(), s.Agent, func(*Tx) error {
 			hasStarted = true
 			time.Sleep(2 * s.startWithin)
 			return nil

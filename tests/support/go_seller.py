@@ -31,9 +31,9 @@ def run(*command: str, folder: Path = GO_EXAMPLE, **extra_variables: str) -> str
     return output
 
 
-def build(folder: Path, replacements: Mapping[str, str] | None = None) -> list[str]:
+def build(folder: Path, replacements: Mapping[str, str] | None = None, source: Path = GO_EXAMPLE) -> list[str]:
     """Build the seller in `folder`, with these changes to its source. Return the command that starts it."""
-    shutil.copytree(GO_EXAMPLE, folder, dirs_exist_ok=True)
+    shutil.copytree(source, folder, dirs_exist_ok=True)
     replace_once([folder / "agent.go", folder / "main.go"], replacements or {})
     run("go", "build", "-o", "seller", ".", folder=folder)
     return [str(folder / "seller")]
@@ -49,11 +49,3 @@ def run_real_agent_tests(
     names = "|".join(re.findall(r"^func (Test\w+)", REAL_AGENT_TESTS.read_text(), re.MULTILINE))
     command = "go", "test", "-vet=off", "-count=1", "-v", "-run", names, *options
     return run(*command, folder=folder, LEADER=leader_url, TOKEN=token, ROUNDS=str(rounds))
-
-
-def package_names(file: Path) -> set[str]:
-    """Return the imports and the package-level names of a Go file that `gofmt` has formatted."""
-    source = file.read_text()
-    groups = re.findall(r"^(?:import|const|var|type) \((.*?)^\)", source, re.MULTILINE | re.DOTALL)
-    grouped = re.findall(r'^\t([\w"]\S*)', "".join(groups), re.MULTILINE)
-    return {*grouped, *re.findall(r'^(?:import|const|var|type|func) ([\w"/]+)', source, re.MULTILINE)}

@@ -2,6 +2,7 @@
 //
 // tests/integration/test_tickets_example.py copies this file beside agent.go and agent_test.go, and sets the variables
 // LEADER, TOKEN and ROUNDS. Each round has its number as its seed: select one with -run 'SerialOrder/^7$'.
+// FIRST_SEED, which is optional, is the number of the first round.
 package main
 
 import (
@@ -20,6 +21,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 )
 
 // realScene is an Agent that talks to the real leader. The rival stands for another process in the same pod.
@@ -70,7 +72,7 @@ func newRealScene(t *testing.T, document model) realScene {
 // stored returns the agent's document, without using Get or Keys.
 func (s realScene) stored() model {
 	var text json.RawMessage
-	if err := s.rival.Fetch(context.Background(), "/v1/data", &text); err != nil {
+	if err := s.rival.readJSON(context.Background(), "/v1/data", &text); err != nil {
 		s.Fatal(err)
 	}
 	document := newModel()
@@ -87,7 +89,7 @@ func (s realScene) stored() model {
 func (s realScene) runsBesideWrite(key string, decide func(*Tx)) (runs int) {
 	s.before = func(request *http.Request) *http.Response {
 		if request.Method == http.MethodPost && runs == 1 {
-			s.wantOutcomes([]error{s.rival.Transact(context.Background(), add(key, 1))}, nil)
+			s.wantOutcomes([]error{transact(context.Background(), s.rival, add(key, 1))}, nil)
 		}
 		return nil
 	}
@@ -97,10 +99,16 @@ func (s realScene) runsBesideWrite(key string, decide func(*Tx)) (runs int) {
 
 // store is what a Tx and the model have in common.
 type store interface {
-	Get(key string, value any) bool
+	Get(key string) (value int, exists bool)
 	Keys(prefix string, limit int) []string
 	Put(key string, value any)
 	Delete(key string)
+}
+
+type txStore struct{ *Tx }
+
+func (s txStore) Get(key string) (value int, exists bool) {
+	return Get[int](s.Tx, key)
 }
 
 // model is a plain map of numbers that remembers the order in which its keys were created.
@@ -117,9 +125,16 @@ func newModel(keys ...string) model {
 	return m
 }
 
-func (m *model) Get(key string, value any) (exists bool) {
-	*value.(*int), exists = m.values[key]
-	return exists
+func numbered(prefix string, count int) (keys []string) {
+	for i := range count {
+		keys = append(keys, fmt.Sprint(prefix, i))
+	}
+	return keys
+}
+
+func (m *model) Get(key string) (value int, exists bool) {
+	value, exists = m.values[key]
+	return value, exists
 }
 
 func (m *model) Keys(prefix string, limit int) (keys []string) {
@@ -165,8 +180,7 @@ func (c *randomCall) runOn(data store) (seen string, err error) {
 	random := rand.New(rand.NewPCG(c.seed, 0))
 	sum := 0
 	get := func(key string) {
-		var value int
-		exists := data.Get(key, &value)
+		value, exists := data.Get(key)
 		seen += fmt.Sprintf("Get(%s) = %d %t; ", key, value, exists)
 		sum += value
 	}
@@ -201,7 +215,7 @@ func (c *randomCall) runOn(data store) (seen string, err error) {
 }
 
 func (c *randomCall) decide(tx *Tx) (err error) {
-	c.seen, err = c.runOn(tx)
+	c.seen, err = c.runOn(txStore{tx})
 	return err
 }
 
@@ -228,7 +242,8 @@ func TestRandomFunctionsHaveASerialOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for seed := range rounds {
+	first, _ := strconv.Atoi(os.Getenv("FIRST_SEED"))
+	for seed := first; seed < first+rounds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { playRound(t, uint64(seed)) })
 	}
 }
@@ -255,7 +270,7 @@ func playRound(t *testing.T, seed uint64) {
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			c.outcome = s.rival.Transact(context.Background(), c.decide)
+			c.outcome = transact(context.Background(), s.rival, c.decide)
 		}()
 	}
 	s.before = func(*http.Request) *http.Response {
@@ -298,6 +313,82 @@ func TestListingConflictsOnlyWithAWriteUnderItsPrefix(t *testing.T) {
 	}
 }
 
+func TestFullListingConflictsOnlyWithAWriteToItsKeysIfTheirConditionsFit(t *testing.T) {
+	for _, test := range []struct {
+		limit, otherReads int
+		written           string
+		wantedRuns        int
+	}{
+		{2, 0, "jobs/new", 1}, {2, 0, "jobs/2", 1}, {2, 0, "jobs/1", 2},
+		{64, 0, "jobs/new", 1}, {64, 0, "jobs/63", 2}, {64, 1, "jobs/63", 2}, {64, 1, "other", 1},
+		{65, 0, "jobs/64", 2},
+	} {
+		s := newRealScene(t, newModel(numbered("jobs/", 70)...))
+		if runs := s.runsBesideWrite(test.written, func(tx *Tx) {
+			tx.Keys("jobs/", test.limit)
+			for _, key := range numbered("missing/", test.otherReads) {
+				has(tx, key)
+			}
+		}); runs != test.wantedRuns {
+			t.Errorf("%+v: the function ran %d times", test, runs)
+		}
+	}
+}
+
+func TestFullListingWithTheEmptyKeyIsConfirmed(t *testing.T) {
+	s := newRealScene(t, newModel("", "a"))
+	s.wantOutcomes([]error{transact(context.Background(), s.rival, add("a", 1))}, nil)
+	s.wantOutcomes(s.together(func(tx *Tx) error { tx.Keys("", 1); return nil }), nil)
+}
+
+func TestCallsOfATransactionShareTheirListing(t *testing.T) {
+	for _, stored := range []int{0, 3} {
+		s := newRealScene(t, newModel(numbered("jobs/", stored)...))
+		listings := 0
+		s.before = func(request *http.Request) *http.Response {
+			if request.URL.Query().Has("prefix") {
+				listings++
+			}
+			return nil
+		}
+		s.wantOutcomes(s.together(times(10, func(i int) function {
+			return func(tx *Tx) error {
+				keys := tx.Keys("jobs/", 3)
+				if len(keys) < 3 {
+					tx.Put(fmt.Sprint("jobs/", i), i)
+				}
+				clear(keys) // the other calls must not see this
+				return nil
+			}
+		})...), nil)
+		if jobs := s.stored().order; listings != 1 || !slices.Equal(jobs, numbered("jobs/", 3)) {
+			t.Errorf("%d listings have admitted %q", listings, jobs)
+		}
+	}
+}
+
+func TestExpiryDeletesOnlyOldKeysBesideAProcessThatKeepsWriting(t *testing.T) {
+	s := newRealScene(t, newModel(append(numbered("order/", 10*maxItems), "other")...))
+	transactions := 0
+	wanted := []string{"order/5", "other"}
+	s.before = func(request *http.Request) *http.Response {
+		if request.Method != http.MethodPost {
+			return nil
+		}
+		key := "order/5" // it changes after the expiry has listed it
+		if transactions++; transactions > 1 {
+			key = fmt.Sprint("order/new-", transactions)
+			wanted = append(wanted, key)
+		}
+		s.wantOutcomes([]error{transact(context.Background(), s.rival, add(key, 1))}, nil)
+		return nil
+	}
+	s.wantOutcomes([]error{s.WaitAndExpire(context.Background(), "order/", time.Second)}, nil)
+	if kept := s.stored().order; !slices.Equal(kept, wanted) {
+		t.Errorf("%d transactions have kept %q", transactions, kept)
+	}
+}
+
 func TestPrefixesThatExceedTheHeaderAreStillProtected(t *testing.T) {
 	s := newRealScene(t, newModel())
 	long := strings.Repeat("é", 250)
@@ -321,7 +412,7 @@ func TestListedKeysNeedNeitherRequestsNorConditions(t *testing.T) {
 	s.before = func(*http.Request) *http.Response { requests++; return nil }
 	var found []string
 	s.wantOutcomes(s.together(func(tx *Tx) error {
-		found = slices.DeleteFunc(tx.Keys("", 1000), func(key string) bool { return !tx.Get(key, new(any)) })
+		found = slices.DeleteFunc(tx.Keys("", 1000), func(key string) bool { return !has(tx, key) })
 		return nil
 	}), nil)
 	if requests != 2 || !slices.Equal(found, keys) {
@@ -334,7 +425,7 @@ func TestListingsCountAsOneRead(t *testing.T) {
 		s := newRealScene(t, newModel())
 		s.wantOutcomes(s.together(func(tx *Tx) error {
 			for i := range reads {
-				tx.Get(fmt.Sprint(i), new(int))
+				has(tx, fmt.Sprint(i))
 			}
 			tx.Keys("a/", 1)
 			tx.Keys("b/", 1)
@@ -354,5 +445,5 @@ func TestListingIsRepeatedAfterTheSameConflict(t *testing.T) {
 		conflicts++
 		return &http.Response{StatusCode: 412, Body: io.NopCloser(strings.NewReader(`{"condition": 1, "found": 9}`))}
 	}
-	s.wantOutcomes(s.together(func(tx *Tx) error { tx.Get("n", new(int)); tx.Keys("a/", 1); return nil }), nil)
+	s.wantOutcomes(s.together(func(tx *Tx) error { has(tx, "n"); tx.Keys("a/", 1); return nil }), nil)
 }
