@@ -98,7 +98,8 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
         return NotExecuted(
             Unreachable(
                 f"cannot follow a redirect from {response.server}, because it is not to a full http or https URL: "
-                f"{location[:200]}"
+                f"{location[:200]}",
+                is_temporary=False,
             )
         )
     if response.server.startswith("https:") and scheme != "https":  # the token must not leave the encrypted connection

@@ -5,7 +5,11 @@
 - Not sent: `TokenUnreadable`.
 - Possibly carried out: `RequestOutcomeUnknown`.
 - Carried out, with an unreadable response: `InvalidResponse`.
+
+Whether a retry can succeed is a separate question, which `ClientError.is_temporary` answers.
 """
+
+from http import HTTPStatus
 
 import msgspec
 
@@ -16,6 +20,13 @@ CHECK_THE_FILE = (
     "mounted the Secret's keys"
 )
 """The remedy for a token file or a CA file that has never been usable."""
+
+_TEMPORARY_REJECTIONS = frozenset({"no-such-session", "reply-expired", "upload-incomplete", "version-not-supported"})
+"""Problem types that a new session, a new upload or the end of a rollout cures.
+
+A refused administrative request is not among them, because its type does not tell whether the obstacle will pass.
+"""
+_TEMPORARY_PROXY_STATUSES = frozenset({HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_EARLY, HTTPStatus.TOO_MANY_REQUESTS})
 
 
 class ProblemDetails(msgspec.Struct, frozen=True):
@@ -40,15 +51,27 @@ class ProblemDetails(msgspec.Struct, frozen=True):
 class ClientError(Exception):
     """Base class of all errors that the client raises for a failed request.
 
-    The subclass shows whether the request was carried out.
+    The subclass shows whether the request was carried out, and `is_temporary` whether a retry can succeed.
+    """
+
+    is_temporary: bool = False
+    """Whether the same call can succeed later, without a change to the program, its input or its settings.
+
+    It does not tell whether a write is safe to repeat: see `RequestOutcomeUnknown`.
     """
 
 
 class Unreachable(ClientError):
-    """The client could not reach a suitable server, or could not verify its certificate. Nothing was changed."""
+    """The client could not reach a suitable server, or could not verify its certificate. Nothing was changed.
 
-    def __init__(self, *args: object, response_timed_out: bool = False, tls_failed: bool = False) -> None:
+    It is temporary, unless the TLS handshake failed or an address is unusable. A missing CA file is temporary.
+    """
+
+    def __init__(
+        self, *args: object, response_timed_out: bool = False, tls_failed: bool = False, is_temporary: bool = True
+    ) -> None:
         super().__init__(*args)
+        self.is_temporary = is_temporary
         self.response_timed_out = response_timed_out
         """Whether the wait for a response timed out, as opposed to a failed or broken connection."""
         self.tls_failed = tls_failed
@@ -61,6 +84,8 @@ class TokenUnreadable(ClientError):
     The next call reads the file again, so a retry succeeds once the file exists.
     """
 
+    is_temporary = True
+
 
 class RequestOutcomeUnknown(ClientError):
     """The request was sent, but its outcome is unknown. It may have taken effect, or may take effect later.
@@ -68,6 +93,8 @@ class RequestOutcomeUnknown(ClientError):
     A read cannot tell you that a write has failed, so retry it only with a condition or a request ID. A write in a
     session raises this only after its automatic retries have failed.
     """
+
+    is_temporary = True
 
 
 class InvalidResponse(ClientError):
@@ -86,9 +113,20 @@ class Unavailable(_ProblemError):
     For example, the cluster has no leader or is overloaded.
     """
 
+    is_temporary = True
+
 
 class RequestRejected(_ProblemError):
-    """The server rejected the request, and the client does not retry it. Nothing was changed."""
+    """The server rejected the request, and the client does not retry it. Nothing was changed.
+
+    Most rejections are permanent. `NotLeaderInTerm`, an expired session and a proxy's rate limit are temporary.
+    """
+
+    def __init__(self, message: str, problem: ProblemDetails | None = None) -> None:
+        super().__init__(message, problem)
+        is_busy_proxy = not self.problem.kind and self.problem.status in _TEMPORARY_PROXY_STATUSES
+        if is_busy_proxy or self.problem.kind in _TEMPORARY_REJECTIONS:
+            self.is_temporary = True
 
 
 class Unauthorized(RequestRejected):
@@ -120,6 +158,8 @@ class NotLeaderInTerm(RequestRejected):
 
     Discard the state that the write was based on. If the agent leads again, read the data before you write.
     """
+
+    is_temporary = True
 
 
 class NotAnObject(RequestRejected):

@@ -217,7 +217,8 @@ class RetryPolicy:
                 if self.only_leader and path == self._path and self._redirects < _MAX_REDIRECTS:
                     return outcome
                 message = f"cannot complete the request: unexpected redirect from {server} to {target}"
-                return self._leave(server, NotExecuted(Unreachable(message)), now - began, now)
+                unreachable = Unreachable(message, is_temporary=path == self._path)  # otherwise, no member sent it
+                return self._leave(server, NotExecuted(unreachable), now - began, now)
             case NotExecuted() | PossiblyExecuted():
                 return self._leave(server, outcome, now - began, now)
 

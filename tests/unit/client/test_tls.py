@@ -79,7 +79,7 @@ async def test_rejected_certificate_is_explained(certificate, tmp_path, names, d
     async with serving(certificate, NO_ELECTIONS) as server, Client(by_name(server), ca_file=ca) as client:
         with pytest.raises(Unreachable, match=named) as raised:
             await client.send_once(STATUS, by_name(server))
-    assert raised.value.tls_failed
+    assert (raised.value.tls_failed, raised.value.is_temporary) == (True, False)
     assert server.received == []
 
 
@@ -117,7 +117,7 @@ def test_missing_ca_file_is_not_replaced_by_the_cas_of_the_system(tmp_path):
     trust = ServerTrust(ca_file=tmp_path / "ca.crt")
     with pytest.raises(Unreachable, match=str(tmp_path)) as raised:
         trust.context()
-    assert raised.value.tls_failed
+    assert (raised.value.tls_failed, raised.value.is_temporary) == (True, True)
 
 
 def test_changed_ca_file_is_reloaded(certificate, tmp_path, monkeypatch):
