@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import math
 import sys
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from types import SimpleNamespace
 
 import msgspec
@@ -14,6 +14,8 @@ import pytest_asyncio
 from raftq_k8s.client import (
     Change,
     Client,
+    Compacted,
+    Put,
     RequestOutcomeUnknown,
     RequestRejected,
     State,
@@ -21,9 +23,11 @@ from raftq_k8s.client import (
     Unavailable,
     Value,
 )
-from raftq_k8s.client.state_warnings import warn_once
+from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client.uploads import MAX_REQUEST_BYTES
 from tests.support import processes, timeouts
 from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.rival import as_rival
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("client-state")]
 
@@ -107,7 +111,7 @@ async def test_null_differs_from_a_deleted_key(state, client):
 async def test_outcome_of_an_outdated_read_never_leaves(state, client, ending, edit):
     async def function(data):
         if (seen := await data.get("n")) == 1:
-            await getattr(client, edit)({"n": 2})
+            await as_rival(getattr(client, edit)({"n": 2}))
             if ending == "raise":
                 raise LookupError
             if ending == "write":
@@ -122,7 +126,7 @@ async def test_outcome_of_an_outdated_read_never_leaves(state, client, ending, e
 async def test_writer_of_another_key_causes_no_conflict(state, client):
     async def function(data):
         await count(data)
-        await client.put("other", 1)
+        await as_rival(client.put("other", 1))
 
     await state.run(function)
     assert len(client.transactions) == 1
@@ -132,6 +136,7 @@ async def test_writer_of_another_key_causes_no_conflict(state, client):
     ("values", "error"),
     [
         ({"a": math.nan}, ValueError),
+        ({"a": {"7": 1, 7: 1}}, ValueError),
         ({"a": object()}, TypeError),
         ({"a": msgspec.Raw(b'1},{"delete":"n"')}, ValueError),
         ({"": 1}, ValueError),
@@ -172,7 +177,7 @@ async def test_prefix_of_a_listing_stays_text(state, prefix):
 async def test_header_protects_a_prefix_with_any_characters(state, client, prefix):
     async def function(data):
         listed = await data.keys(prefix)
-        await client.put("other" if listed else f"{prefix}/1", 1)
+        await as_rival(client.put("other" if listed else f"{prefix}/1", 1))
         return listed
 
     assert await state.run(function) == {f"{prefix}/1": 1}
@@ -184,7 +189,7 @@ async def test_prefixes_that_exceed_the_header_conflict_with_every_write(state, 
         await data.keys("a")
         await data.keys("b" * (header_bytes - len('["a",""]')))
         if not client.transactions:
-            await client.put("other", 1)
+            await as_rival(client.put("other", 1))
 
     await state.run(function)
     assert len(client.transactions) == transactions
@@ -195,7 +200,7 @@ async def test_new_key_repeats_only_a_short_listing_of_its_prefix(state, client,
     async def function(data):
         listed = await data.keys("job/", limit=limit)
         if not client.transactions:
-            await client.put(key, 1)
+            await as_rival(client.put(key, 1))
         return list(listed)
 
     await client.replace({"job/b": 1, "job/a": 2})
@@ -215,14 +220,98 @@ async def test_watch_sees_the_deletion_of_a_key_that_is_put_again(state, client)
     assert list((await client.keys(limit=1)).keys) == ["b"]
 
 
-@pytest.mark.parametrize("read", [lambda client: client.get("a"), Client.keys, Client.document])
-async def test_only_a_read_through_the_client_in_a_function_warns_and_only_once(state, client, caplog, read):
-    warn_once.cache_clear()
-    await asyncio.gather(state.run(count), state.run(StateData.keys), read(client))
-    assert caplog.records == []
-    for _ in range(2):
-        await state.run(lambda data: read(client))
-    assert ["data.keys" in message for message in caplog.messages] == [True]
+async def test_call_that_moves_too_many_keys_fails_alone_and_changes_nothing_also_in_memory(state):
+    async def move(data, keys):
+        for key in keys:
+            data.delete(key)
+            data.put(key, "moved")
+
+    jobs = {f"job/{number}": number for number in range(33)}
+    for each in state, State.in_memory(timeout_s=timeouts.CONDITION_S):
+        await each.run(put, jobs)
+        calls = each.run(count), each.run(move, jobs), each.run(count)
+        first, failed, last = await asyncio.gather(*calls, return_exceptions=True)
+        assert (first, type(failed), last) == (1, ValueError, 2)
+        assert await each.run(StateData.keys, "job/") == jobs
+
+
+async def watch(client):
+    async with aclosing(client.watch(1)) as writes:
+        with suppress(Compacted):
+            await anext(writes)
+
+
+async def download_snapshot(client):
+    async with client.snapshot():
+        pass
+
+
+async def put_in_session(client):
+    async with client.session() as session:
+        await session.put("a", 1)
+
+
+DOCUMENT_CALLS = {
+    "get": lambda client: client.get("a"),
+    "keys": Client.keys,
+    "document": Client.document,
+    "snapshot": download_snapshot,
+    "watch": watch,
+    "put": lambda client: client.put("a", 1),
+    "patch": lambda client: client.patch({"a": 1}),
+    "delete": lambda client: client.delete("a"),
+    "transact": lambda client: client.transact([Put("a", 1)]),
+    "replace": lambda client: client.replace({}),
+    "upload": lambda client: client.replace(dict.fromkeys("abcde", "x" * (MAX_REQUEST_BYTES // 4))),
+    "session": put_in_session,
+    "send": lambda client: client.send(HttpRequest("PUT", "/v1/data/a", body=b"1")),
+    "send_once": lambda client: client.send_once(HttpRequest("GET", "/v1/data"), client._endpoints.first),
+    "child task": lambda client: asyncio.create_task(client.put("a", 1)),
+    "thread": lambda client: asyncio.to_thread(asyncio.run, client.put("a", 1)),
+}
+
+
+@pytest.mark.parametrize("call", DOCUMENT_CALLS.values(), ids=DOCUMENT_CALLS)
+async def test_function_cannot_reach_the_document_through_a_client(state, client, call):
+    await client.put("a", 0)
+    for each in state, State.in_memory():
+        with pytest.raises(RuntimeError, match=r"data\.put"):
+            await each.run(lambda data: call(client))
+        with pytest.raises(RuntimeError, match=r"data\.put"):
+            await asyncio.to_thread(each.run_sync, lambda data: call(client))
+    assert await stored(client) == {"a": 0}
+    await call(client)
+
+
+async def test_function_cannot_write_in_a_session_that_is_already_open(state, client):
+    async with client.session() as session:
+        with pytest.raises(RuntimeError):
+            await state.run(lambda data: session.put("a", 1))
+        await session.put("b", 1)
+    assert await stored(client) == {"b": 1}
+
+
+@pytest.mark.parametrize("call", [Client.leader, Client.status, Client.members, Client.failover_history])
+async def test_function_can_inspect_the_cluster_through_a_client(state, client, call):
+    await state.run(lambda data: call(client))
+
+
+async def test_other_tasks_and_one_that_outlives_the_function_can_use_the_client(state, client):
+    has_returned = asyncio.Event()
+
+    async def put_later():
+        await has_returned.wait()
+        await client.put("later", await state.run(count))
+
+    async def function(data):
+        await other
+        return asyncio.create_task(put_later())
+
+    other = asyncio.create_task(client.put("meanwhile", 1))
+    outliving = await state.run(function)
+    has_returned.set()
+    await outliving
+    assert await stored(client) == {"meanwhile": 1, "n": 1, "later": 1}
 
 
 @pytest.mark.parametrize("error", [TimeoutError, asyncio.CancelledError])
@@ -256,8 +345,8 @@ async def test_cancelled_calls_fail_alone(state, client):
 async def test_call_that_always_conflicts_does_not_block_others(state, client):
     async def contended(data):
         await count(data, "hot")
-        if await client.get("n") is None:
-            await client.put("hot", 0)
+        if await as_rival(client.get("n")) is None:
+            await as_rival(client.put("hot", 0))
 
     await asyncio.gather(state.run(contended), state.run(count))
     assert await stored(client) == {"hot": 1, "n": 1}
@@ -350,7 +439,7 @@ async def test_call_that_is_nearly_out_of_time_does_not_run_again(state, client,
 
     async def contended(data):
         await count(data)
-        await client.put("n", 0)
+        await as_rival(client.put("n", 0))
         clock.monotonic = lambda: 0.9 * timeouts.CONDITION_S
 
     with pytest.raises(Unavailable):

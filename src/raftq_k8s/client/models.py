@@ -9,24 +9,28 @@ from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.node import NodeStatus
 from raftq_k8s.models.outage import Outage
+from raftq_k8s.state.json_text import encode_value
 
 _T = TypeVar("_T")
 
+_WATCHED_COPIES = 4
+"""Number of a result's latest copies that are checked for changes. `found.value["n"] += found.value["step"]` needs 2.
 
-class Value(msgspec.Struct, frozen=True):
+Without a limit, a loop over `found.value[key]` would keep and compare ever more copies.
+"""
+
+
+class Value(msgspec.Struct, frozen=True, dict=True):
     """JSON value with the revision of its last change."""
 
     text: bytes
-    """The JSON text as it was written, so numbers keep all their digits."""
+    """The JSON text as it was written, so numbers keep all their digits. To store it, pass `msgspec.Raw(text)`."""
     revision: int
 
     @property
     def value(self) -> Any:
-        """A fresh copy of the decoded JSON value on every access.
-
-        To change it, keep it in a variable: `value = found.value`, `value["n"] += 1`, and then `put(key, value)`.
-        """
-        return msgspec.json.decode(self.text)
+        """A fresh copy of the decoded JSON value. Raises `RuntimeError` if you have changed a previous copy."""
+        return _fresh_copy(self, self.text)
 
 
 class KeyValues(msgspec.Struct, frozen=True):
@@ -53,7 +57,7 @@ class TransactionResult(msgspec.Struct, frozen=True):
     """For each operation, whether its key existed before. It is always true for `Patch` and `Replace`."""
 
 
-class Change(msgspec.Struct, frozen=True):
+class Change(msgspec.Struct, frozen=True, dict=True):
     """Change of one key, or of the whole document."""
 
     key: str | None
@@ -63,11 +67,38 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def value(self) -> Any:
-        """A fresh copy of the decoded new value on every access.
+        """A fresh copy of the decoded new value. Raises `RuntimeError` if you have changed a previous copy.
 
         It is `None` both for a deleted key and for JSON `null`; use `text` to distinguish them.
         """
-        return None if self.text is None else msgspec.json.decode(self.text)
+        return None if self.text is None else _fresh_copy(self, self.text)
+
+
+def _fresh_copy(result: Value | Change, text: bytes) -> Any:
+    """Decode `text`, unless the caller has changed a previous copy and may expect to see that change.
+
+    The copies are kept outside the result's fields, so comparing, hashing and pickling ignore them.
+    """
+    fresh = msgspec.json.decode(text)
+    if isinstance(fresh, (dict, list)):
+        copies = result.__dict__.get("copies", ())
+        if copies and not _all_equal(copies, fresh):
+            raise RuntimeError(
+                "`.value` returns a new copy, which would lack your change to a previous one: write `value = "
+                "found.value` once, and change and put that variable. For an independent copy, use "
+                "json.loads(found.text)"
+            )
+        result.__dict__["copies"] = (fresh, *copies[: _WATCHED_COPIES - 1])
+    return fresh
+
+
+def _all_equal(copies: tuple[Any, ...], original: Any) -> bool:
+    """Compare values by their JSON, because Python takes 1, 1.0 and `True` for equal."""
+    text = msgspec.json.encode(original)
+    try:
+        return all(msgspec.json.encode(each) == text for each in copies)
+    except (TypeError, ValueError, RecursionError):
+        return False
 
 
 class ChangeSet(msgspec.Struct, frozen=True):
@@ -165,6 +196,18 @@ class MemberInfo(msgspec.Struct, frozen=True):
     last_seen_ms: float | None = None
     """Milliseconds since the member last responded to the leader. Only the leader reports it."""
     http_address: str | None = None
+
+
+def refuse_result(value: object) -> None:
+    """Raise `TypeError` if a value to write is the result of a read, whose `text` would be stored as base64."""
+    if isinstance(value, (Value, Change, KeyValues)):
+        raise TypeError(f"cannot store a {type(value).__name__}: pass the value in it, such as found.value")
+
+
+def encode_for_write(value: Any) -> bytes:
+    """Encode a value that the caller wants to store. Raises `TypeError` or `ValueError` if that would lose data."""
+    refuse_result(value)
+    return encode_value(value)
 
 
 def decode(text: bytes | msgspec.Raw, kind: type[_T]) -> _T:

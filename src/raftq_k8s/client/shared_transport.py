@@ -17,6 +17,7 @@ from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver
 
 from raftq_k8s.client.http import BearerToken, HttpRequest, HttpResponse, HttpTransport
+from raftq_k8s.client.running_call import refuse_bypassing_request
 from raftq_k8s.client.tls import ServerTrust
 
 LoopIdentity: TypeAlias = tuple[int, asyncio.AbstractEventLoop]
@@ -67,6 +68,7 @@ class SharedTransport:
     async def send(
         self, server: str, request: HttpRequest, timeout_s: float, read_until: float | None = None
     ) -> HttpResponse:
+        refuse_bypassing_request(request)
         loop = current_loop()
         self.acquire(loop)
         pool = self._pools[loop]
@@ -91,6 +93,7 @@ class SharedTransport:
     async def stream(
         self, server: str, request: HttpRequest, idle_timeout_s: float
     ) -> AsyncGenerator[bytes | HttpResponse, None]:
+        refuse_bypassing_request(request)
         # A stream has its own connection. As a user of the pool, a watch that its caller has left with `break` would
         # keep all connections open beyond the `async with` block.
         async with (

@@ -23,12 +23,12 @@ from raftq_k8s.client import errors
 from raftq_k8s.client.background_loop import run_in_background
 from raftq_k8s.client.client import Client
 from raftq_k8s.client.models import Value
+from raftq_k8s.client.running_call import refuse_nested_call, running_call
 from raftq_k8s.client.shared_transport import LoopIdentity, current_loop
 from raftq_k8s.client.state_accesses import Accesses
 from raftq_k8s.client.state_data import CallDraft, StateData
 from raftq_k8s.client.state_memory import MemoryStore
 from raftq_k8s.client.state_store import AgentStore, Store
-from raftq_k8s.client.state_warnings import is_in_function, running_call
 
 _MAX_SHARING_CALLS = 64
 _MAX_COLLECTING_S = 0.05
@@ -72,6 +72,7 @@ class _StateCall:
         try:
             self.result = await self.function(StateData(draft))
             draft.refuse_forgotten_put()
+            draft.refuse_too_many_operations()
         except BaseException as error:  # the caller raises it
             self.error = error
             draft.discard_writes()
@@ -126,9 +127,9 @@ class State:
 
         Raises `NotLeaderInTerm` if this pod does not lead, and `Unavailable` if the time runs out or the agent is down.
         After `RequestOutcomeUnknown` or a cancellation, the call may have taken effect, or may do so later. Other
-        errors are those of `Client.transact`.
+        errors are those of `Client.transact`. Their `is_temporary` tells whether a retry can succeed.
         """
-        _refuse_nested_call()
+        refuse_nested_call()
         result: _T = (await self._complete(lambda data: function(data, *args, **kwargs))).outcome()
         return result
 
@@ -144,7 +145,7 @@ class State:
             self._keep_connections()
             return await self._complete(lambda data: function(data, *args, **kwargs))
 
-        _refuse_nested_call()
+        refuse_nested_call()
         result: _T = run_in_background(complete()).outcome()  # raised there, `SystemExit` would stop the event loop
         return result
 
@@ -240,11 +241,6 @@ class State:
             if is_full:
                 break
         return calls, accesses
-
-
-def _refuse_nested_call() -> None:
-    if is_in_function():
-        raise RuntimeError("calls of State.run cannot be nested: call the other function directly with `data`")
 
 
 async def _handle_rejection(

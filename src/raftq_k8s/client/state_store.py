@@ -1,5 +1,7 @@
 """What `State` needs from the document, and the agent in this pod as its source."""
 
+import functools
+import logging
 import math
 import time
 from collections.abc import Iterator, Sequence
@@ -12,10 +14,12 @@ from raftq_k8s.client.client import Client
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import KeyValues, LeaderInfo, Value, decode
 from raftq_k8s.client.retries import waits_for_server
+from raftq_k8s.client.running_call import running_call
 from raftq_k8s.client.sessions import Condition, Delete, Put
-from raftq_k8s.client.state_warnings import running_call, warn_once
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 from raftq_k8s.util.host_port import is_loopback
+
+log = logging.getLogger(__name__)
 
 _COUNT_VOTERS_EVERY_S = 5.0
 """A cluster can be scaled, and a new one can start with one voter, without a change of the term."""
@@ -63,10 +67,7 @@ class AgentStore:
                 self._counted_at = time.monotonic()
             term = self._term = self._term or await self._ask_for_term()
         if self._has_successor and not self._is_local:
-            warn_once(
-                "State needs the agent in this pod, at localhost, but its Client has another address: with a Service's "
-                "address, calls fail as soon as they reach a follower"
-            )
+            _warn_once_of_remote_agent()
         return term
 
     async def _ask_for_term(self) -> int:
@@ -103,7 +104,7 @@ class AgentStore:
     def _requesting(self) -> Iterator[None]:
         fails_at_once = self._has_successor
         waiting = waits_for_server.set(not fails_at_once)
-        call = running_call.set(None)  # these reads are protected, so the client must not warn of them
+        call = running_call.set(None)  # the transaction covers these reads, so the client must allow them
         try:
             yield
         except errors.Unreachable as error:
@@ -113,3 +114,11 @@ class AgentStore:
         finally:
             running_call.reset(call)
             waits_for_server.reset(waiting)
+
+
+@functools.cache
+def _warn_once_of_remote_agent() -> None:
+    log.warning(
+        "State needs the agent in this pod, at localhost, but its Client has another address: with a Service's "
+        "address, calls fail as soon as they reach a follower"
+    )

@@ -7,7 +7,6 @@ from raftq_k8s.client import (
     Client,
     InvalidResponse,
     NotLeaderInTerm,
-    Patch,
     PreconditionFailed,
     Presence,
     Put,
@@ -232,14 +231,6 @@ async def test_bytes_name_the_same_key_with_and_without_a_term():
     put, deletion = (json.loads(request.body) for request in server.received[1:])
     assert server.requests[0] == "PUT /v1/data/k"
     assert put["if"][0]["key"] == put["do"][0]["put"] == deletion["do"][0]["delete"] == "k"
-
-
-async def test_patch_in_bytes_is_refused():
-    async with ScriptedServer(DONE) as server:
-        with pytest.raises(TypeError):
-            await Client(server.url).patch(b' {"a": 1}')
-    with pytest.raises(TypeError):
-        Patch(b'[{"op": "remove", "path": "/a"}]')
 
 
 async def test_closing_a_session_does_not_wait_for_the_timeout_of_the_client():

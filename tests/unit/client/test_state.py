@@ -15,7 +15,7 @@ import pytest
 from raftq_k8s.client import Client, Delete, NotLeaderInTerm, Put, State, StateData, StorageFull
 from raftq_k8s.client.http import HttpResponse
 from raftq_k8s.client.state_memory import _BODY_LIMIT_BYTES, MemoryStore
-from raftq_k8s.client.state_warnings import warn_once
+from raftq_k8s.client.state_store import _warn_once_of_remote_agent
 from raftq_k8s.config.settings import AgentConfig
 from tests.support import timeouts
 
@@ -159,12 +159,42 @@ async def test_deletion_during_a_listing_does_not_cut_it_short():
     assert await state_with(jobs(3)).run(function) == {"job/1": 1}
 
 
-@pytest.mark.parametrize(("moved", "first"), [(32, "job/32"), (33, "job/0")])
-async def test_keys_that_are_put_again_keep_their_places_only_beyond_64_operations(moved, first):
+async def test_call_can_move_32_keys_and_write_no_further_one():
+    async def function(data):
+        await move_to_the_end(data, jobs(32))
+        data.put("further", 1)
+
     state = state_with(jobs(40))
-    await state.run(move_to_the_end, jobs(moved))
-    assert list(await state.run(StateData.keys, limit=1)) == [first]
-    assert await state.run(StateData.get, "job/0") == "moved"
+    with pytest.raises(ValueError, match=r"omit data\.delete"):
+        await state.run(function)
+    await state.run(move_to_the_end, jobs(32))
+    assert list(await state.run(StateData.keys, limit=1)) == ["job/32"]
+
+
+async def test_only_the_writes_that_remain_at_the_end_count():
+    async def function(data):
+        await move_to_the_end(data, jobs(40))
+        for key in jobs(16):
+            data.delete(key)
+
+    state = state_with(jobs(41))
+    await state.run(function)
+    assert list(await state.run(StateData.keys, limit=2)) == ["job/40", "job/16"]
+
+
+async def test_deletions_of_an_earlier_call_do_not_count_against_the_call_that_puts_the_keys_again(monkeypatch):
+    async def delete(data):
+        for key in jobs(40):
+            data.delete(key)
+
+    async def put(data):
+        for key in jobs(40):
+            data.put(key, "new")
+
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+    state = state_with(jobs(41))
+    await asyncio.gather(state.run(delete), state.run(put))
+    assert list(await state.run(StateData.keys)) == ["job/40", *jobs(40)]
 
 
 async def test_calls_share_no_transaction_in_which_their_keys_could_not_move():
@@ -243,19 +273,23 @@ async def test_changed_default_still_needs_a_put_after_a_read_without_a_default(
         await state_with().run(function)
 
 
-@pytest.mark.parametrize(("options", "total", "warnings"), [({"type": dict[int, int]}, 5, []), ({}, 1, [True])])
-async def test_integer_keys_add_up_with_a_type_and_warn_once_without(caplog, options, total, warnings):
-    async def add(data):
+async def test_integer_keys_add_up_with_a_type_and_are_refused_without_one_as_soon_as_they_collide():
+    async def add(data, **options):
         totals = await data.get("totals", {}, **options)
         totals[7] = totals.get(7, 0) + 1
         data.put("totals", totals)
 
-    warn_once.cache_clear()
     state = state_with()
-    for _ in range(5):
+    await state.run(add)
+    with pytest.raises(ValueError, match="type="):
         await state.run(add)
-    assert await state.run(StateData.get, "totals") == {"7": total}
-    assert ["type=" in message for message in caplog.messages] == warnings
+    await state.run(add, type=dict[int, int])
+    assert await state.run(StateData.get, "totals") == {"7": 2}
+
+
+def test_initial_document_with_colliding_keys_is_refused():
+    with pytest.raises(ValueError, match="'7'"):
+        State.in_memory({"totals": {7: 1, "7": 1}})
 
 
 # ----------------------------------------------------------------------------------------------------------- conflicts
@@ -314,7 +348,7 @@ async def test_address_that_reaches_the_leader_by_luck_warns_once(caplog, host, 
     client.get.return_value = None
     leader = b'{"id":"a-1","address":null,"term":2,"is_me":true}'
     client.send.return_value = HttpResponse(f"http://{host}:7480", 200, {}, leader)
-    warn_once.cache_clear()
+    _warn_once_of_remote_agent.cache_clear()
     assert [await State(client).run(count) for _ in range(2)] == [1, 1]
     assert ["localhost" in message for message in caplog.messages] == warnings
 
