@@ -8,13 +8,16 @@ import subprocess
 from functools import partial
 from pathlib import Path
 from unittest.mock import DEFAULT, AsyncMock, Mock
+from uuid import uuid4
 
 import pytest
 import pytest_asyncio
 import yaml
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.client import Client, NotLeaderInTerm, State, Unavailable
+from raftq_k8s.client import Client, NotLeaderInTerm, State, Unauthorized, Unavailable
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.http_tls import HttpCertificate
@@ -216,6 +219,19 @@ async def test_example_of_state_stores_its_key(pod, page, key, value):
     assert (await pod.client().get(key)).value == value
 
 
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.xdist_group("documented-commands")
+@pytest.mark.slow
+async def test_readme_books_each_seat_for_one_guest_of_any_type(pod):
+    names = await pod.run(python_of("README.md")[0], Client=Client, State=State, Path=Path)
+    guests = ["ann", uuid4(), 7]
+    for first in range(len(guests)):
+        calls = [
+            names["state"].run(names["book"], f"row/{first}", guest) for guest in 2 * (guests[first:] + guests[:first])
+        ]
+        assert await asyncio.gather(*calls) == 2 * [True, False, False]
+
+
 def python_of(page):
     return [block.text for block in blocks() if (block.page, block.language) == (page, "python")]
 
@@ -250,6 +266,32 @@ def queue_of_the_guide():
     return names
 
 
+@pytest.mark.parametrize(
+    ("order", "error", "status", "logged"),
+    [
+        ("ann", None, 200, []),
+        ("ann", NotLeaderInTerm(""), 503, []),
+        ("ann", Unavailable("down"), 503, ["WARNING"]),
+        ("x" * 600, None, 500, ["ERROR"]),
+    ],
+    ids=["leader", "follower", "outage", "long key"],
+)
+async def test_handler_of_the_guide_asks_for_a_retry_only_after_a_temporary_error(
+    queue_of_the_guide, caplog, order, error, status, logged
+):
+    guide = queue_of_the_guide
+    exec(python_of("docs/keep-state.md")[0].partition("async with")[0], guide)
+    guide["state"] = Mock(run=AsyncMock(wraps=State.in_memory().run, side_effect=error))
+    app = web.Application()
+    app.router.add_put("/orders/{order}", guide["put_order"])
+    caplog.set_level("WARNING")
+    async with TestClient(TestServer(app)) as http, http.put(f"/orders/{order}") as response:
+        assert response.status == status
+        assert (response.headers.get("Connection") == "close") == (status != 200)
+    assert [record.levelname for record in caplog.records] == logged
+    caplog.clear()
+
+
 def test_unit_test_of_the_guide_passes(queue_of_the_guide):
     queue_of_the_guide["test_expired_job_goes_to_the_end_of_the_queue"]()
 
@@ -269,12 +311,12 @@ async def test_loop_of_the_guide_outlives_errors_and_requeues_more_jobs_than_fit
     for job in range(70):
         await state.run(guide["submit"], job, "payload")
         await state.run(guide["claim"], now=0)
-    failures = [NotLeaderInTerm(""), Unavailable("down"), KeyError]
+    failures = [NotLeaderInTerm(""), Unavailable("down"), Unauthorized("wrong token"), KeyError]
     guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=failures + 71 * [DEFAULT]))
-    guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, None, asyncio.CancelledError]))
+    guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, None, None, asyncio.CancelledError]))
     with pytest.raises(asyncio.CancelledError):
         await guide["keep_requeuing"]()
-    assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR"]
+    assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR", "ERROR"]
     assert [(await state.run(guide["claim"], now=0))[0] for _ in range(70)] == list(map(str, range(70)))
 
 
