@@ -416,6 +416,7 @@ func TestOnlyErrorsThatPassAreTemporary(t *testing.T) {
 func TestExpiryRefusesAnAgeWithoutAUnit(t *testing.T) {
 	s := newScene(t)
 	s.wantOutcomes([]error{s.WaitAndExpire(context.Background(), "order/", 3600)}, ErrInvalid)
+	s.wantTransactions(0) // the fake counts a listing as an invalid transaction
 }
 
 func TestWaitingCallsShareATransaction(t *testing.T) {
