@@ -45,7 +45,13 @@ _FEATURES = (
     *("--application-stop-timeout-ms", "20000"),
     *("--leader-services", "default", "--release-leases", "default/other"),
 )
-_QUERIES = ({}, {"redirect": "1"}, {"after": "0", "prefix": "", "consistency": "local", "look": "1", "once": "1"})
+_QUERIES = (
+    {},
+    {"redirect": "1"},
+    {"prefix": "", "consistency": "local"},
+    {"prefix": "", "after": "0"},
+    {"look": "1", "once": "1"},
+)
 _STREAM_S = 2.0
 
 
