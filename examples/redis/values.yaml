@@ -5,8 +5,9 @@ leaderPorts: [6379]
 extraContainers:
   - name: redis
     image: docker.io/library/redis:8
-    # This server stores nothing on disk, and has no password.
-    args: [redis-server, --save, "", --protected-mode, "no"]
+    # This server has no password. It has no replica either, so it refuses every write with the error NOREPLICAS,
+    # because the next leader would lack the data. To store keys, use examples/redis_replicas.
+    args: [redis-server, --save, "", --protected-mode, "no", --min-replicas-to-write, "1"]
     # If this probe fails in the leader's pod, the leader hands over to a pod that is Ready.
     readinessProbe:
       exec:

@@ -93,6 +93,11 @@ TCPDUMP = Prerequisite("tcpdump is not installed", "sudo apt-get install tcpdump
 C_COMPILER = Prerequisite("cc is not installed", "sudo apt-get install gcc", _on_path("cc"))
 CHROMIUM = Prerequisite("chromium is not installed", "sudo apt-get install chromium", _on_path("chromium"))
 REDIS = Prerequisite("redis-server is not installed", "sudo apt-get install redis-server", _on_path("redis-server"))
+MOSQUITTO = Prerequisite(
+    "Mosquitto or its clients are not installed",
+    "sudo apt-get install mosquitto mosquitto-clients, and add /usr/sbin to the PATH",
+    _on_path("mosquitto", "mosquitto_pub", "mosquitto_sub"),
+)
 PROMETHEUS = Prerequisite(
     "prometheus or promtool is not installed", "sudo apt-get install prometheus", _on_path("prometheus", "promtool")
 )

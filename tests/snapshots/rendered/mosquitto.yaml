@@ -688,9 +688,16 @@ spec:
           mountPath: /etc/raftq/auth
           readOnly: true
       - args:
-        - mosquitto
+        - sh
         - -c
-        - /mosquitto-no-auth.conf
+        - echo "$CONFIG" > /tmp/config && exec mosquitto -c /tmp/config
+        env:
+        - name: CONFIG
+          value: 'listener 1883
+
+            allow_anonymous true
+
+            retain_available false'
         image: docker.io/library/eclipse-mosquitto:2
         lifecycle:
           preStop:
