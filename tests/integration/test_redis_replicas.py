@@ -3,6 +3,7 @@
 To test Valkey or another version of Redis, put its `redis-server` first on the PATH.
 """
 
+import os
 import resource
 import tempfile
 import time
@@ -16,7 +17,8 @@ import redis
 
 from examples.redis_replicas.keeper.__main__ import FAILOVER_S
 from examples.redis_replicas.keeper.rules import DEFAULT_TIMEOUT_S
-from tests.support.prerequisites import REDIS
+from tests.support.agents.power_cuts import are_detached, create_loop_volume, discarding_unsynced
+from tests.support.prerequisites import LOOP_MOUNTS, REDIS, needs_root
 from tests.support.redis_pods import PASSWORD, RedisPods
 from tests.support.redis_writers import Writer, connect
 from tests.support.waiting import eventually
@@ -80,6 +82,20 @@ def cut_off(*replicas):
     """Make replicas lag until the next term."""
     for pod in replicas:
         pod.admin().replicaof(pod.host, 1)
+
+
+def slow_down_rewrites(pod, seconds):
+    pod.admin().config_set("rdb-key-save-delay", int(seconds * 1e6 / pod.admin().dbsize()))
+
+
+def copy_again(replica, primary):
+    """Make a replica take a whole copy, as after it has lagged by more than the backlog."""
+    server = replica.admin()
+    rewrites = server.info()["aof_rewrites"]
+    server.config_set("repl-diskless-load", "swapdb")  # Valkey 9.1 would keep a received file, and rewrite nothing
+    server.pipeline().replicaof("no", "one").replicaof(primary.host, 6379).execute()
+    eventually(lambda: server.info()["aof_rewrites"] > rewrites, "the replica to start writing its copy")
+    server.config_set("repl-diskless-load", "disabled")
 
 
 def wait_for_log(cluster, text):
@@ -215,7 +231,6 @@ def test_after_all_pods_restart_the_keepers_wait_for_the_last_primary_and_its_da
     primary, first, second = cluster.settle()
     cut_off(first, second)
     cluster.client().set("only on the primary", "kept")
-    eventually(lambda: primary.admin().info()["aof_buffer_length"] == 0, "the write to reach the file")
     for pod in first, second, primary:
         pod.kill()
     first.start()
@@ -224,6 +239,54 @@ def test_after_all_pods_restart_the_keepers_wait_for_the_last_primary_and_its_da
     assert not any(is_open(pod) or pod.is_ready() for pod in (first, second))
     cluster.settle()
     assert cluster.client().get("only on the primary") == "kept"
+
+
+@needs_root
+@LOOP_MOUNTS.mark
+def test_power_cut_of_all_pods_during_a_rewrite_loses_no_acknowledged_write():
+    with tempfile.TemporaryDirectory() as folder, closing(RedisPods(Path(folder))) as cluster:
+        for pod in cluster.pods:
+            pod.redis_prefix = create_loop_volume(pod.folder / "data")
+        primary, *_ = cluster.settle()
+        servers = {pod.folder / "data": pod.admin().info()["process_id"] for pod in cluster.pods}
+        with no_write_lost(cluster, confirms=False) as writer:
+            slow_down_rewrites(primary, 600)
+            primary.admin().bgrewriteaof()
+            writer.wait_for_writes()
+            with discarding_unsynced(servers):
+                for pod in cluster.pods:
+                    pod.kill("keeper")
+                for pod in cluster.pods:
+                    pod.kill()
+            eventually(lambda: are_detached(servers), "the loop devices to be detached")
+
+
+def test_confirmed_writes_survive_a_restart_of_all_pods_after_the_promotion_of_a_new_copy(cluster):
+    primary, *replicas = cluster.settle()
+    with no_write_lost(cluster) as writer:
+        for pod in replicas:
+            slow_down_rewrites(pod, 3)
+            copy_again(pod, primary)
+        primary.kill()
+        writer.wait_for_writes()
+        for pod in replicas:
+            pod.kill()
+
+
+def test_ordinary_rewrite_of_the_file_delays_no_promotion(cluster):
+    primary, successor, _ = cluster.settle()
+    copied = successor.report()["server"]["offset"]
+    cluster.client().set("at least", "one key")
+    eventually(lambda: successor.report()["server"]["offset"] > copied, "a report of the write")
+    eventually(lambda: successor.admin().info()["aof_rewrite_in_progress"] == 0, "the copy to reach the disk")
+    slow_down_rewrites(successor, 600)
+    successor.admin().bgrewriteaof()
+    try:
+        primary.transfer(successor)
+        eventually(lambda: is_open(successor), "the promotion")
+        assert successor.admin().info()["aof_rewrite_in_progress"] == 1
+    finally:
+        successor.kill("redis")
 
 
 def test_person_can_choose_the_data_after_two_servers_have_lost_theirs(cluster):
@@ -259,12 +322,28 @@ def test_server_whose_limit_refuses_writes_is_promoted_and_keeps_the_limit(clust
 def test_primary_that_cannot_write_its_file_is_replaced(cluster):
     primary, *_ = cluster.settle()
     resource.prlimit(primary.admin().info()["process_id"], resource.RLIMIT_FSIZE, (0, 0))
-    cluster.client().set("does not fit", "on the volume")
-    wait_for_log(cluster, "hands over")
-    assert "cannot write its append-only file" in primary.log()
+    with pytest.raises(redis.ConnectionError):
+        cluster.client().set("does not fit", "on the volume")
+    eventually(lambda: any(map(is_open, cluster.pods)), "a new primary")
     assert not primary.is_ready()
     primary.kill("redis")
     assert cluster.settle()[0] is not primary
+
+
+def test_successor_that_cannot_write_its_copy_hands_over(cluster):
+    primary, successor, _ = cluster.settle()
+    cluster.client().pipeline(transaction=False).set("does not fit", os.urandom(100_000)).wait(2, 0).execute()
+    resource.prlimit(successor.admin().info()["process_id"], resource.RLIMIT_FSIZE, (50_000, 50_000))
+    try:
+        copy_again(successor, primary)
+        primary.transfer(successor)
+        eventually(lambda: "hands over" in successor.log(), "the successor to hand over")
+        eventually(lambda: any(map(is_open, cluster.pods)), "a primary")
+        assert not is_open(successor)
+    finally:
+        successor.kill("redis")
+    cluster.settle()
+    cluster.client().delete("does not fit")
 
 
 def test_restarted_replica_is_ready_only_when_its_copy_is_on_disk(cluster):

@@ -41,6 +41,7 @@ class Pod:
         self.redis_timeout_s = float(_KEEPER_VARIABLES["REDIS_TIMEOUT_SECONDS"])
         """The keeper reads this when it starts."""
         self.agent_options: list[str] = []
+        self.redis_prefix: list[str] = []
         self._hosts = hosts
         self._token_file = folder / "token"
         self._running: dict[str, processes.Popen | ForkedProcess] = {}
@@ -131,7 +132,7 @@ class Pod:
             text = "\n".join(VALUES["extraContainers"][0]["args"])
             text = text.replace("/data", str(self.folder / "data")).replace("/run/keeper", str(self.folder / "run"))
             text = text.replace("$(KEEPER_PASSWORD)", _KEEPER_PASSWORD).replace("$(REDISCLI_AUTH)", PASSWORD)
-            return [*text.split("\n"), "--bind", self.host]
+            return [*self.redis_prefix, *text.split("\n"), "--bind", self.host]
         if container == "proxy":
             servers = [f"--server=http://{host}:{_HTTP_PORT}" for host in self._hosts.values()]
             listen = f"--listen={self.host}:{_PROXY_PORT}"

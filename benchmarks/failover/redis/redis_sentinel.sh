@@ -17,7 +17,8 @@ redis)
     echo "replica-announce-ip $own" > /data/redis.conf
     [ "$primary" = "$own" ] || echo "replicaof $primary 6379" >> /data/redis.conf
     exec redis-server /data/redis.conf --requirepass "$REDISCLI_AUTH" --masterauth "$REDISCLI_AUTH" \
-        --dir /data --appendonly yes --save "" --repl-diskless-sync-delay 0 --repl-backlog-size 32mb
+        --dir /data --appendonly yes --appendfsync always --save "" \
+        --repl-diskless-sync-delay 0 --repl-backlog-size 32mb
     ;;
 sentinel)
     [ -e /data/sentinel.conf ] || printf 'sentinel %s\n' "announce-ip $own" "monitor main ${addresses[0]} 6379 2" \

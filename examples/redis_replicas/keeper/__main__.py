@@ -83,7 +83,7 @@ class Keeper:
             case Wait():
                 pass
             case None:
-                if self._is_ready or not self._redis.is_rewriting_file:  # a new copy must first reach the disk
+                if self._is_ready or (own.server and own.server.is_saved):  # a new copy must first reach the disk
                     self._worked_at = time.monotonic()
         if not self._state.is_intact:
             self._worked_at = -math.inf

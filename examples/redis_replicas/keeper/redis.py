@@ -41,10 +41,7 @@ class Redis:
         self._timeout_s = timeout_s
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._info: dict[str, str] = {}
-
-    @property
-    def is_rewriting_file(self) -> bool:
-        return "1" in (self._info["aof_rewrite_in_progress"], self._info["aof_rewrite_scheduled"])
+        self._last_saved: Server | None = None
 
     async def observe(self) -> Server:
         """Return the server's status. Raises `OSError` if it is down, loads its data or cannot save it."""
@@ -55,10 +52,11 @@ class Redis:
             ("INFO", "server", "persistence", "replication", "keyspace"), ("FCALL_RO", "raftq_mark", 0)
         )
         self._info = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
-        if self._info["aof_last_write_status"] != "ok":
+        is_saved = self._is_saved()
+        if self._info["aof_last_write_status" if is_saved else "aof_last_bgrewrite_status"] != "ok":
             raise RedisError("Redis cannot write its append-only file; check whether its volume is full")
         term, _, author = mark.partition(" ")
-        return Server(
+        server = Server(
             run=self._info["run_id"],
             mark_term=int(term or 0),
             mark_author=author,
@@ -67,7 +65,23 @@ class Redis:
             keys=sum(map(int, re.findall(r"^db\d+:keys=(\d+)", text, re.MULTILINE))),
             is_source=self._info["role"] == "master",
             is_linked=self._info.get("master_link_status") == "up",
+            is_saved=is_saved,
         )
+        self._last_saved = server if is_saved else None
+        return server
+
+    def _is_saved(self) -> bool:
+        """Return whether a restart would keep the data.
+
+        After a whole copy, Redis rewrites its append-only file, and keeps the old data on disk until it has finished.
+        Any other rewrite is safe. INFO shows both alike, but only a whole copy starts a new replication backlog.
+        """
+        info, saved = self._info, self._last_saved
+        if "1" not in (info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"]):
+            return True
+        if saved is None or saved.history not in (info["master_replid"], info["master_replid2"]):
+            return False
+        return int(info["repl_backlog_first_byte_offset"]) <= saved.offset
 
     async def run(self, command: Command, term: int, source_host: str) -> None:
         """Carry out a command. After an `OSError`, any part of it may have taken effect."""

@@ -15,6 +15,8 @@ A write is *confirmed* once the primary and one replica have it. The rules keep 
  7. *Wait for the last member too, if it may be healthy.* It may be the former primary, with unconfirmed writes.
  8. *With fewer intact servers, only the last primary can be trusted.* Finding it takes the reports of all members. If
     it has lost its data, or has restarted while one of its replicas has not, the leader waits for a person to choose.
+ 9. *The primary's disk has every acknowledged write*, as rule 8 assumes. A server syncs each write before it replies,
+    but not while it saves a new copy. The leader therefore opens its server only after that copy is on disk.
 """
 
 from collections.abc import Mapping
@@ -56,6 +58,7 @@ class Server:
     keys: int
     is_source: bool  # whether others can copy from it although it has no primary
     is_linked: bool  # whether it has copied another server, and now receives that server's stream
+    is_saved: bool = True  # whether its data is on disk. Older keepers do not report this.
 
 
 @dataclass(frozen=True)
@@ -205,6 +208,8 @@ def _fetch_and_promote(state: State, own: Server, reports: Mapping[str, Report],
     if own.history == source.history and own.offset >= source.offset:
         if state.phase is Phase.FETCHING:  # the source may become a later primary, whose writes this link would confirm
             return Change(replace(state, phase=Phase.DETACHED), Command.DETACH)
+        if not own.is_saved:
+            return Wait("the server in this pod to save its copy")
         return Change(State(state.run, Phase.PRIMARY, state.term, True, promoted_in=state.term), Command.PROMOTE)
     if state.phase is Phase.DETACHED and source.is_source:
         is_intact = state.is_intact and reports[name].state.is_intact
