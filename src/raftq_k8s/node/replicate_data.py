@@ -6,18 +6,15 @@ The caller has usually built the new document from `get_data()`. These rules kee
 2. A new leader may lack writes of earlier terms until it is established. A call that was made before that moment waits
    for it, and fails if the document has changed meanwhile.
 3. Calls enter the log in the order in which they start to run, whether or not they had to wait.
-4. After `get_data()`, a call succeeds only if the document is as it was read, or as a finished call on top of that read
-   has left it. The read is kept in a context variable, so it counts in the same thread or task, and in the tasks that
-   are created there later. A read elsewhere, such as that of a status page, does not restrict a call.
+4. A call after `get_data()` fails if the document has changed since. `document_reads.py` says which read counts.
 """
 
 import asyncio
-from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from raftq_k8s.node import errors
 from raftq_k8s.node.config import RaftqOptions
+from raftq_k8s.node.document_reads import DocumentRead, DocumentReads
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NO_TERM, Term
 from raftq_k8s.state import commands
@@ -43,43 +40,40 @@ class _ReplicatingNode(Protocol):
     ) -> errors.WriteOutcome: ...
 
 
-@dataclass
-class _KnownRevision:
-    """The revision that `get_data()` returned, or that the last call on top of that read has written."""
-
-    revision: int
-
-
 class CallerView(NamedTuple):
     """The node's leadership state and the revision of its document at the moment of a call."""
 
     leadership: LeadershipState
     revision: int
-    known: _KnownRevision | None
-    """What the caller knows of the document, or `None` if it has never read it."""
-    conditions: tuple[commands.RevisionCondition, ...]
-    """The condition on that revision. It is fixed at the call, because a concurrent call can advance `known`."""
+    read: DocumentRead | None
+    """The read whose revision the document must still have."""
 
 
 class DocumentReplacer:
-    def __init__(self, node: _ReplicatingNode) -> None:
+    def __init__(self, node: _ReplicatingNode, reads: DocumentReads) -> None:
         self._node = node
+        self._reads = reads
         self._in_order = asyncio.Lock()
         self._term = NO_TERM
         self._inherited_revision = 0
         """Revision of the document after this node was established in `_term`, and before it submitted any call."""
-        self._known: ContextVar[_KnownRevision | None] = ContextVar("raftq known revision", default=None)
-
-    def record_read(self, revision: int) -> None:
-        self._known.set(_KnownRevision(revision))
-
-    def caller_view(self) -> CallerView:
-        known = self._known.get()
-        conditions = (commands.RevisionCondition(None, (known.revision,)),) if known else ()
-        return CallerView(self._node.leadership(), self._node.state.document.revision, known, conditions)
 
     async def replace(self, data: object, view: CallerView) -> None:
         """Replace the document, and wait for the commit. Raises `NotLeader` and the errors of `Raftq.submit`."""
+        try:
+            await self._replace(data, view)
+        except Exception as error:
+            if view.read and not isinstance(error, errors.OutcomeUnknown):
+                self._reads.record_refusal(view.read, view.leadership.term)
+            raise
+        self._reads.record_success(view.leadership.term)
+
+    async def _replace(self, data: object, view: CallerView) -> None:
+        if data is None:
+            raise errors.BadMessage(
+                "replicateData got None, which would erase the document: pass the new document, as in get_data() | "
+                "changes, or submit ReplaceDocument(b'null')"
+            )
         try:
             text = validate_document(encode_value(data))
         except (TypeError, ValueError, RecursionError, InvalidJson) as error:
@@ -87,7 +81,9 @@ class DocumentReplacer:
         if view.leadership.role != "leader":
             raise errors.NotLeader(view.leadership.leader)
         replacement = commands.ReplaceDocument(text)
-        command = commands.Transaction(view.conditions, (replacement,)) if view.conditions else replacement
+        command: commands.DocumentCommand = replacement
+        if view.read:
+            command = commands.Transaction((commands.RevisionCondition(None, (view.read.revision,)),), (replacement,))
         loop = asyncio.get_running_loop()
         options = self._node.options
         deadline = loop.time() + commit_timeout_s(options)
@@ -111,8 +107,6 @@ class DocumentReplacer:
             raise errors.TooLarge(f"cannot replicate the data: {error}") from None
         if isinstance(result, commands.RevisionMismatch):
             raise errors.DocumentChanged
-        if view.known:
-            view.known.revision = result.revision
 
     async def _require_earlier_writes(self, view: CallerView) -> None:
         """Wait until the leader is established, and raise `NotLeaderYet` if the caller's document was out of date."""

@@ -7,6 +7,7 @@ import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from types import NoneType
 from unittest import mock
 
 import pytest
@@ -169,9 +170,7 @@ async def test_updates_that_retry_after_not_leader_all_take_effect_beside_other_
 @in_fake_time
 async def test_copy_from_the_start_never_erases_what_a_restart_has_restored():
     async with LibraryNetwork() as network:
-        node = await elected_after_restart(network)
-        early = node.get_data()
-        assert (early, await network.leader()) == ({}, node)
+        node, early = await leader_after_restart_with_a_copy_from_the_start(network)
         for _ in range(2):  # a retry with the same copy is no better
             with pytest.raises(DocumentChanged):
                 await node.dispatch("replicateData", early | {"started": True})
@@ -200,6 +199,98 @@ async def test_only_writer_can_keep_its_copy():
             document[key] = 1
             await asyncio.create_task(node.dispatch("replicateData", document))
         assert node.get_data() == dict.fromkeys("abc", 1)
+
+
+async def leader_after_restart_with_a_copy_from_the_start(network):
+    node = await elected_after_restart(network)
+    state = node.get_data()
+    assert (state, await network.leader()) == ({}, node)
+    return node, state
+
+
+async def handle_requests(node, state, keys):
+    """Change a copy in memory and replicate it, each time in a new task and without a lock."""
+
+    async def handle(key):
+        state[key] = 1
+        await node.dispatch("replicateData", state)
+
+    return {type(each) for each in await asyncio.gather(*map(handle, keys), return_exceptions=True)}
+
+
+@in_fake_time
+async def test_handlers_cannot_write_a_copy_from_the_start_until_another_task_reloads_it():
+    async def reload():
+        state.update(node.get_data())
+
+    async with LibraryNetwork() as network:
+        node, state = await leader_after_restart_with_a_copy_from_the_start(network)
+        for _ in range(2):
+            assert await handle_requests(node, state, "ab") == {DocumentChanged}
+        await asyncio.create_task(reload())
+        assert await handle_requests(node, state, "cde") == {NoneType}
+        assert node.get_data() == dict.fromkeys(["orders", *"abcde"], 1)
+
+
+@in_fake_time
+async def test_read_of_another_task_does_not_excuse_a_tasks_own_old_copy():
+    async with LibraryNetwork() as network:
+        node, state = await leader_after_restart_with_a_copy_from_the_start(network)
+        await asyncio.create_task(read_and_write(node, {"other": 1}))
+        with pytest.raises(DocumentChanged):
+            await node.dispatch("replicateData", state)
+
+
+@in_fake_time
+async def test_writer_whose_copy_a_listener_reloads_is_not_refused_for_ever():
+    async def reload():
+        state.update(node.get_data())
+
+    async with LibraryNetwork() as network:
+        node, state = await leader_after_restart_with_a_copy_from_the_start(network)
+        await asyncio.create_task(reload())
+        with contextlib.suppress(DocumentChanged):
+            await node.dispatch("replicateData", state)
+        await node.dispatch("replicateData", state | {"a": 1})
+        assert node.get_data() == {"orders": 1, "a": 1}
+
+
+@in_fake_time
+async def test_retry_with_the_leaders_outdated_copy_is_refused_too():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        document = node.get_data()
+        await asyncio.create_task(read_and_write(node, {"other": 1}))
+        for _ in range(2):
+            with pytest.raises(DocumentChanged):
+                await node.dispatch("replicateData", document)
+
+
+@in_fake_time
+async def test_concurrent_handlers_can_share_the_leaders_copy():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        assert await handle_requests(node, node.get_data(), "abcde") == {NoneType}
+        assert node.get_data() == dict.fromkeys("abcde", 1)
+
+
+@in_fake_time
+async def test_cancelled_write_does_not_block_the_next():
+    async with LibraryNetwork(round_trip_s=0.06) as network:
+        node = await network.leader()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.dispatch("replicateData", node.get_data() | {"a": 1}), 0.01)
+        await node.dispatch("replicateData", {"a": 2})
+        assert node.get_data() == {"a": 2}
+
+
+@in_fake_time
+async def test_result_of_dict_update_does_not_erase_the_document():
+    async with LibraryNetwork("a") as network:
+        node = await network.leader()
+        with pytest.raises(BadMessage, match="None"):
+            await node.dispatch("replicateData", node.get_data().update(a=1))
+        assert node.get_data() == {}
 
 
 @in_fake_time
