@@ -199,9 +199,10 @@ class MemberInfo(msgspec.Struct, frozen=True):
 
 
 def refuse_result(value: object) -> None:
-    """Raise `TypeError` if a value to write is the result of a read, whose `text` would be stored as base64."""
-    if isinstance(value, (Value, Change, KeyValues)):
-        raise TypeError(f"cannot store a {type(value).__name__}: pass the value in it, such as found.value")
+    """Raise `TypeError` for the result of a read, or a dictionary of them, whose `text` would be stored as base64."""
+    kinds = map(type, value.values()) if isinstance(value, dict) else (type(value),)
+    if results := {Value, Change, KeyValues}.intersection(kinds):
+        raise TypeError(f"cannot store a {results.pop().__name__}: pass the value in it, such as found.value")
 
 
 def encode_for_write(value: Any) -> bytes:

@@ -85,12 +85,20 @@ def encode_value(value: Any) -> bytes:
     """
     text = _encode(value)
     has_null = b"null" in text
-    if has_null or b"{" in text:
+    if not has_null and b"{" not in text:
+        return text
+    try:
         plain, omitted_bytes = _to_builtins(value)
+    except TypeError:  # msgspec encodes a Boolean key, but does not convert it
+        if has_null:
+            raise
+        may_have_equal_keys = True
+    else:
         if has_null:
             json.dumps(plain, allow_nan=False)
-        if len(_encode(plain)) + omitted_bytes != len(text):  # equal keys have merged, so find out which
-            json.loads(text, object_pairs_hook=_refuse_equal_keys, parse_int=str)
+        may_have_equal_keys = len(_encode(plain)) + omitted_bytes != len(text)  # the conversion merges equal keys
+    if may_have_equal_keys:
+        json.loads(text, object_pairs_hook=_refuse_equal_keys, parse_int=str)
     return text
 
 

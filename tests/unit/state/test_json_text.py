@@ -214,6 +214,12 @@ def test_only_keys_that_are_equal_in_json_are_rejected(key, wrap) -> None:
         encode_value(wrap({name: 1, key: 2}))
 
 
+def test_boolean_key_is_rejected_only_beside_an_equal_one() -> None:
+    assert encode_value(Counter([True, False, True])) == b'{"1":2,"0":1}'
+    with pytest.raises(ValueError, match="both '1'"):
+        encode_value({"1": 2, True: 1})
+
+
 def test_encoded_json_keeps_its_duplicate_names() -> None:
     assert encode_value({7: msgspec.Raw(b'{"a":1,"a":2}')}) == b'{"7":{"a":1,"a":2}}'
 
