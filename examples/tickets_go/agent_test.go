@@ -340,7 +340,7 @@ func TestPutRefusesOnlyValuesThatJSONWouldLose(t *testing.T) {
 		},
 		nil: {
 			nil, (*hidden)(nil), struct{}{}, tagged{}, time.Now(), big.NewInt(1), &struct{ Sum big.Int }{},
-			json.RawMessage("1"), []byte("a"), float64(1 << 60), []any{1 << 60, float64(1<<53 - 1), 6e23, nil},
+			json.RawMessage("1"), []byte("a"), float64(1 << 60), []any{1<<53 - 1, float64(1<<53 - 1), 6e23, nil},
 		},
 	} {
 		s := newScene(t)
@@ -368,6 +368,7 @@ func TestGetRefusesATypeThatWouldLoseAPartOfTheValue(t *testing.T) {
 		func(tx *Tx) error { Get[map[string]any](tx, "from"); return nil },
 		func(tx *Tx) error { Get[struct{ ID any }](tx, "from"); return nil },
 		func(tx *Tx) error { Get[struct{ id int64 }](tx, "from"); return nil },
+		func(tx *Tx) error { tx.Put("to", map[string]any{"id": int64(1<<53 + 1)}); return nil },
 	} {
 		if err := s.together(lossy)[0]; err == nil || IsTemporary(err) {
 			t.Errorf("call %d returned %v", i, err)
@@ -378,6 +379,20 @@ func TestGetRefusesATypeThatWouldLoseAPartOfTheValue(t *testing.T) {
 	} {
 		s.wantOutcomes(s.together(exact), nil)
 		s.wantDocument(map[string]string{"from": stored, "to": stored})
+	}
+}
+
+func TestFailedGetIsReportedInsteadOfThePanicThatItCauses(t *testing.T) {
+	s := newScene(t)
+	s.change(func(f *fakeAgent) { f.set("stock", `"no map"`) })
+	err := s.together(func(tx *Tx) error {
+		stock, _ := Get[map[int]int](tx, "stock")
+		stock[7]++
+		tx.Put("stock", stock)
+		return nil
+	})[0]
+	if !errors.As(err, new(*json.UnmarshalTypeError)) {
+		t.Errorf("the call returned %v", err)
 	}
 }
 
