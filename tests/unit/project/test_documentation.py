@@ -40,7 +40,8 @@ def test_the_generated_tables_are_up_to_date() -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_inside_the_project_lead_to_a_file_and_a_heading(page: Path) -> None:
-    links = re.findall(r"\]\((?!https?://)([^)#]*)#?([^)]*)\)", _CODE_BLOCK.sub("", page.read_text()))
+    prose = re.sub(r"`[^`\n]*`", "", _CODE_BLOCK.sub("", page.read_text()))  # `Get[T](tx, key)` is no link
+    links = re.findall(r"\]\((?!https?://)([^)#]*)#?([^)]*)\)", prose)
     links += [(image, "") for image in re.findall(r'\b(?:src|srcset)="([^"]+)"', page.read_text())]
     targets = [(page.parent / path if path else page, anchor) for path, anchor in links]
     assert [str(target) for target, _ in targets if not target.exists()] == []
