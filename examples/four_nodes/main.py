@@ -18,7 +18,7 @@ from typing import Any
 
 from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, web
 
-from raftq_k8s import NotLeader, RaftNode, Raftq, RaftqOptions, UnknownEvent
+from raftq_k8s import BadMessage, NotLeader, RaftNode, Raftq, RaftqOptions, UnknownEvent
 
 FOLDER = Path(sys.argv[1] if len(sys.argv) > 1 else Path(tempfile.gettempdir()) / "raftq")
 FIRST_PORT = int(sys.argv[2]) if len(sys.argv) > 2 else 5050
@@ -103,6 +103,8 @@ class Program:
             return web.Response(status=409, text=f"{error}\n")
         except UnknownEvent as error:
             return web.Response(status=404, text=f"{error}\n")
+        except BadMessage as error:
+            return web.Response(status=400, text=f"{error}\n")
         except json.JSONDecodeError as error:
             return web.Response(status=400, text=f"the body is not valid JSON: {error}\n")
         return web.Response()

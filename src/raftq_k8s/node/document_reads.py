@@ -1,61 +1,79 @@
 """Remembers what the callers of `get_data()` have seen, so that their `replicateData` erases no write that they lack.
 
-A read is kept in a context variable. It therefore belongs to its task or thread, and to the tasks that are created
-there later. A read elsewhere, such as that of a status page, never restricts a write. A write after a read has the
-read's revision as its condition in two cases:
+A read is kept in a context variable. It therefore belongs to its task or thread, and is inherited by the tasks that are
+created there later. A read elsewhere, such as that of a status page, never restricts a write. A program can also keep
+a copy in memory, which its tasks share and a listener reloads, so a read is not the condition of every later write:
 
-1. It is the first write on top of that read in this term. Further writes may come from a copy that the program keeps
-   up to date. Neither does this rule apply to a read that was inherited from before the node began to lead, because a
-   listener may have reloaded the copy since.
-2. The program has neither read nor replaced the document since the node began to lead, so no copy has been reloaded.
+1. A read of the current leader is the condition of its own task's writes, and of the first write that inherits it. A
+   refused write does not count. After a write with an unknown outcome, the read says nothing about the document.
+2. An earlier read is the condition of its own task's first write in a term. It is the condition of all writes until the
+   program has read or replaced the document in that term, because no copy can have been reloaded before.
+3. A successful write advances its condition. So does the node's last write, for a write of the very same object.
 """
 
 import asyncio
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NO_TERM, Term
 
 
 @dataclass
-class DocumentRead:
+class _DocumentRead:
     revision: int
     leading_in: Term
     """The term in which the node was the established leader at that moment, or `NO_TERM`."""
     task: asyncio.Task[object] | None
-    used_in: Term = NO_TERM
-    """The term of the latest write on top of this read."""
+    used_up_in: Term = NO_TERM
+    """The term in which this read is no longer a condition."""
+
+
+class WriteBasis(NamedTuple):
+    """The revision that the document must still have for a write, and the read from which it comes."""
+
+    revision: int
+    read: _DocumentRead
 
 
 class DocumentReads:
     def __init__(self) -> None:
-        self._latest: ContextVar[DocumentRead | None] = ContextVar("raftq read", default=None)
+        self._latest: ContextVar[_DocumentRead | None] = ContextVar("raftq read", default=None)
         self._informed_in = NO_TERM
         """The latest term in which the program has read or replaced the document of the established leader."""
+        self._written: object = None
+        self._written_revision = 0
 
     def record(self, revision: int, leadership: LeadershipState) -> None:
         leading_in = leadership.term if leadership.role == "leader" and leadership.established else NO_TERM
-        self._latest.set(DocumentRead(revision, leading_in, _current_task()))
+        self._latest.set(_DocumentRead(revision, leading_in, _current_task()))
         self._informed_in = max(self._informed_in, leading_in)
 
-    def claim(self, leadership: LeadershipState) -> DocumentRead | None:
-        """Record that the caller begins a write. Return the read whose revision is its condition, if there is one."""
+    def begin_write(self, document: object, leadership: LeadershipState) -> WriteBasis | None:
+        """Record that the caller begins to write `document`. Return the write's condition, if it has one."""
         read = self._latest.get()
         if read is None or leadership.role != "leader":
             return None
         term = leadership.term
-        is_first_write = read.used_in != term and (read.leading_in == term or read.task is _current_task())
-        read.used_in = term
-        return read if is_first_write or self._informed_in != term else None
+        is_current = read.leading_in == term
+        is_own = read.task is _current_task()
+        applies = (read.used_up_in != term and (is_current or is_own)) or self._informed_in != term
+        if not (is_current and is_own):
+            read.used_up_in = term
+        revision = max(read.revision, self._written_revision) if document is self._written else read.revision
+        return WriteBasis(revision, read) if applies else None
 
-    def record_success(self, term: Term) -> None:
+    def record_success(self, basis: WriteBasis | None, term: Term, document: object, revision: int) -> None:
         self._informed_in = max(self._informed_in, term)
+        self._written = document
+        self._written_revision = revision
+        if basis:
+            basis.read.revision = revision
 
-    def record_refusal(self, read: DocumentRead, term: Term) -> None:
-        """Let a retry with the same copy fail too. A read from before the term is left to rule 2."""
-        if read.leading_in == term:
-            read.used_in = NO_TERM
+    def record_failure(self, basis: WriteBasis | None, term: Term, *, may_take_effect: bool) -> None:
+        if basis and basis.read.leading_in == term:
+            basis.read.used_up_in = term if may_take_effect else NO_TERM
 
 
 def _current_task() -> asyncio.Task[object] | None:

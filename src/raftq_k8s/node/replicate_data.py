@@ -6,7 +6,7 @@ The caller has usually built the new document from `get_data()`. These rules kee
 2. A new leader may lack writes of earlier terms until it is established. A call that was made before that moment waits
    for it, and fails if the document has changed meanwhile.
 3. Calls enter the log in the order in which they start to run, whether or not they had to wait.
-4. A call after `get_data()` fails if the document has changed since. `document_reads.py` says which read counts.
+4. A call that rests on `get_data()` fails if the document has changed since. `document_reads.py` says which calls do.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 
 from raftq_k8s.node import errors
 from raftq_k8s.node.config import RaftqOptions
-from raftq_k8s.node.document_reads import DocumentRead, DocumentReads
+from raftq_k8s.node.document_reads import DocumentReads, WriteBasis
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NO_TERM, Term
 from raftq_k8s.state import commands
@@ -45,8 +45,7 @@ class CallerView(NamedTuple):
 
     leadership: LeadershipState
     revision: int
-    read: DocumentRead | None
-    """The read whose revision the document must still have."""
+    basis: WriteBasis | None
 
 
 class DocumentReplacer:
@@ -60,15 +59,17 @@ class DocumentReplacer:
 
     async def replace(self, data: object, view: CallerView) -> None:
         """Replace the document, and wait for the commit. Raises `NotLeader` and the errors of `Raftq.submit`."""
+        term = view.leadership.term
         try:
-            await self._replace(data, view)
-        except Exception as error:
-            if view.read and not isinstance(error, errors.OutcomeUnknown):
-                self._reads.record_refusal(view.read, view.leadership.term)
+            revision = await self._commit(data, view)
+        except (Exception, asyncio.CancelledError) as error:
+            may_take_effect = isinstance(error, errors.OutcomeUnknown | asyncio.CancelledError)
+            self._reads.record_failure(view.basis, term, may_take_effect=may_take_effect)
             raise
-        self._reads.record_success(view.leadership.term)
+        self._reads.record_success(view.basis, term, data, revision)
 
-    async def _replace(self, data: object, view: CallerView) -> None:
+    async def _commit(self, data: object, view: CallerView) -> int:
+        """Replace the document, and return its new revision."""
         if data is None:
             raise errors.BadMessage(
                 "replicateData got None, which would erase the document: pass the new document, as in get_data() | "
@@ -82,8 +83,8 @@ class DocumentReplacer:
             raise errors.NotLeader(view.leadership.leader)
         replacement = commands.ReplaceDocument(text)
         command: commands.DocumentCommand = replacement
-        if view.read:
-            command = commands.Transaction((commands.RevisionCondition(None, (view.read.revision,)),), (replacement,))
+        if view.basis:
+            command = commands.Transaction((commands.RevisionCondition(None, (view.basis.revision,)),), (replacement,))
         loop = asyncio.get_running_loop()
         options = self._node.options
         deadline = loop.time() + commit_timeout_s(options)
@@ -107,6 +108,7 @@ class DocumentReplacer:
             raise errors.TooLarge(f"cannot replicate the data: {error}") from None
         if isinstance(result, commands.RevisionMismatch):
             raise errors.DocumentChanged
+        return result.revision
 
     async def _require_earlier_writes(self, view: CallerView) -> None:
         """Wait until the leader is established, and raise `NotLeaderYet` if the caller's document was out of date."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s import RaftNode, Raftq, RaftqOptions
+from raftq_k8s import PutKey, RaftNode, Raftq, RaftqOptions
 from raftq_k8s.node.errors import OutcomeUnknown, VolumeFull
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage import sqlite
@@ -211,7 +211,8 @@ def test_volume_and_persist_agent_exclude_each_other(snapshot: Callable[..., Non
 
 
 async def replicated(network, data):
-    await (await network.leader()).dispatch("replicateData", data)
+    leader = await network.leader()
+    await leader.dispatch("replicateData", leader.get_data() | data)
     await until(lambda: all(each.get_data() == data and each.status().caught_up for each in network.nodes.values()))
 
 
@@ -234,7 +235,7 @@ async def test_node_with_state_from_another_history_stops_and_says_what_to_do(ca
         older = dict(store.texts)
         leader = await network.leader()
         while not network.nodes["c"].status().snapshot_index:
-            await asyncio.gather(*(leader.dispatch("replicateData", {"number": number}) for number in range(50)))
+            await asyncio.gather(*(leader.submit(PutKey("colour", b"%d" % number), 5) for number in range(50)))
         await replicated(network, {"colour": "green"})
         await asyncio.gather(*map(network.stop, "abc"))
         store.texts.update(a=older["a"], b=older["b"])

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import json
 import re
@@ -272,6 +273,40 @@ async def test_concurrent_handlers_can_share_the_leaders_copy():
         node = await network.leader()
         assert await handle_requests(node, node.get_data(), "abcde") == {NoneType}
         assert node.get_data() == dict.fromkeys("abcde", 1)
+
+
+@in_fake_time
+async def test_second_write_of_a_copy_does_not_erase_a_write_in_between():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        document = node.get_data() | {"job": "running"}
+        await node.dispatch("replicateData", document)
+        await asyncio.create_task(read_and_write(node, {"other": 1}))
+        document["job"] = "done"
+        with pytest.raises(DocumentChanged):
+            await node.dispatch("replicateData", document)
+
+
+@in_fake_time
+async def test_only_writer_can_replace_its_copy():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        document = node.get_data()
+        for key in "abc":
+            document = document | {key: 1}
+            await node.dispatch("replicateData", document)
+        assert node.get_data() == dict.fromkeys("abc", 1)
+
+
+@in_fake_time
+async def test_reader_can_take_turns_with_handlers_that_share_its_copy():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        state = node.get_data()
+        for key in "abc":
+            await asyncio.create_task(handle_requests(node, state, key), context=contextvars.Context())
+            await node.dispatch("replicateData", state)
+        assert node.get_data() == dict.fromkeys("abc", 1)
 
 
 @in_fake_time
