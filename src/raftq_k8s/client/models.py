@@ -199,9 +199,9 @@ class MemberInfo(msgspec.Struct, frozen=True):
 
 
 def refuse_result(value: object) -> None:
-    """Raise `TypeError` for the result of a read, or a dictionary of them, whose `text` would be stored as base64."""
-    kinds = map(type, value.values()) if isinstance(value, dict) else (type(value),)
-    if results := {Value, Change, KeyValues}.intersection(kinds):
+    """Raise `TypeError` for the result of a read, or several of them, whose `text` would be stored as base64."""
+    members = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else (value,)
+    if results := {Value, Change, KeyValues}.intersection(map(type, members)):
         raise TypeError(f"cannot store a {results.pop().__name__}: pass the value in it, such as found.value")
 
 

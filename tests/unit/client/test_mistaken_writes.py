@@ -79,7 +79,9 @@ async def test_dictionary_with_distinct_integer_keys_is_sent(write):
     assert b'{"7":1,"8":1}' in server.received[-1].body
 
 
-@pytest.mark.parametrize("result", [Value(b"{}", 7), Change("a", b"{}"), KeyValues(7, {}), {"a": Value(b"1", 7)}])
+@pytest.mark.parametrize(
+    "result", [Value(b"{}", 7), Change("a", b"{}"), KeyValues(7, {}), {"a": Value(b"1", 7)}, [Value(b"1", 7)]]
+)
 async def test_result_of_a_read_is_not_stored_in_place_of_its_value(result):
     async def put(data):
         data.put("a", result)
