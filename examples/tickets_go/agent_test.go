@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"math/big"
 	"net/http"
@@ -341,6 +342,7 @@ func TestPutRefusesOnlyValuesThatJSONWouldLose(t *testing.T) {
 		nil: {
 			nil, (*hidden)(nil), struct{}{}, tagged{}, time.Now(), big.NewInt(1), &struct{ Sum big.Int }{},
 			json.RawMessage("1"), []byte("a"), float64(1 << 60), []any{1<<53 - 1, float64(1<<53 - 1), 6e23, nil},
+			[]any{slog.Level(1 << 60)}, // a number that encodes itself as text
 		},
 	} {
 		s := newScene(t)
