@@ -1,12 +1,11 @@
 """`make soak-redis`: examples/redis_replicas through random single failures on the test cluster.
 
-During each fault, two clients write through the Service `raftq-leader`, one of them with `WAIT 1`. A graceful event
-must lose no acknowledged write, a failure no confirmed write, and the deletion of all pods no write that was synced to
-disk. The data of earlier rounds must stay, and no client may reach a replica. The exit code is 1 otherwise.
+During each fault, two clients write through the Service `raftq-leader`, one of them with `WAIT 1`. A graceful event,
+including the deletion of all pods, must lose no acknowledged write, and a failure no confirmed write. The data of
+earlier rounds must stay, and no client may reach a replica. The exit code is 1 otherwise.
 """
 
 import argparse
-import math
 import random
 import statistics
 import sys
@@ -39,7 +38,7 @@ FAULTS = {
     "deletion": RedisFault(6, 2, is_graceful=True),
     "rollout": RedisFault(2, is_graceful=True),
     "forced-deletion": RedisFault(5, 1),
-    "all-deleted": RedisFault(2),
+    "all-deleted": RedisFault(2, is_graceful=True),
     "redis-killed": RedisFault(8, 2, kills="redis"),
     "redis-emptied": RedisFault(7, 2, kills="redis"),
     "redis-killed-with-lag": RedisFault(8, kills="redis"),
@@ -88,7 +87,6 @@ class RedisSoak:
         ):
             writers = plain, confirmed
             _wait_for_writes(writers)
-            synced_at = self._sync_to_disk() if name == "all-deleted" else None
             with self._injected(name, victim, other, confirmed):
                 if name != event and name.endswith(("frozen", "lost")):
                     time.sleep(_REPLICA_AWAY_S)
@@ -102,8 +100,8 @@ class RedisSoak:
         if shrunk := [key for key, size in self._sizes.items() if sizes[key] < size]:
             violations.append(f"{len(shrunk)} sets of earlier rounds have lost members")
         self._sizes = sizes
-        for writer in writers if fault.is_graceful or synced_at else [confirmed]:
-            if missing := [each for each in lost[writer] if writer.acknowledged[each] < (synced_at or math.inf)]:
+        for writer in writers if fault.is_graceful else [confirmed]:
+            if missing := lost[writer]:
                 kind = "confirmed" if writer is confirmed else "plain"
                 violations.append(f"{len(missing)} {kind} writes are lost, from {min(missing)} to {max(missing)}")
         return RedisRound(
@@ -131,13 +129,6 @@ class RedisSoak:
                 example.release.wait_transferred(fresh.name)
             else:
                 return fresh, other
-
-    def _sync_to_disk(self) -> float:
-        """Return a monotonic time before which all acknowledged writes are on the primary's disk."""
-        now = time.monotonic()
-        with self._example.client(timeouts.CONDITION_S) as client:
-            client.pipeline(transaction=False).incr("probe").waitaof(1, 0, 0).execute()
-        return now
 
     @contextmanager
     def _injected(self, name: str, victim: Pod, other: Pod, confirmed: Writer) -> Iterator[None]:
