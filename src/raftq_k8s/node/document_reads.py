@@ -26,8 +26,8 @@ class _DocumentRead:
     leading_in: Term
     """The term in which the node was the established leader at that moment, or `NO_TERM`."""
     task: asyncio.Task[object] | None
-    used_up_in: Term = NO_TERM
-    """The term in which this read is no longer a condition."""
+    used_in: Term = NO_TERM
+    """The term of the latest write on top of this read."""
 
 
 class WriteBasis(NamedTuple):
@@ -58,22 +58,26 @@ class DocumentReads:
         term = leadership.term
         is_current = read.leading_in == term
         is_own = read.task is _current_task()
-        applies = (read.used_up_in != term and (is_current or is_own)) or self._informed_in != term
-        if not (is_current and is_own):
-            read.used_up_in = term
+        is_first_write = read.used_in != term and (is_current or is_own)
+        applies = (is_current and is_own) or is_first_write or self._informed_in != term
+        read.used_in = term
         revision = max(read.revision, self._written_revision) if document is self._written else read.revision
         return WriteBasis(revision, read) if applies else None
 
     def record_success(self, basis: WriteBasis | None, term: Term, document: object, revision: int) -> None:
         self._informed_in = max(self._informed_in, term)
-        self._written = document
+        self._written = document if isinstance(document, dict | list) else None  # equal numbers can be one object
         self._written_revision = revision
         if basis:
             basis.read.revision = revision
 
     def record_failure(self, basis: WriteBasis | None, term: Term, *, may_take_effect: bool) -> None:
-        if basis and basis.read.leading_in == term:
-            basis.read.used_up_in = term if may_take_effect else NO_TERM
+        if basis is None or basis.read.leading_in != term:
+            return
+        if may_take_effect:
+            basis.read.leading_in = NO_TERM  # it now counts as an earlier read that has had its first write
+        else:
+            basis.read.used_in = NO_TERM
 
 
 def _current_task() -> asyncio.Task[object] | None:

@@ -72,8 +72,8 @@ class DocumentReplacer:
         """Replace the document, and return its new revision."""
         if data is None:
             raise errors.BadMessage(
-                "replicateData got None, which would erase the document: pass the new document, as in get_data() | "
-                "changes, or submit ReplaceDocument(b'null')"
+                "the message of replicateData is None, which would erase the document: pass the new document, as in "
+                "get_data() | changes, or submit ReplaceDocument(b'null')"
             )
         try:
             text = validate_document(encode_value(data))

@@ -197,7 +197,7 @@ async def test_only_writer_can_keep_its_copy():
         node = await network.leader()
         document = node.get_data()
         for key in "abc":
-            document[key] = 1
+            document = document | {key: 1}
             await asyncio.create_task(node.dispatch("replicateData", document))
         assert node.get_data() == dict.fromkeys("abc", 1)
 
@@ -275,12 +275,14 @@ async def test_concurrent_handlers_can_share_the_leaders_copy():
         assert node.get_data() == dict.fromkeys("abcde", 1)
 
 
+@pytest.mark.parametrize("is_first_in_a_task", [False, True])
 @in_fake_time
-async def test_second_write_of_a_copy_does_not_erase_a_write_in_between():
+async def test_second_write_of_a_copy_does_not_erase_a_write_in_between(is_first_in_a_task):
     async with LibraryNetwork() as network:
         node = await network.leader()
         document = node.get_data() | {"job": "running"}
-        await node.dispatch("replicateData", document)
+        first = handle_requests(node, document, "a") if is_first_in_a_task else node.dispatch("replicateData", document)
+        await first
         await asyncio.create_task(read_and_write(node, {"other": 1}))
         document["job"] = "done"
         with pytest.raises(DocumentChanged):
@@ -288,14 +290,14 @@ async def test_second_write_of_a_copy_does_not_erase_a_write_in_between():
 
 
 @in_fake_time
-async def test_only_writer_can_replace_its_copy():
+async def test_counter_that_is_the_whole_document_loses_no_count():
     async with LibraryNetwork() as network:
         node = await network.leader()
-        document = node.get_data()
-        for key in "abc":
-            document = document | {key: 1}
-            await node.dispatch("replicateData", document)
-        assert node.get_data() == dict.fromkeys("abc", 1)
+        await node.dispatch("replicateData", 5)
+        count = node.get_data()
+        await contextvars.Context().run(node.dispatch, "replicateData", count + 1)  # another writer
+        with pytest.raises(DocumentChanged):
+            await node.dispatch("replicateData", count + 1)
 
 
 @in_fake_time
