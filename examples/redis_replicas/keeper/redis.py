@@ -53,7 +53,8 @@ class Redis:
         )
         self._info = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
         is_saved = self._is_saved()
-        if self._info["aof_last_write_status" if is_saved else "aof_last_bgrewrite_status"] != "ok":
+        is_between_rewrites = not is_saved and self._info["aof_rewrite_in_progress"] == "0"  # a retry may succeed
+        if self._info["aof_last_bgrewrite_status" if is_between_rewrites else "aof_last_write_status"] != "ok":
             raise RedisError("Redis cannot write its append-only file; check whether its volume is full")
         term, _, author = mark.partition(" ")
         server = Server(
@@ -75,6 +76,7 @@ class Redis:
 
         After a whole copy, Redis rewrites its append-only file, and keeps the old data on disk until it has finished.
         Any other rewrite is safe. INFO shows both alike, but only a whole copy starts a new replication backlog.
+        If the last observation is missing, or is older than the backlog, the rewrite counts as unsafe.
         """
         info, saved = self._info, self._last_saved
         if "1" not in (info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"]):

@@ -50,3 +50,10 @@ async def test_data_is_unsaved_only_during_the_rewrite_after_a_whole_copy(
 
 async def test_new_keeper_assumes_that_a_rewrite_follows_a_whole_copy() -> None:
     assert not await is_saved(Redis(Path(), "", "pod-0"), aof_rewrite_in_progress=1)
+
+
+async def test_failed_rewrite_is_an_error_only_until_its_retry_runs() -> None:
+    redis = Redis(Path(), "", "pod-0")
+    with pytest.raises(OSError, match="append-only file"):
+        await is_saved(redis, aof_last_bgrewrite_status="err", aof_rewrite_scheduled=1)
+    assert not await is_saved(redis, aof_last_bgrewrite_status="err", aof_rewrite_in_progress=1)
