@@ -263,8 +263,30 @@ async def test_retry_with_the_leaders_outdated_copy_is_refused_too():
         document = node.get_data()
         await asyncio.create_task(read_and_write(node, {"other": 1}))
         for _ in range(2):
+            assert await handle_requests(node, document, "a") == {DocumentChanged}
             with pytest.raises(DocumentChanged):
                 await node.dispatch("replicateData", document)
+
+
+@in_fake_time
+async def test_copy_from_the_start_that_was_reloaded_at_once_is_never_refused():
+    async def reload():
+        state.update(node.get_data())
+
+    async with LibraryNetwork() as network:
+        node, state = await leader_after_restart_with_a_copy_from_the_start(network)
+        await asyncio.create_task(reload())
+        assert await handle_requests(node, state, "a") == {NoneType}
+
+
+@in_fake_time
+async def test_copy_from_before_the_election_that_lacks_nothing_can_be_shared_after_its_first_write():
+    async with LibraryNetwork(round_trip_s=0.06) as network:
+        node = await network.find(just_elected)
+        state = node.get_data()
+        await network.leader()
+        for keys in "a", "bcd":
+            assert await handle_requests(node, state, keys) == {NoneType}
 
 
 @in_fake_time
