@@ -209,6 +209,13 @@ async def leader_after_restart_with_a_copy_from_the_start(network):
     return node, state
 
 
+async def reload_in_another_task(node, state):
+    async def reload():
+        state.update(node.get_data())
+
+    await asyncio.create_task(reload())
+
+
 async def handle_requests(node, state, keys):
     """Change a copy in memory and replicate it, each time in a new task and without a lock."""
 
@@ -221,14 +228,11 @@ async def handle_requests(node, state, keys):
 
 @in_fake_time
 async def test_handlers_cannot_write_a_copy_from_the_start_until_another_task_reloads_it():
-    async def reload():
-        state.update(node.get_data())
-
     async with LibraryNetwork() as network:
         node, state = await leader_after_restart_with_a_copy_from_the_start(network)
         for _ in range(2):
             assert await handle_requests(node, state, "ab") == {DocumentChanged}
-        await asyncio.create_task(reload())
+        await reload_in_another_task(node, state)
         assert await handle_requests(node, state, "cde") == {NoneType}
         assert node.get_data() == dict.fromkeys(["orders", *"abcde"], 1)
 
@@ -244,12 +248,9 @@ async def test_read_of_another_task_does_not_excuse_a_tasks_own_old_copy():
 
 @in_fake_time
 async def test_writer_whose_copy_a_listener_reloads_is_not_refused_for_ever():
-    async def reload():
-        state.update(node.get_data())
-
     async with LibraryNetwork() as network:
         node, state = await leader_after_restart_with_a_copy_from_the_start(network)
-        await asyncio.create_task(reload())
+        await reload_in_another_task(node, state)
         with contextlib.suppress(DocumentChanged):
             await node.dispatch("replicateData", state)
         await node.dispatch("replicateData", state | {"a": 1})
@@ -270,12 +271,9 @@ async def test_retry_with_the_leaders_outdated_copy_is_refused_too():
 
 @in_fake_time
 async def test_copy_from_the_start_that_was_reloaded_at_once_is_never_refused():
-    async def reload():
-        state.update(node.get_data())
-
     async with LibraryNetwork() as network:
         node, state = await leader_after_restart_with_a_copy_from_the_start(network)
-        await asyncio.create_task(reload())
+        await reload_in_another_task(node, state)
         assert await handle_requests(node, state, "a") == {NoneType}
 
 
