@@ -4,7 +4,7 @@ A read is kept in a context variable. It therefore belongs to its task or thread
 created there later. A read elsewhere, such as that of a status page, never restricts a write. A program can also keep
 a copy in memory, which its tasks share and a listener reloads, so a read is not the condition of every later write:
 
-1. A read of the current leader is the condition of its own task's writes, and of the first write that inherits it. A
+1. A read of the current leader is the condition of its own task's writes, and of the first write on top of it. A
    refused write does not count. After a write with an unknown outcome, the read says nothing about the document.
 2. An earlier read is the condition of its own task's first write in a term. It is the condition of all writes until the
    program has read or replaced the document in that term, because no copy can have been reloaded before.
@@ -66,7 +66,7 @@ class DocumentReads:
 
     def record_success(self, basis: WriteBasis | None, term: Term, document: object, revision: int) -> None:
         self._informed_in = max(self._informed_in, term)
-        self._written = document if isinstance(document, dict | list) else None  # equal numbers can be one object
+        self._written = None if isinstance(document, int | float | str) else document  # equal ones can be one object
         self._written_revision = revision
         if basis:
             basis.read.revision = revision

@@ -7,6 +7,7 @@ import inspect
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import make_dataclass
 from functools import partial
 from types import NoneType
 from unittest import mock
@@ -329,6 +330,17 @@ async def test_reader_can_take_turns_with_handlers_that_share_its_copy():
             await asyncio.create_task(handle_requests(node, state, key), context=contextvars.Context())
             await node.dispatch("replicateData", state)
         assert node.get_data() == dict.fromkeys("abc", 1)
+
+
+@in_fake_time
+async def test_tasks_can_share_a_copy_that_is_a_dataclass():
+    async with LibraryNetwork() as network:
+        node = await network.leader()
+        state = make_dataclass("Counter", ["n"])(node.get_data().get("n", 0))
+        for context in contextvars.Context(), contextvars.copy_context(), contextvars.Context():
+            state.n += 1
+            await context.run(node.dispatch, "replicateData", state)
+        assert node.get_data() == {"n": 3}
 
 
 @in_fake_time
