@@ -24,7 +24,7 @@ from raftq_k8s.storage.disk_space import RESERVE_FILE
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
 from raftq_k8s.util import certificates
-from raftq_k8s.util.tls_files import handshake_in_memory
+from raftq_k8s.util.tls_files import handshake_in_memory, load_pem
 from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
@@ -91,7 +91,8 @@ class Member:
         """Return whether a client with the strict rules of Python 3.13 accepts this agent's certificate."""
         client, server = ssl.create_default_context(cadata=ca["ca.crt"]), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         client.verify_flags |= ssl.VERIFY_X509_STRICT
-        server.load_cert_chain(self.copies / "raftq.tls.pem")
+        identity = self.read("tls.pem").encode()  # `ssl` would open the file twice, while the agent may replace it
+        load_pem(server, identity, identity)
         try:
             handshake_in_memory(server, client, name)
         except ssl.SSLError:
