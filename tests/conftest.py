@@ -1,4 +1,5 @@
 import gc
+import os
 import signal
 from collections.abc import Generator
 
@@ -59,6 +60,15 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     finally:
         if was_enabled:
             gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def _remove_new_raftq_variables() -> Generator[None, None, None]:
+    """A command that connects through a kubeconfig sets RAFTQ_SERVER and RAFTQ_TOKEN for the rest of its process."""
+    before = set(os.environ)
+    yield
+    for name in {"RAFTQ_SERVER", "RAFTQ_TOKEN"} - before:
+        os.environ.pop(name, None)
 
 
 @pytest.fixture
