@@ -51,6 +51,7 @@ async def problem(response: ClientResponse, status: int) -> dict[str, object]:
 
 class FakeRaftq:
     def __init__(self, limit_bytes: int = 64 << 20) -> None:
+        self.document_differs: str | None = None
         self.state = StateMachine(limit_bytes)
         self.members = FakeMembers(self)
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()

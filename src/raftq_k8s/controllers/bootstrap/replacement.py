@@ -25,7 +25,7 @@ class ReplacementWatch:
 
         This follows the node without delay, so a leader yields before it can find the replacement's term on a pod.
         """
-        if self._found is None:
+        if self._found is None or not self._found.recovered_from:
             return None
         status = self._node.status()
         return decide_replaced(self._found, status.cluster, status.other_clusters)
