@@ -124,10 +124,9 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "separate clusters exist, and their data may differ: stop your clients, and choose the cluster to keep. On "
-    "Kubernetes, raftq salvage saves the data of each cluster, and raftq rebuild starts one cluster from the file that "
-    "you choose. Elsewhere, restart the members of every other cluster with empty volumes, which discards their data "
-    "(see docs/recovery.md#two-clusters-exist)"
+    "separate clusters exist, and each may have writes that the others lack, so delete no volume. Stop your clients, "
+    "and choose the data to keep. On Kubernetes, raftq salvage saves the data of each cluster, and raftq rebuild "
+    "starts one cluster from the file that you choose (see docs/recovery.md#two-clusters-exist)"
 )
 
 

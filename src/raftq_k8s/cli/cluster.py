@@ -1,6 +1,7 @@
 """Commands that manage a running cluster: `members`, `transfer`, `drain`, `pause`, `resume` and `recover`."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Annotated, TypeAlias
 
@@ -19,7 +20,7 @@ from raftq_k8s.cli.common.output import (
     warn,
 )
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.recovery_checks import find_refusal, find_warnings
+from raftq_k8s.cli.recovery_checks import find_refusal
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
@@ -183,8 +184,8 @@ async def resume(client: Client, as_json: bool) -> None:
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
  Committed writes that it has not received will be lost. Stopping the other members is not
  enough: if they return together with their old volumes, they revive the old cluster, and both
- clusters accept writes. Let them return with empty volumes, or one at a time while this agent
- runs, each after the previous one has joined (see docs/recovery.md).
+ clusters accept writes. Let them return one at a time while this agent runs, each after the
+ previous one has joined (see docs/recovery.md).
  A singleton that uses --on-outage keep may run as two instances after the recovery."""
 _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.
  Data that exists only on this volume will not be copied to that cluster."""
@@ -219,9 +220,8 @@ async def recover(
     Select the agent with --server. If you pass several, only the first is used.
     The agent refuses to recover if it has a leader, or had one recently.
 
-    The command refuses a member that has the setting nofailover. It warns, even
-    with --yes, if the member is excluded from its cluster, or if another member
-    that it can reach has a newer log.
+    Even with --yes, the command refuses if another member that responds has a
+    newer log or a leader, or if this member has the setting nofailover.
     """
     if (cluster is None) == (join is None):
         raise typer.BadParameter(
@@ -231,20 +231,23 @@ async def recover(
     before = await client.status()
     if cluster is not None and before.cluster != cluster:
         return fail(f"cannot recover cluster {cluster}: {_describe_mismatch(before)}", Exit.FAILURE)
-    if cluster is not None and before.leader is None:  # otherwise the agent refuses, and names the leader
+    if cluster is not None:
         if (refusal := await find_refusal(client, before)) is not None:
             return fail(refusal, Exit.FAILURE)
-        for warning in await find_warnings(client, before):
-            warn(warning)
+        if before.fenced is not None:
+            warn(f"{before.member} is excluded from its cluster ({before.fenced}){_reason(before)}")
     consequence = _JOIN_CONSEQUENCE if join else _RECOVER_CONSEQUENCE
     if (refused := confirm(_facts(before), consequence, is_confirmed=yes)) is not None:
         return refused
     if cluster is not None:
+        # Other members may have started while the command waited for the confirmation.
+        if not yes and (refusal := await find_refusal(client, await client.status())) is not None:
+            return fail(refusal, Exit.FAILURE)
         new = await client.recover(cluster)
         after = await _wait_for(client, lambda status: status.cluster == new and status.established)
         unfinished = (
             f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it is "
-            f"the leader of the new cluster {new}; check the agent's log"
+            f"the leader of the new cluster {new}"
         )
         done = f"{before.member} is now the leader and only member of the new cluster {new}"
     else:
@@ -253,13 +256,25 @@ async def recover(
         after = await _wait_for(client, lambda status: status.cluster == new)
         unfinished = (
             f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it has "
-            f"joined cluster {new}; to see why, run {selected().raftq('status')}"
+            f"joined cluster {new}"
         )
         done = f"{before.member} has joined cluster {new}"
     if after is None:
-        return fail(unfinished, Exit.OUTCOME_UNKNOWN)
+        return fail(f"{unfinished}{await _explain_wait(client)}", Exit.OUTCOME_UNKNOWN)
     print_result(as_json, {"cluster": new, "member": after.member, "term": after.term}, done)
     return 0
+
+
+async def _explain_wait(client: Client) -> str:
+    """Return the end of the message about a wait that has timed out: the agent's own reason, if it gives one."""
+    with contextlib.suppress(ClientError):
+        if reason := _reason(await client.status()):
+            return reason
+    return f"; to see why, check the agent's log, and run {selected().raftq('status')}"
+
+
+def _reason(status: AgentStatus) -> str:
+    return f": {selected().fill_in(status.waiting_for)}" if status.waiting_for else ""
 
 
 def _describe_mismatch(status: AgentStatus) -> str:

@@ -220,16 +220,20 @@ async def restore(
     as_json: bool,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="Backup file, or - to read it from standard input.")],
     if_revision: IfDocumentRevision = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Replace the keys of another cluster without asking.")] = False,
 ) -> int:
     """Restore a backup into the running cluster.
 
     The backup is verified first, and then replaces the whole document atomically,
     so all writes since the backup are lost. If the backup is damaged or empty,
     nothing is changed and the exit code is 1.
+
+    If the backup is from another cluster, and the running cluster is not empty,
+    the command asks for confirmation. Without a terminal, it then needs --yes.
     """
     from raftq_k8s.cli.restore import restore_document  # imported late because it loads slowly
 
-    return await restore_document(client, file, if_revision, as_json=as_json)
+    return await restore_document(client, file, if_revision, is_confirmed=yes, as_json=as_json)
 
 
 @data.command(

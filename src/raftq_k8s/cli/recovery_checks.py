@@ -5,6 +5,7 @@ A check that gets no response finds nothing, because it must not prevent a recov
 
 import asyncio
 import contextlib
+from collections.abc import Sequence
 from typing import Any
 
 from raftq_k8s.cli.common.client_options import CommandClient
@@ -17,7 +18,34 @@ _PEER_TIMEOUT_S = 3.0
 
 
 async def find_refusal(client: CommandClient, chosen: AgentStatus) -> str | None:
-    """Return why the member must not be recovered, or `None` if there is no such reason.
+    """Return why the member must not be recovered, or `None` if there is no such reason."""
+    if chosen.leader is not None:  # the agent refuses, and names the leader
+        return None
+    return compare_with_peers(chosen, await _ask_peers(client, chosen)) or await _check_nofailover(client, chosen)
+
+
+def compare_with_peers(chosen: AgentStatus, peers: Sequence[AgentStatus]) -> str | None:
+    """Return a refusal if the recovery of `chosen` would fork a running cluster, or lose writes that a peer has."""
+    if served := next((peer for peer in peers if peer.leader is not None and peer.fenced is None), None):
+        return (
+            f"cannot recover {chosen.member}, because {served.member} reports that the cluster has the leader "
+            f"{served.leader}; nothing was changed. To find out why {chosen.member} has no leader, run "
+            f"{selected().raftq('doctor')}"
+        )
+    newest = max(peers, key=_log_position, default=chosen)
+    if _log_position(newest) <= _log_position(chosen):
+        return None
+    excluded = f", which is excluded from the cluster ({newest.fenced})," if newest.fenced else ""
+    return (
+        f"cannot recover {chosen.member} (log {_describe_log(chosen)}), because {newest.member}{excluded} has a newer "
+        f"log ({_describe_log(newest)}); nothing was changed. Recover {newest.member} instead. To give up its writes, "
+        "stop it first, or on Kubernetes choose among the copies with raftq salvage (see "
+        "docs/recovery.md#you-have-only-volumes-or-archives)"
+    )
+
+
+async def _check_nofailover(client: CommandClient, chosen: AgentStatus) -> str | None:
+    """Return a refusal if the member can never lead.
 
     This reads the agent's settings, because its health route reports a drain like `nofailover`, and the restart of a
     recovery ends a drain.
@@ -43,26 +71,9 @@ async def find_refusal(client: CommandClient, chosen: AgentStatus) -> str | None
     )
 
 
-async def find_warnings(client: CommandClient, chosen: AgentStatus) -> list[str]:
-    """Return the signs that another member has writes which the recovery of `chosen` would lose."""
-    warnings = []
-    if chosen.fenced is not None:
-        reason = f": {selected().fill_in(chosen.waiting_for)}" if chosen.waiting_for else ""
-        warnings.append(f"{chosen.member} is excluded from its cluster ({chosen.fenced}){reason}")
-    for peer in await _ask_peers(client, chosen):
-        if has_newer_log(peer, chosen):
-            excluded = f", which is excluded from the cluster ({peer.fenced})," if peer.fenced else ""
-            warnings.append(
-                f"{peer.member}{excluded} has a newer log ({_describe_log(peer)}) than {chosen.member} "
-                f"({_describe_log(chosen)}), so this recovery may lose writes that {peer.member} has (see "
-                "docs/recovery.md#the-quorum-is-lost)"
-            )
-    return warnings
-
-
-def has_newer_log(peer: AgentStatus, chosen: AgentStatus) -> bool:
-    """Compare two logs as a Raft election does."""
-    return (peer.last_term or 0, peer.last_index) > (chosen.last_term or 0, chosen.last_index)
+def _log_position(status: AgentStatus) -> tuple[int, int]:
+    """Return the key by which a Raft election compares logs."""
+    return status.last_term or 0, status.last_index
 
 
 def _describe_log(status: AgentStatus) -> str:

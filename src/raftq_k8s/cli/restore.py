@@ -2,22 +2,38 @@
 
 import sys
 from collections.abc import Iterator
+from contextlib import redirect_stdout
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from raftq_k8s.cli import backups
-from raftq_k8s.cli.common.output import Exit, fail, format_bytes, print_result
+from raftq_k8s.cli.common.output import Exit, confirm, fail, format_bytes, format_count, print_result
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.client import Client
+from raftq_k8s.client import Client, NotAnObject, PreconditionFailed
 from raftq_k8s.client.uploads import MAX_REQUEST_BYTES, upload_members
 from raftq_k8s.state.document import Document
 from raftq_k8s.state.machine import SnapshotDamaged
 
 _PROGRESS_LINES = 10
+_CONSEQUENCE = (
+    "The backup is from another cluster. All data of the target will be replaced, and cannot be brought back."
+)
 
 
-async def restore_document(client: Client, file: Path, if_revision: int | None, *, as_json: bool) -> int:
+class _Target(NamedTuple):
+    """The running cluster, as it was before the restore."""
+
+    cluster: str | None
+    contents: str
+    empty_revision: int | None
+    """The revision of the document if it is empty, and otherwise `None`."""
+
+
+async def restore_document(
+    client: Client, file: Path, if_revision: int | None, *, is_confirmed: bool, as_json: bool
+) -> int:
     """Verify a backup, replace the cluster's document with it, and return the exit code. Raises `ClientError`."""
     name = backups.input_name(file)
     print(f"verifying {name}", file=sys.stderr)
@@ -45,16 +61,55 @@ async def restore_document(client: Client, file: Path, if_revision: int | None, 
             "Elsewhere, use raftq snapshot restore",
             Exit.FAILURE,
         )
-    print(f"restoring {format_bytes(document.size_bytes)}", file=sys.stderr)
-    if keys is None or document.size_bytes <= MAX_REQUEST_BYTES:
-        revision = await client.replace(msgspec.Raw(document.whole()[0]), if_revision=if_revision)
-    else:
-        async with client.session() as session:
-            revision = await upload_members(session, _members_with_progress(document), if_revision)
-    restored = "a document that is not a JSON object" if keys is None else "1 key" if keys == 1 else f"{keys:,} keys"
+    restored = _describe_keys(keys)
+    target = await _inspect(client)
+    print(f"backup: cluster {header.cluster}, with {restored}", file=sys.stderr)
+    print(f"target: cluster {target.cluster}, with {target.contents}", file=sys.stderr)
+    needs_consent = not is_confirmed and target.cluster != header.cluster
+    if needs_consent and target.empty_revision is None:
+        with redirect_stdout(sys.stderr):  # standard output has only the result
+            if (refused := confirm((), _CONSEQUENCE, is_confirmed=False)) is not None:
+                return refused
+    must_stay_empty = needs_consent and target.empty_revision is not None and if_revision is None
+    try:
+        revision = await _replace(client, document, target.empty_revision if must_stay_empty else if_revision)
+    except PreconditionFailed:
+        if not must_stay_empty:
+            raise
+        return fail(
+            f"a client has written to the empty cluster {target.cluster} during the restore, so nothing was changed. "
+            "Stop the clients, and repeat the command",
+            Exit.FAILURE,
+        )
     result = {"revision": revision, "keys": keys, "backup": {"cluster": header.cluster, "revision": header.index}}
     print_result(as_json, result, f"restored {restored} from {origin}; the document now has revision {revision}")
     return 0
+
+
+async def _inspect(client: Client) -> _Target:
+    """Describe the running cluster. A linearizable read decides whether it is empty, because a status can be stale."""
+    try:
+        listing = await client.keys(limit=1)
+    except NotAnObject:
+        listing = None
+    status = await client.status()
+    if listing is None:
+        return _Target(status.cluster, _describe_keys(None), None)
+    if not listing.keys:
+        return _Target(status.cluster, _describe_keys(0), listing.revision)
+    return _Target(status.cluster, _describe_keys(status.document.key_count) if status.document else "keys", None)
+
+
+def _describe_keys(keys: int | None) -> str:
+    return "a document that is not a JSON object" if keys is None else format_count(keys, "key")
+
+
+async def _replace(client: Client, document: Document, if_revision: int | None) -> int:
+    print(f"restoring {format_bytes(document.size_bytes)}", file=sys.stderr)
+    if backups.count_keys(document) is None or document.size_bytes <= MAX_REQUEST_BYTES:
+        return await client.replace(msgspec.Raw(document.whole()[0]), if_revision=if_revision)
+    async with client.session() as session:
+        return await upload_members(session, _members_with_progress(document), if_revision)
 
 
 def _oversized_key(document: Document) -> str | None:

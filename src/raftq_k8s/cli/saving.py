@@ -13,7 +13,7 @@ from raftq_k8s.cli import backups
 from raftq_k8s.cli.backup_folder import BackupFile, BackupFolder
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.client_options import CommandClient, client_command
-from raftq_k8s.cli.common.output import Exit, fail, print_result, warn
+from raftq_k8s.cli.common.output import Exit, fail, print_result
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.state.machine import SnapshotDamaged
 
@@ -31,17 +31,16 @@ async def save(
     """Save a backup of the running cluster's data to a snapshot file.
 
     The snapshot includes the replicated JSON document, and the client sessions
-    that prevent duplicate writes. The snapshot comes from the first agent that
-    has caught up with a leader. If none has, the command saves the newest data
-    that an agent has applied, and warns that writes may be missing. If no agent
-    has applied anything since it started, the exit code is 3.
+    that prevent duplicate writes. It has every write that was acknowledged before
+    the command began. If no leader confirms that, the command saves the newest
+    data that an agent has applied, if any, and the exit code is 3.
 
     The download is verified while it arrives. If it is damaged, the command fails
     and creates no file. On standard output or a pipe, the damaged bytes have
     already been written, so check the exit code.
 
     Even with --force, a valid snapshot is never replaced by an older one, or by an
-    empty document of another cluster. The exit code is then 1.
+    empty or unconfirmed one of another cluster. The exit code is then 1.
     """
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():
@@ -49,16 +48,16 @@ async def save(
                 "cannot write a binary snapshot to a terminal; specify a file or use a pipe", param_hint="'FILE'"
             )
         try:
-            await _download(client, sys.stdout.buffer)
+            saved = await _download(client, sys.stdout.buffer)
         except SnapshotDamaged as error:
             return _fail_as_damaged(error, "discard the output")
-        return 0
+        return 0 if saved.is_caught_up else _fail_as_stale(saved, "the output")
     if file.exists() and not force:
         raise typer.BadParameter(f"{file} already exists; choose another name or use --force", param_hint="'FILE'")
     try:
         with atomic_file(file) as opened:
             saved = await _download(client, opened)
-            backups.check_replacement(file, opened)
+            backups.check_replacement(file, opened, is_caught_up=saved.is_caught_up)
     except SnapshotDamaged as error:
         return _fail_as_damaged(error, f"discard the output in {file}" if file.is_fifo() else "nothing was saved")
     except backups.WorseBackup as reason:
@@ -76,27 +75,27 @@ async def save(
         "caught_up": saved.is_caught_up,
     }
     print_result(as_json, result, _describe_saved(file, saved))
-    return 0
+    return 0 if saved.is_caught_up else _fail_as_stale(saved, str(file))
 
 
 async def _download(client: CommandClient, file: BinaryIO) -> backups.Download:
-    """Write a snapshot to `file`, and warn unless it has every write that was acknowledged before this call."""
-    source = await backups.choose_source(client)
     try:
-        saved = await backups.download(client, source, file)
+        return await backups.download(client, await backups.choose_source(client), file)
     except backups.NothingApplied:
         message = (
             "nothing was saved, because no agent that responded has applied any data since it started. Try again when "
             f"{selected().raftq('status')} shows a leader. {_advise_without_leader()}"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE)) from None
-    if not saved.is_caught_up:
-        warn(
-            f"{source.server} could not confirm that it has caught up with a leader, so this snapshot (up "
-            f"to revision {saved.header.index:,}) may lack writes or be empty. To find a member with newer data, "
-            f"run {selected().raftq('status')}. {_advise_without_leader()}"
-        )
-    return saved
+
+
+def _fail_as_stale(saved: backups.Download, place: str) -> int:
+    return fail(
+        f"no leader has confirmed the snapshot, so {place} has only one member's copy (up to revision "
+        f"{saved.header.index:,}), which may lack writes. Find the cause with {selected().raftq('status')}, and then "
+        f"save another snapshot. {_advise_without_leader()}",
+        Exit.UNAVAILABLE,
+    )
 
 
 def _advise_without_leader() -> str:

@@ -54,7 +54,7 @@ def restore(
     Unlike with etcd, restore the snapshot for the first member only, because each
     restored volume forms a separate cluster. Start that member first. Then start
     the other members with empty volumes, so that they join it and receive the
-    data.
+    data. Keep their old volumes, which may have writes that the snapshot lacks.
 
     The new cluster's term starts at least 1000 above the snapshot's term, and its
     new revisions start about 16 million higher.
@@ -70,7 +70,7 @@ def restore(
         if ordinal != first_ordinal:
             raise ConfigError(
                 f"{name} is not the first member. Restore the snapshot for {prefix}-{first_ordinal} only, and start "
-                "the other members with empty volumes. They get the data from the first member. If the first member "
+                "the other members with new, empty volumes. They get the data from the first member. If that member "
                 f"does not have the ordinal {first_ordinal}, pass --first-ordinal. Nothing was changed"
             )
         heading, state = backups.read_input(file)
@@ -89,7 +89,8 @@ def restore(
         json,
         {"cluster": begun.cluster, "member": name, "term": begun.term, "index": begun.index},
         f"{data} is now the volume of {name}, the only member of the new cluster {begun.cluster}\n"
-        "start this member first, then start the other members with empty volumes so that they join it",
+        "start this member first, then start the other members with new, empty volumes so that they join it; keep "
+        "their old volumes, which may have newer writes",
     )
 
 

@@ -65,7 +65,7 @@ _ERRORS_BY_STATUS: dict[int, type[RequestRejected]] = {
 
 
 def classify(response: HttpResponse) -> AttemptOutcome:
-    if 200 <= response.status < 300:
+    if 200 <= response.status < 300 or response.status == 304:
         return Succeeded(response)
     if response.status in (307, 308) and "location" in response.headers:
         return _classify_redirect(response)

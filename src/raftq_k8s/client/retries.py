@@ -29,6 +29,8 @@ STREAM_IDLE_TIMEOUT_S = 45.0
 """Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""
 
 _GET_LEADER = HttpRequest("GET", "/v1/leader")
+_FAULTS_OF_ONE_MEMBER = ("no-leader", "not-caught-up", "cluster-replaced", "document-differs")
+"""Problem types after which a new connection to a Service may reach a member that can serve the request."""
 
 waits_for_server = ContextVar("waits_for_server", default=True)
 """Whether a call keeps trying while no server accepts a connection. `State` turns this off for its own requests."""
@@ -100,6 +102,6 @@ class RetryingTransport:
                 await self.http.renew_connections()
             return PossiblyExecuted(str(error), error.timed_out)
         outcome = classify(response)
-        if unavailable_kind(outcome) in ("no-leader", "not-caught-up") or response.status == HTTPStatus.GATEWAY_TIMEOUT:
+        if unavailable_kind(outcome) in _FAULTS_OF_ONE_MEMBER or response.status == HTTPStatus.GATEWAY_TIMEOUT:
             await self.http.renew_connections()
         return outcome

@@ -83,16 +83,14 @@ def open_question(state: RaftState) -> str | None:
         if meets_until is not None and _is_obstacle(state, hello):
             return (
                 f"{name} belongs to cluster {theirs}, but this member has started the new cluster {mine}, and only "
-                "one of the two clusters may elect a leader. Choose which one to keep; the data of the other is "
-                f"discarded. To keep the new cluster, restart every member of cluster {theirs} with an empty volume. "
-                f"To keep cluster {theirs}, check that it has a quorum without this member, then restart this member "
-                "with an empty volume (see docs/recovery.md#two-clusters-exist)"
+                "one of the two clusters may elect a leader. Either may have writes that the other lacks, so delete no "
+                "volume. Stop your clients, and choose the data to keep (see docs/recovery.md#two-clusters-exist)"
             )
         if meets_until is None and _continues_this_cluster(state, hello):
             return (
                 f"{name} has replaced this cluster ({mine}) with cluster {theirs}, by a recovery or from a backup. "
-                "This member may have writes that the new cluster lacks, and joining gives up those writes. To join "
-                "the new cluster, restart this member with an empty volume, or run: "
+                "This member may have writes that the new cluster lacks, so do not delete its volume. To move its data "
+                "to an archive and join the new cluster without those writes, run: "
                 f"raftq recover --join {theirs} --server URL_OF_THIS_MEMBER"
             )
     return (
