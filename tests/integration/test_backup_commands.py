@@ -44,12 +44,13 @@ async def write_and_restart_without_quorum(cluster):
     return restarted, survivor
 
 
-async def test_agent_that_has_applied_nothing_serves_no_backup(tmp_path):
+async def test_without_a_quorum_only_an_agent_with_applied_data_serves_a_local_backup(tmp_path):
     async with PatientCluster(tmp_path, 4) as cluster:
         restarted, survivor = await write_and_restart_without_quorum(cluster)
         for method in "GET", "HEAD":
-            assert (await restarted.request(method, "/v1/snapshot")).status == 503
-            assert (await survivor.request(method, "/v1/snapshot")).status == 200
+            assert (await restarted.request(method, "/v1/snapshot?consistency=local")).status == 503
+            assert (await survivor.request(method, "/v1/snapshot?consistency=local")).status == 200
+        assert (await survivor.request("GET", "/v1/snapshot", timeout_s=60)).status == 503
 
 
 @pytest.mark.long
@@ -61,7 +62,7 @@ async def test_command_saves_what_an_agent_has_or_leads_to_the_volume(tmp_path):
         saved, *refused = await asyncio.gather(
             save(folder / "saved", restarted, survivor), save(folder / "refused", restarted), save("-", restarted)
         )
-    assert (saved.code, document(folder / "saved"), list(files(folder))) == (0, '{"seat":"sold"}', ["saved"])
+    assert (saved.code, document(folder / "saved"), list(files(folder))) == (3, '{"seat":"sold"}', ["saved"])
     for ended in refused:
         assert (ended.code, ended.output) == (3, "")
         assert "salvage DIR" in ended.errors

@@ -193,7 +193,8 @@ class _State(NamedTuple):
 
 
 def _state(http_port: int) -> _State:
-    with urlopen(f"http://{HOST}:{http_port}/v1/snapshot", timeout=_CONVERGENCE_TIMEOUT_S) as snapshot:
+    url = f"http://{HOST}:{http_port}/v1/snapshot?consistency=local"
+    with urlopen(url, timeout=_CONVERGENCE_TIMEOUT_S) as snapshot:
         return _State(snapshot.headers["X-Raftq-Applied-Index"], snapshot.read())
 
 

@@ -10,12 +10,11 @@ from raftq_k8s.api import cluster
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.controllers.bootstrap.record import Replaced
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.successors import Successors
 from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.node import offline_recovery
-from raftq_k8s.node.errors import NotLeader, OutcomeUnknown, TransferFailed
+from raftq_k8s.node.errors import NoLeader, NotLeader, OutcomeUnknown, TransferFailed
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
@@ -84,21 +83,6 @@ async def test_label_holder_is_named_only_with_a_confirmation_and_without_a_lead
     finally:
         await api.close()
     assert holder == ({"name": "raftq-0", "term": 6} if is_named else None)
-
-
-async def test_replaced_leader_names_the_pods_to_stop_and_stays_ready(raftq: FakeRaftq) -> None:
-    operator = fake_operator()
-    operator.replacement.replaced = Replaced(ClusterId("old"), ClusterId("new"), (MemberId("raftq-7"),), "shop")
-    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(operator=operator))
-    await api.start()
-    try:
-        async with ClientSession(f"http://127.0.0.1:{api.port}") as http:
-            async with http.get("/v1/status") as response:
-                assert "raftq-7" in (await response.json())["waiting_for"]
-            async with http.get("/readyz") as response:
-                assert response.status == 200
-    finally:
-        await api.close()
 
 
 @pytest.mark.parametrize("path", ["/v1/members/raftq-2", "/v1/members/raftq%2d2?incarnation=of-raftq-2"])
@@ -273,6 +257,33 @@ async def test_concurrent_snapshots_are_limited(
         await first.read()
     async with http.get("/v1/snapshot") as third:
         assert third.status == 200
+
+
+@pytest.mark.parametrize(
+    ("query", "reads"), [("", ["linearizable"]), ("?consistency=lease", ["lease"]), ("?consistency=local", [])]
+)
+async def test_snapshot_waits_like_a_read(http: ClientSession, raftq: FakeRaftq, query: str, reads: list[str]) -> None:
+    async with http.get(f"/v1/snapshot{query}") as response:
+        assert (response.status, raftq.reads) == (200, reads)
+
+
+async def test_snapshot_refuses_an_unknown_consistency(http: ClientSession) -> None:
+    async with http.get("/v1/snapshot?consistency=Local") as response:
+        assert response.status == 400
+
+
+@pytest.mark.parametrize("kind", ["no-leader", "document-differs"])
+async def test_member_that_serves_no_current_data_gives_only_a_local_snapshot(
+    http: ClientSession, raftq: FakeRaftq, kind: str
+) -> None:
+    if kind == "no-leader":
+        raftq.error = NoLeader()
+    else:
+        raftq.document_differs = "it differs"
+    async with http.get("/v1/snapshot") as current:
+        assert (current.status, (await current.json())["type"]) == (503, f"urn:raftq:problem:{kind}")
+    async with http.get("/v1/snapshot?consistency=local") as local:
+        assert local.status == 200
 
 
 async def test_node_without_cluster_has_no_snapshot(http: ClientSession, raftq: FakeRaftq) -> None:

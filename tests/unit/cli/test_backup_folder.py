@@ -212,10 +212,16 @@ def test_wait_ends_at_its_deadline_or_at_a_rejection(raftq, choose_source, tmp_p
     assert "the cause" in output.splitlines()[-1]
 
 
-@pytest.mark.parametrize(("function", "result"), [("_latest_revision", FAR_AHEAD), ("cluster_of", "other")])
-def test_backup_that_differs_from_the_confirmation_gets_no_name(raftq, tmp_path, monkeypatch, function, result):
+@pytest.mark.parametrize(
+    ("function", "mock"),
+    [
+        ("client.client.revision_of", Mock(return_value=FAR_AHEAD)),
+        ("cli.backups.cluster_of", AsyncMock(return_value="other")),
+    ],
+)
+def test_backup_that_differs_from_the_confirmation_gets_no_name(raftq, tmp_path, monkeypatch, function, mock):
     """Behind a Service, each request can reach another member."""
-    monkeypatch.setattr(backups, function, AsyncMock(return_value=result))
+    monkeypatch.setattr(f"raftq_k8s.{function}", mock)
     assert raftq("snapshot", "backup", str(tmp_path))[0] == 3
     assert files(tmp_path) == {}
 

@@ -11,6 +11,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from raftq_k8s import NoLeader, Raftq
+from raftq_k8s.api.data_gate import DataGate
+from raftq_k8s.api.problems import Problem
 from raftq_k8s.cli.app import run
 from raftq_k8s.client import Client
 from tests.support import processes
@@ -106,8 +108,38 @@ def test_unconfirmed_backup_replaces_an_older_one(raftq, clusters, lose_leader, 
     file = tmp_path / "backup"
     file.write_bytes(backup(clusters["same"], 1))
     lose_leader()
-    assert raftq("snapshot", "save", str(file), "--force")[0] == 0
+    assert raftq("snapshot", "save", str(file), "--force")[0] == 3
     assert document(file) == "{}"
+
+
+def test_unconfirmed_backup_replaces_none_of_another_cluster(raftq, lose_leader, tmp_path):
+    (tmp_path / "backup").write_bytes(backup("replacement"))
+    raftq("data", "put", "old", "1")
+    lose_leader()
+    assert raftq("snapshot", "save", str(tmp_path / "backup"), "--force")[0] == 1
+    assert files(tmp_path) == {"backup": backup("replacement")}
+
+
+@pytest.mark.parametrize("is_confirmed_by_another", [False, True])
+def test_member_that_serves_no_data_gives_only_an_unconfirmed_backup(
+    raftq, tmp_path, monkeypatch, is_confirmed_by_another
+):
+    """Behind a Service, a healthy member can respond to the first requests."""
+    raftq("data", "put", "a", "1")
+    refusal = Problem(503, "document-differs", "Document differs", "it differs")
+
+    def check(_):
+        if is_confirmed_by_another and next(confirmations, False):
+            return
+        raise refusal
+
+    confirmations = iter([True, True])
+    monkeypatch.setattr(DataGate, "check", check)
+    assert raftq("snapshot", "save", str(tmp_path / "saved"))[0] == 3
+    assert document(tmp_path / "saved") == '{"a":1}'
+    confirmations = iter([True, True])
+    assert raftq("snapshot", "backup", str(tmp_path))[0] == 3
+    assert list(files(tmp_path)) == ["saved"]
 
 
 def test_backup_comes_from_the_first_member_that_has_caught_up(raftq, node, closed_address, tmp_path, monkeypatch):
@@ -132,7 +164,7 @@ def test_unconfirmed_backup_comes_from_the_member_that_has_applied_the_most(
             raftq("data", "put", "a", value)
         lose_leader()
         monkeypatch.setenv("RAFTQ_SERVER", f"{behind.url} {closed_address} {node.url}")
-        assert raftq("snapshot", "save", str(tmp_path / "backup"))[0] == 0
+        assert raftq("snapshot", "save", str(tmp_path / "backup"))[0] == 3
     finally:
         behind.stop()
     assert document(tmp_path / "backup") == '{"a":3}'

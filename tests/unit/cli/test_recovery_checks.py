@@ -1,6 +1,7 @@
 """What `raftq recover` checks before it asks an agent to recover."""
 
 import contextlib
+import sys
 from types import SimpleNamespace
 
 import msgspec
@@ -8,10 +9,11 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from raftq_k8s.cli import cluster
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.common import client_options
 from raftq_k8s.cli.common.client_options import make_client
-from raftq_k8s.cli.recovery_checks import find_warnings, has_newer_log
+from raftq_k8s.cli.recovery_checks import compare_with_peers, find_refusal
 from raftq_k8s.client import AgentStatus
 
 
@@ -23,6 +25,7 @@ class FakeAgent:
         self.settings = {}
         self.members = []
         self.requests = []
+        self.after_recovery = {"cluster": "new", "established": True}
         application = web.Application()
         application.router.add_route("*", "/v1/{route}", self._respond)
         self.server = TestServer(application)
@@ -35,7 +38,7 @@ class FakeAgent:
         route = request.match_info["route"]
         if route == "recover":
             self.requests.append(await request.json())
-            self.status |= {"cluster": "new", "established": True}
+            self.status |= self.after_recovery
             return web.json_response({"cluster": "new"}, status=202)
         if route == "diagnostics" and self.settings is None:
             raise web.HTTPNotFound
@@ -74,13 +77,52 @@ async def test_member_with_the_newest_log_gets_no_warning(recover):
 
 
 @pytest.mark.parametrize(("options", "expected"), [(["--yes"], 0), ([], 2)])
-async def test_exclusion_and_newer_log_are_shown_before_the_confirmation(agents, recover, snapshot, options, expected):
+async def test_exclusion_is_shown_before_the_confirmation(agents, recover, snapshot, options, expected):
     agents[0].status |= {"fenced": "rolled-back", "waiting_for": "REASON"}
-    agents[1].status |= {"last_index": 50}
     code, error = await recover("old", *options)
     assert code == expected
-    assert all(each in error for each in ("rolled-back", "REASON", "a-1", "50"))
+    assert all(each in error for each in ("rolled-back", "REASON"))
     snapshot(error)
+
+
+@pytest.mark.parametrize(
+    "peer",
+    [{"last_index": 50}, {"last_index": 50, "fenced": "rolled-back"}, {"leader": "a-2"}],
+    ids=["newer", "newer and excluded", "with a leader"],
+)
+async def test_recovery_is_refused_until_the_better_member_stops(agents, recover, snapshot, peer):
+    agents[1].status |= peer
+    code, error = await recover("old", "--yes")
+    assert (code, agents[0].requests) == (1, [])
+    snapshot(error)
+    await agents[1].server.close()
+    assert await recover("old", "--yes") == (0, "")
+
+
+async def test_member_may_join_beside_a_newer_one(agents, recover):
+    agents[1].status |= {"last_index": 50}
+    assert await recover("--join", "new", "--yes") == (0, "")
+
+
+@pytest.mark.parametrize(("last_index", "code"), [(10, 0), (50, 1)])
+async def test_members_are_compared_again_after_the_confirmation(agents, recover, monkeypatch, last_index, code):
+    def answer():
+        agents[1].status |= {"last_index": last_index}
+        return "yes"
+
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=answer))
+    assert (await recover("old"))[0] == code
+    assert bool(agents[0].requests) == (code == 0)
+
+
+@pytest.mark.parametrize("arguments", [["old"], ["--join", "another"]], ids=["recover", "join"])
+@pytest.mark.parametrize(("reason", "printed"), [("REASON", "REASON"), (None, "raftq status")])
+async def test_failed_wait_gives_the_reason_of_the_agent(agents, recover, monkeypatch, arguments, reason, printed):
+    monkeypatch.setattr(cluster, "_RESTART_TIMEOUT_S", 0)
+    agents[0].after_recovery = {"cluster": "new", "waiting_for": reason}
+    code, error = await recover(*arguments, "--yes")
+    assert code == 4
+    assert printed in error
 
 
 async def test_log_of_another_cluster_is_not_compared(agents, recover):
@@ -100,8 +142,8 @@ async def test_pods_are_compared_even_if_the_member_knows_no_address(agents):
     peer.status |= {"last_term": 4}
     async with make_client([f"http://{chosen.address}"], None, remote=None) as client:
         client.remote = SimpleNamespace(servers=[f"http://{each.address}" for each in agents])
-        [warning] = await find_warnings(client, msgspec.convert(chosen.status, AgentStatus))
-    assert warning.startswith("a-1")
+        refusal = await find_refusal(client, msgspec.convert(chosen.status, AgentStatus))
+    assert "Recover a-1" in refusal
 
 
 @pytest.mark.parametrize(
@@ -109,7 +151,12 @@ async def test_pods_are_compared_even_if_the_member_knows_no_address(agents):
 )
 def test_last_term_counts_before_the_length(term, index, is_newer):
     chosen = AgentStatus("a-0", last_term=3, last_index=10)
-    assert has_newer_log(AgentStatus("a-1", last_term=term, last_index=index), chosen) is is_newer
+    assert bool(compare_with_peers(chosen, [AgentStatus("a-1", last_term=term, last_index=index)])) is is_newer
+
+
+def test_refusal_names_the_newest_member():
+    chosen, *peers = (AgentStatus(f"a-{at}", last_term=3, last_index=index) for at, index in enumerate([1, 2, 9, 3]))
+    assert "Recover a-2" in compare_with_peers(chosen, peers)
 
 
 async def test_agent_reports_its_last_term(node):

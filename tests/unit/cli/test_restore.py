@@ -1,5 +1,6 @@
-"""`raftq data restore` says what it has restored, and changes nothing if the backup is damaged or empty."""
+"""`raftq data restore` asks before it replaces another cluster's keys, and refuses a damaged or empty backup."""
 
+import asyncio
 import io
 import json
 import sys
@@ -7,6 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftq_k8s.cli import restore as command
+from raftq_k8s.client import Client
 from tests.support.cli.backup_files import backup
 
 LARGE = json.dumps({f"é/{-number}": "x" * 100 for number in range(25)}, separators=(",", ":"), ensure_ascii=False)
@@ -37,7 +40,7 @@ def restore(request, raftq, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("text", "keys"), [('{"b":1.10,"a":2}', 2), ("[]", None), pytest.param(LARGE, 25, id="large")])
 def test_document_is_restored_byte_for_byte(raftq, restore, text, keys):
-    code, out, _ = restore(backup("lost", 70, text.encode()), "--json")
+    code, out, _ = restore(backup("lost", 70, text.encode()), "--json", "--yes")
     revision = json.loads(raftq("data", "get", "--json")[1])["revision"]
     assert code == 0
     assert json.loads(out) == {"revision": revision, "keys": keys, "backup": {"cluster": "lost", "revision": 70}}
@@ -45,7 +48,7 @@ def test_document_is_restored_byte_for_byte(raftq, restore, text, keys):
 
 
 def test_progress_and_origin_are_shown(restore):
-    _, out, progress = restore(backup("c0ffee", 987654, LARGE.encode()))
+    _, out, progress = restore(backup("c0ffee", 987654, LARGE.encode()), "--yes")
     assert {"c0ffee", "987654", "25"} <= set(out.replace(";", "").split())
     assert 5 <= progress.count(" 25\n") <= 10
 
@@ -71,8 +74,57 @@ def test_bad_backup_changes_nothing(raftq, restore, content):
 
 @pytest.mark.parametrize("text", ['{"a":1}', LARGE], ids=["small", "large"])
 def test_unmet_condition_changes_nothing(raftq, restore, text):
-    assert restore(backup(text=text.encode()), "--if-revision", "1")[:2] == (1, "")
+    assert restore(backup(text=text.encode()), "--if-revision", "1", "--yes")[:2] == (1, "")
     assert raftq("data", "get")[1] == '{"before":1}\n'
+
+
+@pytest.fixture
+def cluster(node):
+    return asyncio.run(Client(node.url).status()).cluster
+
+
+@pytest.mark.parametrize("present", ['{"a":1,"b":2}', "[]", "0"])
+def test_data_of_another_cluster_is_kept_without_a_terminal(raftq, restore, cluster, present):
+    raftq("data", "replace", present)
+    code, out, error = restore(backup("staging"))
+    assert (code, out, raftq("data", "get")[1]) == (2, "", present + "\n")
+    assert all(each in error for each in ("staging, with 1 key", cluster, "--yes"))
+    assert (f"{cluster}, with 2 keys" in error) == present.startswith("{")
+
+
+@pytest.mark.parametrize(("answer", "code", "keys"), [("yes", 0, ["seat"]), ("no", 1, ["before"]), ("", 1, ["before"])])
+def test_terminal_is_asked_on_standard_error(raftq, cluster, tmp_path, monkeypatch, answer, code, keys):
+    raftq("data", "put", "before", "1")
+    (tmp_path / "backup").write_bytes(backup("staging"))
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: answer))
+    exit_code, out, error = raftq("data", "restore", str(tmp_path / "backup"), "--json")
+    assert (exit_code, list(json.loads(raftq("data", "get")[1]))) == (code, keys)
+    assert json.loads(out)["keys"] == 1 if code == 0 else out == ""
+    assert error.index("staging") < error.index(cluster) < error.index("Type yes")
+
+
+@pytest.mark.parametrize("text", ['{"a":1}', LARGE], ids=["small", "large"])
+@pytest.mark.parametrize("target", ["empty", "same"])
+def test_empty_or_same_cluster_needs_no_confirmation(raftq, restore, cluster, target, text):
+    if target == "empty":
+        raftq("data", "replace", "{}")
+    assert restore(backup(cluster if target == "same" else "lost", text=text.encode()))[0] == 0
+    assert raftq("data", "get")[1] == text + "\n"
+
+
+@pytest.mark.parametrize("text", ['{"a":1}', LARGE], ids=["small", "large"])
+@pytest.mark.parametrize("options", [[], ["--yes"]], ids=["unconfirmed", "confirmed"])
+def test_late_write_to_an_empty_cluster_is_replaced_only_if_confirmed(raftq, restore, monkeypatch, options, text):
+    replace = command._replace
+
+    async def write_first(client, *arguments):
+        await client.put("late", 1)
+        return await replace(client, *arguments)
+
+    raftq("data", "replace", "{}")
+    monkeypatch.setattr(command, "_replace", write_first)
+    code = restore(backup("lost", text=text.encode()), *options)[0]
+    assert (code, raftq("data", "get")[1].strip()) == ((0, text) if options else (1, '{"late":1}'))
 
 
 def test_refusal_of_an_empty_backup_names_the_command_that_empties(restore):

@@ -19,7 +19,6 @@ import pytest
 
 from raftq_k8s import NoLeader, Raftq
 from raftq_k8s.agent.startup_tasks import RecoveryRecord, read_recovery_record
-from raftq_k8s.cli import backups
 from raftq_k8s.cli.app import run
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -340,19 +339,20 @@ def test_standard_output_by_its_name_gets_the_snapshot_alone(node, tmp_path):
 
 
 @pytest.mark.parametrize("state", ["current", "behind", "leaderless"])
-def test_saving_warns_unless_the_member_has_caught_up(raftq, tmp_path, monkeypatch, state):
+def test_saving_fails_but_keeps_the_file_unless_the_member_has_caught_up(raftq, tmp_path, monkeypatch, state):
     if state == "leaderless":
         monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
     elif state == "behind":
-        monkeypatch.setattr(backups, "_latest_revision", AsyncMock(return_value=1 << 40))
+        monkeypatch.setattr("raftq_k8s.client.client.revision_of", lambda _: 1 << 40)
     code, out, error = raftq("snapshot", "save", str(tmp_path / "backup"), "--json")
-    assert (code, json.loads(out)["caught_up"], error == "") == (0, state == "current", state == "current")
+    expected = (0, True, True) if state == "current" else (3, False, False)
+    assert (code, json.loads(out)["caught_up"], error == "") == expected
     assert raftq("snapshot", "show", str(tmp_path / "backup"))[0] == 0
 
 
-def test_warning_stays_out_of_a_piped_snapshot(node, tmp_path, monkeypatch, capfdbinary):
+def test_error_stays_out_of_a_piped_snapshot(node, tmp_path, monkeypatch, capfdbinary):
     monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
-    assert run(["snapshot", "save", "-", "--server", node.url]) == 0
+    assert run(["snapshot", "save", "-", "--server", node.url]) == 3
     captured = capfdbinary.readouterr()
     assert node.url.encode() in captured.err
     (tmp_path / "backup").write_bytes(captured.out)

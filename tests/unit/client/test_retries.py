@@ -198,9 +198,32 @@ async def test_snapshot_comes_from_an_agent_that_has_applied_something():
     async with (
         ScriptedServer(json_reply(200, {"applied_index": 0}), problem(503, "not-caught-up")) as restarted,
         ScriptedServer(json_reply(200, {"applied_index": 9}), Reply(200, b"backup")) as second,
-        Client([restarted.url, second.url]).snapshot() as snapshot,
+        Client([restarted.url, second.url]).snapshot(consistency="local") as snapshot,
     ):
         assert [chunk async for chunk in snapshot.chunks] == [b"backup"]
+
+
+def backup_up_to(index):
+    """Return the response of an agent that ignores the parameter `consistency`, as those up to 0.14.1 do."""
+    return Reply(200, b"backup", (("X-Raftq-Applied-Index", str(index)),))
+
+
+CONFIRMED = Reply(304, headers=(("ETag", '"9"'),))
+
+
+async def test_snapshot_comes_from_an_agent_that_has_a_leader():
+    async with (
+        ScriptedServer(problem(503, "no-leader"), backup_up_to(1)) as isolated,
+        ScriptedServer(lambda request: backup_up_to(9) if "snapshot" in str(request) else CONFIRMED) as second,
+        Client([isolated.url, second.url]).snapshot() as snapshot,
+    ):
+        assert snapshot.server == second.url
+
+
+async def test_snapshot_that_lacks_a_confirmed_write_is_refused():
+    async with ScriptedServer(CONFIRMED, backup_up_to(8)) as service:
+        with pytest.raises(Unavailable):
+            await Client(service.url).snapshot().__aenter__()
 
 
 async def test_timeout_reports_earlier_reason_of_server():
@@ -238,7 +261,7 @@ async def test_broken_stream_tells_whether_the_response_timed_out(step, timed_ou
     monkeypatch.setattr("raftq_k8s.client.retries.STREAM_IDLE_TIMEOUT_S", 0.05 if timed_out else 60)
     async with ScriptedServer(DONE, step) as server, Client([server.url]) as client:
         with pytest.raises(Unreachable) as of_snapshot:
-            await client.snapshot().__aenter__()
+            await client.snapshot(consistency="local").__aenter__()
         with pytest.raises(Unreachable) as of_watch:
             await take(client.watch(2, reconnect_timeout_s=0.2), 1)
     assert of_snapshot.value.response_timed_out == of_watch.value.response_timed_out == timed_out

@@ -145,7 +145,7 @@ async def test_session_refuses_another_event_loop():
 
 async def test_broken_snapshot_raises_unreachable_inside_the_block():
     broken = CloseConnection(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\npart")
-    async with ScriptedServer(WRITTEN, broken) as server, Client(server.url).snapshot() as snapshot:
+    async with ScriptedServer(WRITTEN, broken) as server, Client(server.url).snapshot(consistency="local") as snapshot:
         with pytest.raises(Unreachable):
             [chunk async for chunk in snapshot.chunks]
 
