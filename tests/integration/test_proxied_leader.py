@@ -13,6 +13,7 @@ import pytest
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 from raftq_k8s.client import Client
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
+from raftq_k8s.proxy.stalls import STALL_S
 from raftq_k8s.util.processes import die_with_parent
 from tests.support import processes
 from tests.support.agents.agent_process import running_command
@@ -101,6 +102,50 @@ async def test_sidecar_of_hardened_agents_leaves_its_frozen_leader_and_drains_on
         assert await ask_address(*kept) == reached
         kept[1].close()
         assert (await proxy.ended()).code == 0
+
+
+@pytest.mark.parametrize("options", [(), ("--close-after=1", "--follow-held-label")], ids=["plain", "sidecar"])
+async def test_frozen_proxy_forwards_its_backlog_only_to_the_current_leader(tmp_path, options):
+    cluster = PatientCluster(tmp_path, arguments=("--profile", "steady"))
+    hosts = {agent.name: f"127.0.0.{number}" for number, agent in enumerate(cluster.agents, start=11)}
+    (port,) = free_ports(1)
+    async with contextlib.AsyncExitStack() as stack:
+
+        async def connect():
+            reader, writer = await asyncio.open_connection(HOST, entry)
+            stack.callback(writer.close)
+            return reader, writer
+
+        async def ask_after_freeze(successor):
+            """Return what an open connection and three new ones get, if they send while the proxy is frozen."""
+            proxy.process.send_signal(signal.SIGSTOP)
+            try:
+                if successor:
+                    await client.transfer_leadership(successor)
+                ends = [kept, *[await connect() for _ in range(3)]]
+                answers = asyncio.gather(*(ask_address(*each) for each in ends), return_exceptions=True)
+                await asyncio.sleep(1.5 * STALL_S)
+            finally:
+                proxy.process.send_signal(signal.SIGCONT)
+            return [None if isinstance(each, Exception) else each[0] for each in await answers]
+
+        stack.callback((await asyncio.start_server(tell_address, list(hosts.values()), port)).close)
+        for agent in cluster.agents:
+            stack.callback((await forward(hosts[agent.name], agent.http_port, agent.http_port)).close)
+            agent.arguments += ["--advertise-http", f"{hosts[agent.name]}:{agent.http_port}"]
+        await stack.enter_async_context(cluster)
+        await cluster.all_ready()
+        urls = [f"http://{HOST}:{agent.http_port}" for agent in cluster.agents]
+        client = await stack.enter_async_context(Client(urls))
+        leader = (await client.leader()).id
+        other = next(name for name in hosts if name != leader)
+        arguments = ("--json", "--wait=60", f"--listen={HOST}:0", f"--port={port}", f"--server={urls[0]}", *options)
+        proxy = await stack.enter_async_context(running_command("proxy", *arguments))
+        entry = json.loads(await proxy.output.readline())["port"]
+        kept = await connect()
+        assert (await ask_address(*kept))[0] == hosts[leader]
+        assert await ask_after_freeze(None) == [hosts[leader]] * 4
+        assert await ask_after_freeze(other) == [None, *[hosts[other]] * 3]
 
 
 async def test_sidecar_is_ready_for_good_once_an_agent_without_a_quorum_has_answered(tmp_path):

@@ -32,6 +32,7 @@ class Scene(ExitStack):
 
     async def start(self, poller, wait_s=NEVER_S, close_after_s=0, limit=10, own_ports=(), hosts=(A, B)):
         self.port, self.events, self.arrivals = 0, [], {}
+        self.poller = poller
         self.callback(poller.close)
         for host in hosts:
             await self.start_application(host)

@@ -4,6 +4,7 @@
 - `leader_choice.py`: decides from the agents' reports who the leader is. It does no I/O.
 - `leader_watch.py`: collects these reports, and looks up the members' addresses.
 - `running_time.py`: the clock for the agents' silence, which omits the proxy's own delays.
+- `stalls.py`: holds back the traffic after the proxy has not run, until it knows the current leader.
 - `forwarder.py`: connects the clients of one port to the leader, and closes the connections to a former leader.
 - `dialer.py`: chooses the local ports of these connections.
 - `relay.py`: copies bytes between two sockets, and passes on the ends of the streams.

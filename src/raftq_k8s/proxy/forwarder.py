@@ -192,6 +192,13 @@ class Forwarder:
         self._queue = OrderedDict(self._waiting)
         self._retry()
 
+    def close_overdue(self, stalled_s: float) -> None:
+        """Close the connections to former leaders now, if a stall of the proxy has used up their time to finish."""
+        if self.destination and stalled_s >= self._close_after_s:
+            for former, timer in [*self._closing.items()]:
+                timer.cancel()
+                self._close_host(former)
+
     def close(self) -> None:
         """Close the listeners and all connections immediately."""
         self.stop_listening()
@@ -250,7 +257,7 @@ class Forwarder:
     def _connect(self, client: _WaitingClient, addresses: Iterator[str] | None = None) -> None:
         """Try the destination's addresses, or the remaining `addresses`. If all fail, queue the client for a retry."""
         if addresses is None:
-            known = self.destination.addresses if self.destination else ()
+            known = self.destination.addresses if self.destination and not self._poller.must_pause() else ()
             addresses = iter(known)
             client.lacks_port = bool(known)
             client.meets_listener = False

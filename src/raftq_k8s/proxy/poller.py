@@ -22,11 +22,16 @@ Handler: TypeAlias = Callable[[int], None]
 
 
 class Poller(Protocol):
+    must_pause: Callable[[], bool]
+    """Is asked before each call of a handler. If it returns true, the events wait until `resume` is called."""
+
     def watch(self, descriptor: int, events: int, handler: Handler) -> None:
         """Call `handler` for as long as one of `events` holds. On Linux, `FAILED` is always reported."""
 
     def forget(self, descriptor: int) -> None:
         """Stop watching a socket, if it is watched. The caller must close the socket next."""
+
+    def resume(self) -> None: ...
 
     def close(self) -> None: ...
 
@@ -37,32 +42,49 @@ class LoopPoller(Poller):
     The loop must not be uvloop, which may stop watching a socket after an error, even if received bytes remain.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, must_pause: Callable[[], bool] = lambda: False) -> None:
+        self.must_pause = must_pause
         self._loop = asyncio.get_running_loop()
+        self._paused: dict[int, tuple[int, Handler]] = {}
 
     def watch(self, descriptor: int, events: int, handler: Handler) -> None:
         self.forget(descriptor)
         if events & READABLE:
-            self._loop.add_reader(descriptor, handler, READABLE)
+            self._loop.add_reader(descriptor, self._serve, descriptor, events, handler, READABLE)
         if events & WRITABLE:
-            self._loop.add_writer(descriptor, handler, WRITABLE)
+            self._loop.add_writer(descriptor, self._serve, descriptor, events, handler, WRITABLE)
 
     def forget(self, descriptor: int) -> None:
         self._loop.remove_reader(descriptor)
         self._loop.remove_writer(descriptor)
+        self._paused.pop(descriptor, None)
+
+    def resume(self) -> None:
+        for descriptor, (events, handler) in [*self._paused.items()]:
+            self.watch(descriptor, events, handler)
 
     def close(self) -> None:
         pass
+
+    def _serve(self, descriptor: int, events: int, handler: Handler, ready: int) -> None:
+        if self.must_pause():
+            self.forget(descriptor)
+            self._paused[descriptor] = events, handler
+        else:
+            handler(ready)
 
 
 if sys.platform == "linux":
     import uvloop
 
     class SystemPoller(Poller):
-        def __init__(self) -> None:
+        def __init__(self, must_pause: Callable[[], bool] = lambda: False) -> None:
+            self.must_pause = must_pause
             self._epoll = select.epoll()
             self._handlers: dict[int, Handler] = {}
-            asyncio.get_running_loop().add_reader(self._epoll.fileno(), self._serve)
+            self._postponed: dict[int, int] = {}
+            """The events that were fetched before a pause. epoll does not repeat those of a one-shot socket."""
+            self.resume()
 
         def watch(self, descriptor: int, events: int, handler: Handler) -> None:
             change = self._epoll.modify if descriptor in self._handlers else self._epoll.register
@@ -71,14 +93,26 @@ if sys.platform == "linux":
 
         def forget(self, descriptor: int) -> None:
             self._handlers.pop(descriptor, None)  # closing the socket removes it from epoll
+            self._postponed.pop(descriptor, None)
+
+        def resume(self) -> None:
+            asyncio.get_running_loop().add_reader(self._epoll.fileno(), self._serve)
+            postponed, self._postponed = self._postponed, {}
+            self._dispatch([*postponed.items()])
 
         def close(self) -> None:
             asyncio.get_running_loop().remove_reader(self._epoll.fileno())
             self._epoll.close()
 
         def _serve(self) -> None:
-            for descriptor, events in self._epoll.poll(0, SOCKETS_PER_TURN):
-                if handler := self._handlers.get(descriptor):
+            self._dispatch(self._epoll.poll(0, SOCKETS_PER_TURN))
+
+        def _dispatch(self, ready: list[tuple[int, int]]) -> None:
+            for descriptor, events in ready:
+                if self.must_pause():
+                    asyncio.get_running_loop().remove_reader(self._epoll.fileno())
+                    self._postponed[descriptor] = events
+                elif handler := self._handlers.get(descriptor):
                     handler(events)
 
 else:

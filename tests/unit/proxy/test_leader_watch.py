@@ -74,6 +74,7 @@ async def world(monkeypatch, tmp_path, follows_held_label):
             needs_confirmation=True,
             follows_held_label=follows_held_label,
         )
+        world.watch = watch
         running = asyncio.create_task(watch.run(publish))
         await forwards_to(world, "a", A)
         yield world
@@ -133,6 +134,22 @@ async def test_leader_stays_confirmed_while_the_proxy_itself_is_stalled(world, m
     world.leader, world.term = "b", 2
     await forwards_to(world, "b", B)
     assert None not in world.published
+
+
+async def test_asking_again_waits_for_every_agent_that_is_not_failing(world, monkeypatch):
+    async def ask(agent, url):
+        asked.add(url.split(":")[1].lstrip("/"))
+
+    await until(lambda: (B, "b", "/v1/leader/events") in world.requests)
+    monkeypatch.setattr(world.watch, "_ask", ask)
+    asked = set()
+    await world.watch.ask_again()
+    assert asked == {A, B}
+    world.frozen = {B}
+    await until(lambda: world.watch._errors)
+    asked = set()
+    await world.watch.ask_again()
+    assert asked == {A}
 
 
 async def test_recreated_cluster_is_followed_without_polling(monkeypatch):
