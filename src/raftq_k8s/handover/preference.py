@@ -11,8 +11,9 @@ doubles that time. So does each loss of leadership by the target within the last
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
 from raftq_k8s.handover.successors import LONG_WAIT_S, Successors
 from raftq_k8s.handover.transfer import Application
@@ -22,7 +23,7 @@ from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.node.serving_role import Leading, serving_role, watch_serving_role
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import ControlLoop
@@ -66,31 +67,37 @@ class Ranking:
         self._kube = kube
         self._service = service
         self._loop = ControlLoop(log)
-        self._zones: Mapping[str, str | None] = {}
-        self._zones_read_at = float("-inf")
+        self._zones: dict[str, str | None] = {}
+        """The last known zone of each pod. A pod that is being replaced normally returns to its volume's zone."""
+        self._situation: Hashable = None
+        """The situation in which the zones were last requested."""
+        self._reread_at = math.inf
 
     def rank(self, member: MemberId) -> tuple[int, bool]:
         """Return the member's rank as `(priority, is in the preferred zone)`. A higher rank is preferred."""
         priority = self._priorities.get(member_ordinal(member), 0)
         return priority, bool(self._zone) and self._zones.get(member) == self._zone
 
-    async def read_zones(self, me: MemberId, now: float) -> None:
-        """Read the pods' availability zones, at most once a minute.
+    async def read_zones(self, me: MemberId, peers: Iterable[MemberId], situation: Hashable, now: float) -> None:
+        """Read the pods' availability zones if `situation`, which changes whenever a pod may have arrived, is new.
 
-        Do nothing without Kubernetes, if no zone is preferred, or if the leader `me` is already in the preferred zone.
+        Read them again once a minute until the leader `me` is in the preferred zone, and all its connected `peers` have
+        been listed. Do nothing without Kubernetes, or if no zone is preferred.
         """
-        is_needless = self._zone in ("", self._zones.get(me)) or now - self._zones_read_at < _ZONES_INTERVAL_S
-        if self._kube is None or is_needless:
+        if self._kube is None or not self._zone or (situation == self._situation and now < self._reread_at):
             return
-        self._zones_read_at = now
+        self._situation = situation
+        self._reread_at = now + _ZONES_INTERVAL_S
         try:
-            self._zones = zones_of_pods(await self._kube.list(ENDPOINT_SLICES, labels=of_services(self._service)))
+            self._zones |= zones_of_pods(await self._kube.list(ENDPOINT_SLICES, labels=of_services(self._service)))
         except KubeError as error:
             self._loop.report(
                 "cannot read the pods' availability zones, so the leader_zone setting may not take effect", error
             )
         else:
             self._loop.resolved("the pods' availability zones can be read again")
+            if self._zones.get(me) == self._zone and all(each in self._zones for each in peers):
+                self._reread_at = math.inf
 
 
 class PreferenceWatch:
@@ -107,6 +114,9 @@ class PreferenceWatch:
         self._successors = successors
         self._application = application
         self._clock = clock
+        self._changes = ControlLoop(log)
+        if successors.readiness is not None:
+            successors.readiness.subscribe(self._changes.enqueue)
         self._target: MemberId | None = None
         self._target_since = 0.0
         self._failed_transfers = 0
@@ -115,10 +125,35 @@ class PreferenceWatch:
         """The member that has been preferred to this leader for as long as `stable_time` requires."""
 
     async def run(self) -> None:
-        """Call `reconcile` periodically until cancelled."""
+        """Call `reconcile` periodically, and `update_zones` also after each change, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(watch_serving_role(self._node, None, self._changes.enqueue))
+            tasks.create_task(self._keep_updating_zones())
+            while True:
+                await self.reconcile()
+                await asyncio.sleep(_CHECK_INTERVAL_S)
+
+    async def _keep_updating_zones(self) -> None:
         while True:
-            await self.reconcile()
-            await asyncio.sleep(_CHECK_INTERVAL_S)
+            self._changes.dequeue()
+            await self.update_zones()
+            await self._changes.wait(_CHECK_INTERVAL_S)
+
+    async def update_zones(self) -> None:
+        """Read the zones when this member has become the leader, and when another has connected or become Ready.
+
+        Any handover needs them, and must not wait for the Kubernetes API.
+        """
+        leadership = self._node.leadership()
+        if leadership.role != "leader":
+            return
+        readiness = self._successors.readiness
+        members = frozenset(
+            (each.name, each.connected, readiness and readiness.health(each.name))
+            for each in self._node.members.statuses()
+        )
+        status = self._node.status()
+        await self._ranking.read_zones(status.member, status.connected, (leadership.term, members), self._clock())
 
     async def reconcile(self) -> None:
         target, now = await self._find_target(), self._clock()
@@ -139,7 +174,6 @@ class PreferenceWatch:
         status = self._node.status()
         if not isinstance(serving_role(self._node, self._application), Leading) or self._node.state.paused is not None:
             return None
-        await self._ranking.read_zones(status.member, self._clock())
         own_rank = self._ranking.rank(status.member)
         if all(peer.preference <= own_rank for peer in self._successors.peers({})):
             return None

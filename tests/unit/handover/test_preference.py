@@ -1,5 +1,6 @@
 """Which member should lead, and when leadership moves to it."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -7,6 +8,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from raftq_k8s.handover import preference
 from raftq_k8s.handover.controller import HandoverController
 from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.handover.preference import PreferenceWatch, Ranking, stable_time
@@ -17,8 +19,9 @@ from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.kube.resources import ENDPOINT_SLICES
 from raftq_k8s.node.errors import TransferFailed
-from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
+from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus, TransferCause
 from raftq_k8s.raft.output import LeadershipState
+from tests.support.waiting import until
 
 HOUR = 3600.0
 
@@ -86,9 +89,15 @@ class FakeNode:
         self.changes = {}
         self.transfers = []
         self.transfer_fails = False
+        self.role = "leader"
+        self.role_changes = asyncio.Queue()
 
     def leadership(self):
-        return LeadershipState("leader", 7, "raftq-0", established=True)
+        return LeadershipState(self.role, 7, "raftq-0", established=True)
+
+    async def next_leadership(self, known):
+        self.role = await self.role_changes.get()
+        return self.leadership()
 
     def status(self):
         status = msgspec.structs.replace(
@@ -141,17 +150,18 @@ class Leader:
         self.node, self.kube = FakeNode(), FakeKube()
         self.now = 1000.0
         self.unready, self.answers, self.asked = set(), {}, 0
+        self.pod_listeners = []
         readiness = SimpleNamespace(
             health=lambda name: PodHealth(name not in self.unready),
             revision=lambda name: None,
             age_s=lambda name: 0.0,
-            subscribe=id,
+            subscribe=self.pod_listeners.append,
             refresh=AsyncMock(),
             has_lost_api=False,
             reaches_api=None,
         )
         ranking = Ranking(dict(priorities), zone, self.kube, "raftq-headless")
-        successors = Successors(
+        self.successors = successors = Successors(
             self.node,
             "raftq-0",
             readiness=readiness,
@@ -176,9 +186,10 @@ class Leader:
 
     async def after(self, seconds):
         """Members to which leadership was transferred by then."""
-        until = self.now + seconds
-        while self.now < until:
+        end = self.now + seconds
+        while self.now < end:
             self.now += 10.0
+            await self.watch.update_zones()
             await self.watch.reconcile()
             await self.controller.reconcile()
         return self.node.transfers
@@ -253,6 +264,54 @@ async def test_leader_in_the_preferred_zone_reads_no_zones_again():
     leader = Leader(zone="a")
     assert await leader.after(600.0) == []
     assert leader.kube.requests == 1
+
+
+async def test_leader_in_the_preferred_zone_hands_over_to_a_pod_that_has_since_joined_that_zone():
+    leader = Leader(zone="a")
+    await leader.after(60.0)
+    leader.kube.endpoints.append({"zone": "a", "targetRef": {"name": "raftq-3"}})
+    leader.node.members.statuses = lambda: tuple(map(voter, range(4)))
+    await leader.after(600.0)
+    assert await leader.successors.choose(TransferCause.REQUESTED) == "raftq-3"
+    assert leader.kube.requests == 2
+
+
+async def test_zones_are_read_at_once_by_a_new_leader_and_when_a_pod_becomes_ready(monkeypatch):
+    monkeypatch.setattr(preference, "_CHECK_INTERVAL_S", HOUR)
+    leader = Leader(zone="a")
+    leader.node.role = "follower"
+    leader.unready = {"raftq-2"}
+    await leader.watch.update_zones()
+    assert leader.kube.requests == 0
+    running = asyncio.create_task(leader.watch.run())
+    leader.node.role_changes.put_nowait("leader")
+    await until(lambda: leader.kube.requests == 1)
+    leader.kube.endpoints[2]["zone"] = "a"
+    leader.unready = set()
+    for listener in leader.pod_listeners:
+        listener()
+    await until(lambda: leader.kube.requests == 2)
+    assert await leader.successors.choose(TransferCause.REQUESTED) == "raftq-2"
+    assert running.cancel()
+    await asyncio.wait([running])
+
+
+async def test_zones_are_read_again_until_kubernetes_lists_every_connected_member():
+    leader = Leader(zone="a")
+    late = leader.kube.endpoints.pop()
+    await leader.after(10.0)
+    leader.kube.endpoints.append(late | {"zone": "a"})
+    await leader.after(600.0)
+    assert (await leader.successors.choose(TransferCause.REQUESTED), leader.kube.requests) == ("raftq-2", 2)
+
+
+async def test_failed_reading_of_the_zones_is_repeated_once_a_minute():
+    leader = Leader(zone="a")
+    await leader.after(10.0)
+    leader.kube.error = KubeForbidden("403")
+    leader.unready = {"raftq-2"}
+    await leader.after(130.0)
+    assert leader.kube.requests == 1 + 3
 
 
 async def test_priorities_work_without_the_right_to_read_zones():
