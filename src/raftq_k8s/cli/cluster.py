@@ -8,6 +8,7 @@ from typing import Annotated, TypeAlias
 import typer
 from rich.table import Table
 
+from raftq_k8s.cli.common.agent_settings import fetch_settings, find_rival_preference
 from raftq_k8s.cli.common.client_options import CommandClient, client_command
 from raftq_k8s.cli.common.output import (
     Exit,
@@ -122,6 +123,9 @@ async def transfer(
     """
     leader = await client.transfer_leadership(to)
     print_result(as_json, {"leader": leader}, f"{leader} is now the leader")
+    if setting := find_rival_preference(leader, await fetch_settings(client) or {}):
+        pause = selected().raftq("pause")
+        warn(f"if {setting} prefers another member, the leadership moves there in a minute; to prevent that: {pause}")
 
 
 @commands.command(

@@ -19,6 +19,8 @@ SIDECAR_LABEL: Final = "raftq.io/sidecar"
 NAME_LABEL: Final = "app.kubernetes.io/name"
 _CHART: Final = f"{NAME_LABEL}=raftq"
 _RELEASE_LABEL: Final = "app.kubernetes.io/instance"
+NOFAILOVER_ANNOTATION: Final = "raftq.io/nofailover"
+"""The annotation of the pods that has the chart value `nofailover`, as comma-separated ordinals."""
 
 T = TypeVar("T")
 

@@ -54,6 +54,8 @@ from raftq_k8s.cli.doctor.environment import (
 from raftq_k8s.cli.doctor.hung_volume import does_reading_hang, does_writing_hang
 from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, NodeProxies, check_node_proxies, judge_node_proxies
 from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies_in_pod
+from raftq_k8s.cli.doctor.preferences import PREFERENCES
+from raftq_k8s.cli.doctor.preferences_reading import examine_preferences
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.release import lost_agent
 from raftq_k8s.cli.doctor.release.backups import BACKUP, check_backups
@@ -134,10 +136,10 @@ def doctor(
     The command checks the leader, repeated elections, the voters and their spread
     over nodes, replication, slow and stalled disks, clocks, the leader label, event
     loop stalls, the document's size, writes that were refused for their token,
-    routing to the leader, certificates, singletons, leader Services and Kubernetes
-    Leases. On Kubernetes, it checks that the bootstrap ConfigMap records the
-    leader's cluster. In an agent's pod, it also checks the agent's settings,
-    volume, DNS, peers and RBAC permissions.
+    preferences that match no member, routing to the leader, certificates,
+    singletons, leader Services and Kubernetes Leases. On Kubernetes, it checks that
+    the bootstrap ConfigMap records the leader's cluster. In an agent's pod, it also
+    checks the agent's settings, volume, DNS, peers and RBAC permissions.
 
     With a kubeconfig, it also explains why pods do not start, and checks the backup
     jobs, your Ingresses and HTTPRoutes, the proxy's CPU and connection limits, and
@@ -222,6 +224,8 @@ async def _examine_once(
             checks += _cluster_checks(view, client, reader, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
+        running = view if isinstance(view, ClusterView) else None
+        checks.append((PREFERENCES, examine_preferences(planned, running, client)))
         checks.append((NODE_PROXY, _check_node_proxies(node_proxies)))
         checks.append((BACKUP, _check_backups(reader)))
         checks.append((MONITORING, _check_monitoring(reader)))
@@ -417,7 +421,7 @@ async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Seque
         async with asyncio.timeout(_CHECK_TIMEOUT_S):
             return await check
     except TimeoutError:
-        if name in (SINGLETONS, SERVICES, LEASES, MONITORING, BACKUP):  # nothing shows that the feature is in use
+        if name in (SINGLETONS, SERVICES, LEASES, MONITORING, BACKUP, PREFERENCES):  # the feature may not be in use
             return [Finding.warning("timeout", "some checks did not finish in time", "run this command again")]
         return [
             Finding.error(

@@ -5,14 +5,13 @@ from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath
 from typing import Any, Final, TypeAlias
 
-from raftq_k8s.cli.common.installations import AGENT, NAME_LABEL, SIDECAR_LABEL, installation_of
+from raftq_k8s.cli.common.installations import AGENT, NAME_LABEL, NOFAILOVER_ANNOTATION, SIDECAR_LABEL, installation_of
 from raftq_k8s.cli.rebuild.note import Note, Phase, read_note
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.kube.objects import ObjectMeta
 
 Manifest: TypeAlias = dict[str, Any]
 
-_NOFAILOVER: Final = "raftq.io/nofailover"
 _DEFAULTS: Final = AgentConfig()
 
 
@@ -115,7 +114,7 @@ class Installation:
     def may_lead(self, member: str) -> bool:
         """Return `False` for a member that the chart value `nofailover` lists."""
         annotations: Mapping[str, str] = self.spec["template"]["metadata"].get("annotations", {})
-        return str(self.ordinal_of(member)) not in annotations.get(_NOFAILOVER, "").split(",")
+        return str(self.ordinal_of(member)) not in annotations.get(NOFAILOVER_ANNOTATION, "").split(",")
 
     @property
     def deletes_volumes_when_scaled(self) -> bool:
