@@ -9,7 +9,8 @@ Rules:
  3. By default they belong to the image's group, and the agent's files are writable for their group. Files that an agent
     wrote with the image's IDs therefore stay usable, even on storage that ignores `fsGroup`.
  4. OpenShift assigns the IDs and `fsGroup` itself, and rejects pods that name others. A pod that may run as root is
-    exempt from both, so it is treated as on any other cluster.
+    exempt from both, so it gets its IDs as on any other cluster.
+ 5. OpenShift also sets the seccomp profile itself, except under its constraint `anyuid`, which admits none.
 """
 
 from typing import Final, Literal, NamedTuple, TypeAlias
@@ -33,10 +34,15 @@ RunAs: TypeAlias = Ids | Literal["openshift"] | None
 
 
 def choose(workload: Workload, run_as: RunAs, previous: Manifest | None) -> Manifest:
-    """Return the IDs for the `securityContext` of the added containers, and give the pod the groups that they need.
+    """Return the IDs and the seccomp profile of the added containers, and give the pod the groups that they need.
 
     `previous` is the container of the agent that the input already had.
     """
+    ids = _choose_ids(workload, run_as, previous)
+    return ids if run_as == OPENSHIFT else ids | {"seccompProfile": {"type": "RuntimeDefault"}}
+
+
+def _choose_ids(workload: Workload, run_as: RunAs, previous: Manifest | None) -> Manifest:
     context = workload.pod.get("securityContext") or {}
     if context.get("runAsUser") != _ROOT:
         if run_as == OPENSHIFT:

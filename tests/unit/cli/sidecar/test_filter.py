@@ -552,6 +552,14 @@ def test_added_containers_take_the_pods_ids_except_root_and_keep_the_group_of_th
     assert objects.pod()["spec"]["securityContext"] == context | added_to_pod
 
 
+@pytest.mark.parametrize("context", [{}, {"runAsUser": 0}], ids=["restricted-v2", "anyuid"])
+@pytest.mark.parametrize(("run_as", "profile"), [("openshift", None), (None, {"type": "RuntimeDefault"})])
+def test_seccomp_profile_is_left_only_to_openshift(context, run_as, profile):
+    earlier = filtered(store(pod={"securityContext": context}))
+    objects = filtered(earlier, run_as=run_as)
+    assert [each.get("seccompProfile") for each in added(objects, "securityContext")] == [profile] * 3
+
+
 @pytest.mark.parametrize("field", ["shareProcessNamespace", "hostPID"])
 def test_application_that_sees_the_agents_process_does_not_share_its_user(field):
     assert filtered(store(pod={field: True})).agent()["securityContext"]["runAsUser"] == 65532
