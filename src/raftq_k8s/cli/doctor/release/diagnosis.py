@@ -54,7 +54,7 @@ from raftq_k8s.cli.doctor.release.stalled_rollout import check_rollout, describe
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
-_ARGO_CD_GUIDE = "docs/operations.md#replace-the-statefulset"
+_ARGO_CD_GUIDE = "docs/gitops.md#replace-the-statefulset-with-argo-cd-or-flux"
 _UPGRADE_FIRST = "Upgrade the Helm release with your values file, but without --wait"
 """With `--wait`, Helm would wait for pods that only the next step repairs."""
 
@@ -271,8 +271,9 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
             command = ANY_CLUSTER.kubectl(f"label pod POD {lost} --overwrite")
             yield name, Issue("pods", found, f"run {command} to restore it", severity=Severity.WARNING)
         for name in (name for name in release.missing_pods if name not in relabelled):
-            trouble = check_creation(release.events.of(release.statefulset.metadata))
-            has_no_cause = trouble == check_creation(())
+            template = release.statefulset.spec.template.spec
+            trouble = check_creation(release.events.of(release.statefulset.metadata), template)
+            has_no_cause = trouble == check_creation((), template)
             if has_no_cause and name in replaced:
                 trouble = Issue(WAITS, "the pod is about to be recreated", WAIT_FOR_POD)
             elif has_no_cause and release.is_sidecar:
@@ -343,8 +344,9 @@ def _replace_claims(advice: str, release: ReleaseObjects, place: KubeContext, un
     """
     # The PVCs of pods that have yet to be replaced show no problem, but come from the same templates.
     templates = {name.rpartition("-")[0] for name in unbound}
-    pending = (each.metadata.name for each in release.claims if each.status.phase == "Pending")
-    names = [name for name in pending if name.rpartition("-")[0] in templates]
+    pending = (each for each in release.claims if each.status.phase == "Pending")
+    empty = (each.metadata.name for each in pending if not each.spec.wants_existing_data)
+    names = [name for name in empty if name.rpartition("-")[0] in templates]
     delete_claims = place.kubectl(f"delete pvc --wait=false {' '.join(names)}")
     steps = with_commands(f"{_UPGRADE_FIRST}. Then delete the unbound PVCs:", [delete_claims])
     if release.statefulset is not None:
@@ -383,4 +385,4 @@ def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Seque
         return with_values(advice, [*values, _keep_size(release)], f"{steps}\n{UPGRADE}")
     if delete:
         return with_values(advice, values, with_commands(f"{_UPGRADE_FIRST}. Then delete the stuck pods:", delete))
-    return with_values(advice, values)
+    return with_values(advice, values, f"{_UPGRADE_FIRST}.")

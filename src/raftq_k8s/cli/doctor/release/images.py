@@ -12,10 +12,24 @@ from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.cli.doctor.release.issue import Issue, quote
 from raftq_k8s.kube.objects import ContainerStatus, Event
 
-_PULL_FAILED = {"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "SignatureValidationFailed"}
+UNUSABLE_IMAGE = frozenset(
+    {
+        "ErrImageNeverPull",
+        "ErrImagePull",
+        "ImageInspectError",
+        "ImagePullBackOff",
+        "InvalidImageName",
+        "RegistryUnavailable",
+        "SignatureValidationFailed",
+    }
+)
+"""The values of a container's `state.waiting.reason` for an image that the node cannot use.
+
+They are from the kubelet's pkg/kubelet/images/types.go, and from pkg/errors/errors.go in k8s.io/cri-api.
+"""
 
 _PREFIX = re.compile(
-    r'^(?:(?:Back-off pulling|Failed to pull|failed to pull and unpack) image "[^"]*"(?:: |$)'
+    r'^(?:(?:Back-off pulling|Failed to (?:pull|inspect)|failed to pull and unpack) image "[^"]*"(?:: |$)'
     r'|failed to resolve (?:reference|image) "[^"]*": |failed to (?:do request|authorize|copy): '
     r"|ErrImagePull: |rpc error: code = \w+ desc = |Error response from daemon: "
     r"|unable to pull image or OCI artifact: |pull image err: |initializing source \w+://\S+: "
@@ -38,6 +52,7 @@ _REGISTRY = _NAME[:1]
 _LOGIN = ("imagePullSecrets=[{name: SECRET}]",)
 
 _CURES = {
+    r"short[- ]name": _Cure("begin image.repository with the host name of its registry", _REGISTRY),
     r"no match for platform": _Cure("build the image for the CPU architecture of your nodes"),
     r"toomanyrequests|\b429\b": _Cure(
         "wait until the registry's rate limit resets, or add a Secret with credentials to imagePullSecrets",
@@ -82,20 +97,18 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Issue | 
     `events` are the pod's Events, newest first.
     """
     waiting, image = container.state.waiting, container.image
-    if waiting is None:
+    if waiting is None or waiting.reason not in UNUSABLE_IMAGE:
         return None
     if waiting.reason == "InvalidImageName":
         found, cure = f"{image!r} is not a valid image name", _Cure("correct image.repository and image.tag", _NAME)
     elif waiting.reason == "ErrImageNeverPull":
         found, cure = f"the image {image} is not on the node, and its pull policy is Never", _LOCAL
-    elif waiting.reason in _PULL_FAILED:
+    else:
         failures = [each.message for each in events if each.reason == "Failed" and image in each.message]
         answer = next(filter(None, map(_shorten, [waiting.message, *failures])), "")
         found = f"the image {image} cannot be pulled{f': {answer}' if answer else ''}"
         known = next((cure for pattern, cure in _CURES.items() if re.search(pattern, answer, re.I)), _OTHERWISE)
         cure = _LOCAL if image.startswith("localhost/") else known
-    else:
-        return None
     if cure.may_need_login and (secrets := _find_missing_secrets(events)):
         return Issue(
             "image",

@@ -15,9 +15,10 @@ Kubernetes reports each of these causes in a different place:
 import re
 from collections.abc import Sequence
 
+from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.release.issue import LOST_VOLUME_GUIDE, WAITS, Issue, quote
-from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StorageClass
+from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StorageClass, TemplateSpec
 
 _REJECTED = re.compile(
     r'^(?:failed to create PVC \S+: )?(?:pods|persistentvolumeclaims) "[^"]*" is forbidden: ', re.IGNORECASE
@@ -31,10 +32,20 @@ _SET_RESOURCES = (
     "correct the resources of the containers. For those that raftq sidecar adds, use its option --resources, as in "
     "--resources limits.cpu=1,limits.memory=256Mi"
 )
-_LEAVE_IDS = "let OpenShift assign the user and the group: run raftq sidecar with --run-as openshift"
+_LEAVE_TO_OPENSHIFT = (
+    "let OpenShift assign the user, the group and the seccomp profile: run raftq sidecar with --run-as openshift"
+)
+_MEET_CONSTRAINT = (
+    "correct the securityContext of your pod and your containers, or let the pod's ServiceAccount use a security "
+    "context constraint that admits them"
+)
+_KEEP_CLAIM = (
+    "this PVC waits for existing data, such as a snapshot or a retained volume, so do not delete it. Find out why it "
+    f"is not bound: {ANY_CLUSTER.kubectl('describe pvc POD')}"
+)
 
 
-def check_creation(events: Sequence[Event]) -> Issue:
+def check_creation(events: Sequence[Event], template: TemplateSpec) -> Issue:
     """Return why a StatefulSet has not created its pods. `events` are the StatefulSet's Events, newest first."""
     message = next((each.message for each in events if each.reason == "FailedCreate"), None)
     if message is None:
@@ -94,7 +105,9 @@ def check_creation(events: Sequence[Event]) -> Issue:
         "fix that error; the StatefulSet controller retries automatically",
     )
     if "security context constraint" in answer:
-        return issue._replace(sidecar_advice=_LEAVE_IDS)
+        agent = next((each.security_context for each in template.containers if each.name == AGENT), None)
+        has_option = agent is not None and "seccompProfile" not in agent  # only --run-as openshift omits it
+        return issue._replace(sidecar_advice=_MEET_CONSTRAINT if has_option else _LEAVE_TO_OPENSHIFT)
     return issue._replace(sidecar_advice=_SET_RESOURCES) if _OUT_OF_RANGE.search(answer) else issue
 
 
@@ -106,6 +119,8 @@ def check_claim(
     `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
     """
     trouble = _check_binding(claim, events, classes)
+    if trouble is not None and trouble.values and claim.spec.wants_existing_data:
+        return _keep_claim(trouble)
     if trouble is None or claim.metadata.labels.get("raftq.io/volume") != "application":
         return trouble
     if claim.status.phase == "Lost":  # the steps in docs/recovery.md would delete the agent's PVC
@@ -184,7 +199,12 @@ def check_volume_supply(pod: Pod, claims: Sequence[PersistentVolumeClaim], *, is
         replaces_claim=not is_sidecar,
         sidecar_advice="provide such volumes in a zone that has nodes, or correct your volumeClaimTemplates",
     )
-    return dict.fromkeys(unbound, issue)
+    return {name: _keep_claim(issue) if spec.wants_existing_data else issue for name, spec in unbound.items()}
+
+
+def _keep_claim(issue: Issue) -> Issue:
+    """Return `issue` without the steps that would replace its PVC with an empty one."""
+    return Issue(issue.check, issue.found, _KEEP_CLAIM, sidecar_advice=_KEEP_CLAIM)
 
 
 def _names(classes: Sequence[StorageClass] | None) -> list[str]:

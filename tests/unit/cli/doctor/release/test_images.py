@@ -12,6 +12,13 @@ def image_finding(reason, message, events=(), image=IMAGE):
     return only(findings([pod(0, container(waiting(reason, message), image=image))], events=events))
 
 
+def test_ambiguous_short_name_needs_its_registry():
+    answer = "short name mode is enforcing, but image name example/raftq:1 returns ambiguous list"
+    message = f'Failed to inspect image "": rpc error: code = Unknown desc = {answer}'
+    found = image_finding("ImageInspectError", message, image="example/raftq:1")
+    assert f"cannot be pulled: {answer} → begin image.repository with the host name of its registry" in found
+
+
 @pytest.mark.parametrize(
     ("message", "answer", "advice"),
     [

@@ -128,7 +128,7 @@ def test_only_unbound_claims_of_the_application_are_replaced_after_the_upgrade(h
     is_subchart = helm_release != "raftq"  # its value has another path
     assert advised_values(found) == (None if is_subchart else {"replicaCount": 3})
     assert ("replicaCount to 3" in found) == is_subchart
-    assert ("docs/operations.md#replace-the-statefulset" in found) == is_subchart
+    assert ("docs/gitops.md#replace-the-statefulset" in found) == is_subchart
     assert advised_steps(found) == [
         "kubectl --namespace shop delete statefulset raftq --cascade=orphan",
         "upgrade, no wait",
@@ -146,6 +146,30 @@ def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
         "kubectl --namespace shop delete --ignore-not-found pod/raftq-1 pvc/data-raftq-1",
         "upgrade",
     ]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        {"volumeName": "retained"},
+        {"selector": {"matchLabels": {"restore": "nightly"}}},
+        {"dataSource": {"kind": "VolumeSnapshot", "name": "nightly"}},
+        {"dataSourceRef": {"kind": "VolumeSnapshot", "name": "nightly"}},
+    ],
+    ids=lambda source: next(iter(source)),
+)
+@pytest.mark.parametrize("reporter", ["driver", "scheduler"])
+def test_pvc_that_waits_for_existing_data_is_not_deleted(source, reporter):
+    claims = [claim(0, storageClassName="fast", **source), claim(1, storageClassName="fast")]
+    if reporter == "driver":
+        events = [event(f"data-raftq-{each}", "ProvisioningFailed", "context deadline exceeded") for each in (0, 1)]
+        found = findings([], claims, events, replicas=2)
+    else:
+        message = "0/3 nodes are available: 3 node(s) didn't find available persistent volumes to bind."
+        found = findings([unscheduled_pod(each, message) for each in (0, 1)], claims)
+    deletions = " ".join(step for each in found for step in advised_steps(each.advice) if " delete " in step)
+    assert ("data-raftq-0" in deletions, "data-raftq-1" in deletions) == (False, True)
+    assert any("describe pvc data-raftq-0" in each.advice for each in found)
 
 
 def test_cluster_without_storage_needs_a_driver(snapshot):

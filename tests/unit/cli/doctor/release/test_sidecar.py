@@ -6,11 +6,15 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
+from raftq_k8s.cli.doctor.release.placement import check_creation
 from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 from raftq_k8s.cli.sidecar import guard
+from raftq_k8s.kube import go_json
 from raftq_k8s.kube.errors import KubeForbidden
+from raftq_k8s.kube.objects import Event, StatefulSetSpec
 from tests.support.cli.listed_routes import ListedRoutes
 from tests.support.cli.stuck_objects import SHOP, event, ready_pod, seen, statefulset
+from tests.support.cli.volume_world import sidecar_statefulset
 
 SIDECAR = {"raftq.io/sidecar": "raftq"}
 HELM = {"meta.helm.sh/release-name": "store"}
@@ -64,3 +68,11 @@ def test_rejected_pod_leads_to_an_option_of_the_filter(refusal, option):
     [finding] = diagnose(snapshot, SHOP).findings
     assert option in finding.advice
     assert "Helm value" not in finding.advice
+
+
+@pytest.mark.parametrize("run_as", [None, "openshift"])
+def test_option_for_openshift_is_advised_only_if_it_was_not_passed(run_as):
+    spec = go_json.convert(sidecar_statefulset(run_as=run_as)["spec"], StatefulSetSpec)
+    refusal = event("raftq", "FailedCreate", "unable to validate against any security context constraint: [...]")
+    issue = check_creation([go_json.convert(refusal, Event)], spec.template.spec)
+    assert ("--run-as" in issue.sidecar_advice) == (run_as is None)
