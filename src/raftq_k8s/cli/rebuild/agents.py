@@ -3,19 +3,22 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from raftq_k8s.cli.common.installations import AGENT
-from raftq_k8s.kube.errors import KubeError, KubeUpgradeRefused
+from raftq_k8s.cli.doctor.release.placement import check_node
+from raftq_k8s.kube.errors import KubeError, KubeUnreachable, KubeUpgradeRefused
+from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.remote.client import RemoteClient
 
 _TIMEOUT_S: Final = 30.0
+_LOST_NODE_TIMEOUT_S: Final = 5.0
+"""Seconds to wait for a pod whose node has stopped reporting to Kubernetes. Such a pod rarely responds."""
 _STATUS: Final = ("raftq", "status", "--json")
 _EMPTY_LISTING: Final = ("raftq", "data", "get", "--json", "--prefix", "raftq.io/no-such-key")
-_STRAGGLERS_S: Final = 5.0
-"""Seconds to wait for the other agents once it is clear whether one leads. A pod on a lost node never responds."""
+_NOTHING: Final = ("python3", "-c", "")
 
 _Printed = TypeVar("_Printed")
 
@@ -23,6 +26,7 @@ _Printed = TypeVar("_Printed")
 class SeenMember(msgspec.Struct, frozen=True):
     name: str
     role: str
+    other_clusters: dict[str, str] = {}
 
 
 class SeenCluster(msgspec.Struct, frozen=True):
@@ -41,56 +45,75 @@ class _Listing(msgspec.Struct, frozen=True):
     revision: int
 
 
+class Poll(NamedTuple):
+    """What the running agents have said. The keys are the names of their pods."""
+
+    answers: dict[str, SeenCluster]
+    silent: list[Pod]
+    """The pods whose agents run, but gave no status."""
+    unreached: dict[str, KubeError]
+    """Why exec fails, for those of `silent` in which it does. It would probably fail in their temporary pods too."""
+
+    def may_be_serving(self, pod_count: int) -> bool:
+        """Return whether a cluster may be serving in the `pod_count` pods of the members.
+
+        A Ready pod does not settle that, because it stays Ready when its cluster loses the quorum.
+        """
+        knows_other_cluster = any(each.other_clusters for seen in self.answers.values() for each in seen.members)
+        if knows_other_cluster or any(each.leader for each in self.answers.values()):
+            return True
+        suspects = [each for each in self.silent if each.container(AGENT).ready]
+        if len(self.silent) < pod_count:  # if all nodes seem lost, it may be the control plane that is cut off
+            suspects = [each for each in suspects if check_node(each) is None]
+        return len(suspects) > len(self.answers)
+
+
 async def ask_agent(api: RemoteClient, pod: str) -> SeenCluster | None:
-    """Return the status that the agent in `pod` reports, or `None` if it does not respond."""
-    with suppress(KubeUpgradeRefused):
-        return await _run(api, pod, _STATUS, SeenCluster)
+    """Return the status that the agent in `pod` reports, or `None` if there is none."""
+    with suppress(KubeError):
+        return await _ask(api, pod, _STATUS, SeenCluster, _TIMEOUT_S)
     return None
 
 
-async def ask_agents(api: RemoteClient, pods: Sequence[str]) -> dict[str, SeenCluster]:
-    """Return the status of each agent that responds, by the name of its pod.
-
-    Raises `KubeUpgradeRefused` if none responds, and exec is refused.
-    """
+async def ask_agents(api: RemoteClient, pods: Sequence[Pod]) -> Poll:
+    """Ask the agents in `pods` for their status, all at once."""
     answers: dict[str, SeenCluster] = {}
-    refusals: list[KubeUpgradeRefused] = []
+    unreached: dict[str, KubeError] = {}
 
-    async def ask(pod: str) -> None:
+    async def ask(pod: Pod) -> None:
+        name = pod.metadata.name
+        timeout_s = _TIMEOUT_S if check_node(pod) is None else _LOST_NODE_TIMEOUT_S
         try:
-            answer = await _run(api, pod, _STATUS, SeenCluster)
-        except KubeUpgradeRefused as error:
-            refusals.append(error)
-        else:
-            if answer is not None:
-                answers[pod] = answer
-                is_leader_known = answer.leader is not None or 2 * len(answers) > len(pods)
-                if is_leader_known and patience.when() is None:
-                    patience.reschedule(asyncio.get_running_loop().time() + _STRAGGLERS_S)
+            if (answer := await _ask(api, name, _STATUS, SeenCluster, timeout_s)) is not None:
+                answers[name] = answer
+            else:  # the fault is the agent's only if the container runtime can start another command
+                await _run(api, name, _NOTHING, bytearray(), timeout_s)
+        except KubeError as error:
+            agent = pod.container(AGENT)
+            has_crashed = not agent.ready and (agent.restart_count or not isinstance(error, KubeUnreachable))
+            if not has_crashed or isinstance(error, KubeUpgradeRefused):  # the pod's status lags behind a crash
+                unreached[name] = error
 
-    with suppress(TimeoutError):
-        async with asyncio.timeout(None) as patience:
-            await asyncio.gather(*map(ask, pods))
-    if refusals and not answers:
-        raise refusals[0]
-    return answers
+    await asyncio.gather(*map(ask, pods))
+    return Poll(answers, [each for each in pods if each.metadata.name not in answers], unreached)
 
 
 async def ask_revision(api: RemoteClient, pod: str) -> int | None:
     """Return the revision of the document that the agent in `pod` serves, or `None` if it cannot be read."""
-    with suppress(KubeUpgradeRefused):
-        listing = await _run(api, pod, _EMPTY_LISTING, _Listing)
+    with suppress(KubeError):
+        listing = await _ask(api, pod, _EMPTY_LISTING, _Listing, _TIMEOUT_S)
         return None if listing is None else listing.revision
     return None
 
 
-async def _run(api: RemoteClient, pod: str, command: Sequence[str], kind: type[_Printed]) -> _Printed | None:
-    """Return the JSON that a command prints in the agent's container, or `None`. Raises `KubeUpgradeRefused`."""
-    printed = b""
+async def _ask(
+    api: RemoteClient, pod: str, command: Sequence[str], kind: type[_Printed], timeout_s: float
+) -> _Printed | None:
+    """Return the JSON that a command prints, or `None`. Raises `KubeUnreachable` if the connection fails."""
+    printed = bytearray()
     try:
-        async for chunk in api.stream_command(pod, AGENT, command, (), _TIMEOUT_S):
-            printed += chunk
-    except KubeUpgradeRefused:
+        await _run(api, pod, command, printed, timeout_s)
+    except KubeUnreachable:
         raise
     except KubeError:
         pass  # without a leader, `raftq status` prints the status and fails
@@ -98,3 +121,13 @@ async def _run(api: RemoteClient, pod: str, command: Sequence[str], kind: type[_
         return msgspec.json.decode(printed, type=kind)
     except msgspec.DecodeError:
         return None
+
+
+async def _run(api: RemoteClient, pod: str, command: Sequence[str], printed: bytearray, timeout_s: float) -> None:
+    """Run a command in the agent's container, and append its output to `printed`. Raises `KubeError`."""
+    try:
+        async with asyncio.timeout(timeout_s):  # unlike the client's own timeout, this one covers the handshake
+            async for chunk in api.stream_command(pod, AGENT, command, (), timeout_s):
+                printed += chunk
+    except TimeoutError:
+        raise KubeUnreachable(f"the pod {pod} has not responded for {timeout_s:g} s") from None

@@ -1,11 +1,12 @@
 """Says what the backup file of `raftq rebuild` lacks of a serving cluster, or of a member's volume."""
 
-import hashlib
 from collections.abc import Mapping
 from typing import NamedTuple
 
 from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.common.output import format_count
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_revision
+from raftq_k8s.cli.rebuild.key_differences import compare_documents, group_keys, hash_values
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.state.document import Document
@@ -13,20 +14,21 @@ from raftq_k8s.state.document import Document
 
 class DocumentFacts(NamedTuple):
     cluster: ClusterId
-    revision: int
-    """Unlike the log's index, the revision grows only with a write."""
-    keys: int | None
-    digest: bytes
+    document: Document
+
+    @property
+    def revision(self) -> int:
+        """Unlike the log's index, the revision grows only with a write."""
+        return self.document.revision
+
+    @property
+    def keys(self) -> int | None:
+        return count_keys(self.document)
 
     @property
     def summary(self) -> str:
         keys = {None: "a document that is not a JSON object", 0: "an EMPTY document", 1: "1 key"}
         return f"{keys.get(self.keys) or f'{self.keys:,} keys'} of cluster {self.cluster}"
-
-
-def describe_document(cluster: ClusterId, document: Document) -> DocumentFacts:
-    text, revision = document.whole()
-    return DocumentFacts(cluster, revision, count_keys(document), hashlib.sha256(text).digest())
 
 
 async def compare_with_leaders(api: RemoteClient, file: DocumentFacts, answers: Mapping[str, SeenCluster]) -> list[str]:
@@ -50,10 +52,37 @@ async def compare_with_leaders(api: RemoteClient, file: DocumentFacts, answers: 
 
 def compare_with_volume(file: DocumentFacts, volume: DocumentFacts) -> str | None:
     """Return what a member's volume has that the file lacks, or `None` if the file seems to lack nothing."""
-    if volume.cluster != file.cluster:
-        return None if volume.keys == 0 or volume.digest == file.digest else volume.summary
-    if volume.revision > file.revision:
-        return f"revision {volume.revision}, but the file's last write has revision {file.revision}"
-    if volume.revision == file.revision and volume.digest != file.digest:
-        return f"another document at the file's revision {file.revision}"
-    return None
+    if volume.cluster == file.cluster and volume.revision < file.revision:
+        return None
+    if file.keys is None or volume.keys is None:
+        is_same = volume.document.whole()[0] == file.document.whole()[0]
+        return None if is_same or volume.keys == 0 else volume.summary
+    difference = compare_documents(hash_values(file.document), hash_values(volume.document))
+    phrases = (
+        (difference.added, "{}"),
+        (difference.changed, "other values for {}"),
+        (group_keys(_find_deleted_keys(file, volume)), "the deletion of {}"),
+    )
+    lacks = [
+        f"{phrase.format(format_count(group.count, 'key'))} ({group.quote_examples()})"
+        for group, phrase in phrases
+        if group.count
+    ]
+    return ", and ".join(lacks) or None
+
+
+def _find_deleted_keys(file: DocumentFacts, volume: DocumentFacts) -> list[str]:
+    """Return the file's keys that were deleted on the volume, as opposed to those that the volume never had.
+
+    For another cluster, the evidence is a change in the volume's log, or a later write that both have: a rebuild keeps
+    the keys' revisions.
+    """
+    absent = {key: revision for key, (_, revision) in file.document.items() if volume.document.get(key) is None}
+    history = volume.document.changes
+    changed = {each.key for each in history.since(history.oldest)}
+    was_replaced = None in changed
+    if volume.cluster == file.cluster or was_replaced:
+        return list(absent)
+    shared = (stored[1] for key, stored in file.document.items() if volume.document.get(key) == stored)
+    last_shared = max(shared, default=0)
+    return [key for key, revision in absent.items() if key in changed or revision < last_shared]

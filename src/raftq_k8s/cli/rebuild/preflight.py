@@ -11,7 +11,7 @@ from raftq_k8s.cli.common.output import confirm
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.rebuild.admission import create_pod, exceeds_quota
-from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agents
+from raftq_k8s.cli.rebuild.agents import Poll, SeenCluster, ask_agents
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
 from raftq_k8s.cli.rebuild.progress import say
 from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod
@@ -22,6 +22,7 @@ from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import CONFIG_MAPS, PODS, STATEFUL_SETS, VOLUME_CLAIMS, Resource
 from raftq_k8s.release import version_order
 
+GUIDE: Final = "docs/recovery.md#if-a-command-fails"
 _OLDEST_VERSION: Final = "0.13.0"
 _VERSION_TAG: Final = re.compile(r":v?(0\.\d+\.\d+)(?:@.*)?$")
 
@@ -129,14 +130,19 @@ async def confirm_stop(
     await _check_admission(api, installation)
     check_claims(situation)
     _check_image(situation)
-    answers = await _ask_running_agents(api, situation.member_pods)
+    running = [each for each in situation.member_pods if each.container(AGENT).state.running]
+    if running:
+        say("asking the agents for their status")
+    poll = await ask_agents(api, running)
+    _check_exec(situation, poll)
+    answers = poll.answers
     if (version := _find_version(installation, situation.member_pods, answers)) is not None:
         require_version(version, installation.agent["image"])
     facts = {
         "context": api.context,
         "StatefulSet": f"{installation.name} in the namespace {api.namespace}, with {_describe_size(situation)}",
         "will stop": f"every container of those pods: {', '.join(each['name'] for each in installation.containers)}",
-        "leader": _describe_leaders(answers),
+        "leader": _describe_leaders(poll),
     }
     lines = [f"{name:<12} {value}" for name, value in facts.items()]
     if describe_file is not None:
@@ -185,19 +191,26 @@ def _containers_with(image: str, pod: Pod) -> list[ContainerStatus]:
     return [pod.container(each.name) for each in containers if each.image == image]
 
 
-async def _ask_running_agents(api: RemoteClient, pods: Iterable[Pod]) -> dict[str, SeenCluster]:
-    """Return the agents' answers. Raises `CannotContinue` if they show that exec cannot work."""
-    running = [each.metadata.name for each in pods if each.container(AGENT).state.running]
-    if running:
-        say("asking the agents for their status")
-    try:
-        return await ask_agents(api, running)
-    except KubeUpgradeRefused as error:
-        trial = selected().fill_in(selected().in_agent("--version"), running[0])
+def _check_exec(situation: Situation, poll: Poll) -> None:
+    """Refuse if exec is not allowed, or if a cluster may be serving and exec does not reach one of its volumes."""
+    if not poll.unreached:
+        return
+    installation = situation.installation
+    pods = sorted(poll.unreached)
+    trial = selected().fill_in(selected().in_agent("--version"), pods[0])
+    refusal = next((each for each in poll.unreached.values() if isinstance(each, KubeUpgradeRefused)), None)
+    if refusal is not None and not poll.answers:
         raise CannotContinue(
-            f"{error}. This command needs exec over WebSockets, which a proxy or a policy refuses, so nothing was "
-            f"changed (see docs/recovery.md#if-a-command-fails). A policy's name appears if you run {trial}"
-        ) from error
+            f"{refusal}. This command needs exec over WebSockets, which a proxy or a policy refuses, so nothing was "
+            f"changed (see {GUIDE}). A policy's name appears if you run {trial}"
+        )
+    if installation.replicas and poll.may_be_serving(len(situation.member_pods)):
+        stop = selected().kubectl(f"scale statefulset {installation.name} --replicas=0")
+        raise CannotContinue(
+            f"exec fails in {', '.join(pods)}: {poll.unreached[pods[0]]}. This command reads the volumes through exec, "
+            f"and the cluster may be serving, so nothing was changed. Repeat the command when this works: {trial}. If "
+            f"a node is lost, see {GUIDE}. To stop the cluster anyway, first run {stop}"
+        )
 
 
 async def _check_admission(api: RemoteClient, installation: Installation) -> None:
@@ -227,6 +240,10 @@ def _describe_size(situation: Situation) -> str:
     return f"{size} (inferred from its PVCs, because it is scaled to 0)" if is_inferred else size
 
 
-def _describe_leaders(answers: Mapping[str, SeenCluster]) -> str:
-    leaders = sorted({f"{each.leader} IS SERVING cluster {each.cluster}" for each in answers.values() if each.leader})
-    return ", and ".join(leaders) or ("none" if answers else "none; no agent responds")
+def _describe_leaders(poll: Poll) -> str:
+    serving = (each for each in poll.answers.values() if each.leader)
+    if leaders := sorted({f"{each.leader} IS SERVING cluster {each.cluster}" for each in serving}):
+        return ", and ".join(leaders)
+    if poll.silent:
+        return f"unknown; no status from {', '.join(sorted(each.metadata.name for each in poll.silent))}"
+    return "none" if poll.answers else "none; no agent runs"

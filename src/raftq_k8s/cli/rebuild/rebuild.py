@@ -26,15 +26,10 @@ from raftq_k8s.cli.common.output import format_bytes, print_result, warn
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild import stopped_agents
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agent
-from raftq_k8s.cli.rebuild.file_comparison import (
-    DocumentFacts,
-    compare_with_leaders,
-    compare_with_volume,
-    describe_document,
-)
+from raftq_k8s.cli.rebuild.file_comparison import DocumentFacts, compare_with_leaders, compare_with_volume
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
 from raftq_k8s.cli.rebuild.note import Note, Phase
-from raftq_k8s.cli.rebuild.preflight import Permission, Situation, confirm_stop, require_permissions
+from raftq_k8s.cli.rebuild.preflight import GUIDE, Permission, Situation, confirm_stop, require_permissions
 from raftq_k8s.cli.rebuild.progress import Waiting, say
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume, VolumeFailed
 from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
@@ -47,7 +42,6 @@ from raftq_k8s.storage.offline import VolumeReport
 
 _SPARE_BYTES: Final = 20 << 20
 """Free space that a volume needs for the agent's reserve and its first log entries, in addition to two snapshots."""
-_GUIDE: Final = "docs/recovery.md#if-a-command-fails"
 
 
 class Backup(NamedTuple):
@@ -72,7 +66,7 @@ def load_backup(path: Path) -> Backup:
         header = read_backup_header(file)
         snapshot = file.read()
     document = read_backup_state(io.BytesIO(snapshot)).document
-    return Backup(path.absolute(), header, snapshot, describe_document(header.cluster, document))
+    return Backup(path.absolute(), header, snapshot, DocumentFacts(header.cluster, document))
 
 
 async def rebuild(
@@ -186,7 +180,7 @@ async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, fi
     mounted = await agents.stop(note, needs_volume=first)
     survey = Survey(agents.installation, mounted)
     await survey.describe_volumes()
-    _require_members(agents, survey, mounted.faulty)
+    _require_members(agents, survey, mounted.lost)
     replaced = _Replaced()
     recovered = next(facts.recovered for volume, facts in survey.volumes.items() if volume.member == first)
     if note.cluster is None or recovered != note.cluster:  # otherwise, an interrupted run has switched all volumes
@@ -221,7 +215,7 @@ def _find_lack(survey: Survey, download: Download, backup: Backup) -> str | None
     if (replayed := survey.replay(download)) is None:
         return None
     copy, state = replayed
-    return compare_with_volume(backup.facts, describe_document(copy.cluster, state.document))
+    return compare_with_volume(backup.facts, DocumentFacts(copy.cluster, state.document))
 
 
 def _describe_lack(lacking: Mapping[str, str]) -> str:
@@ -232,12 +226,12 @@ def _describe_lack(lacking: Mapping[str, str]) -> str:
     return "\n".join([*lines, f"  {selected().raftq('salvage DIR')}"])
 
 
-def _require_members(agents: StoppedAgents, survey: Survey, faulty: frozenset[str]) -> None:
+def _require_members(agents: StoppedAgents, survey: Survey, lost: frozenset[str]) -> None:
     """Raise `CannotContinue` if a member's volume cannot be archived, because its old cluster could return."""
     blocking = []
     for member, problem in survey.unreachable.items():
         claim = agents.installation.claim_of(member)
-        deletion = f" If its data is lost, delete the PVC {claim}." if member in faulty else ""
+        deletion = f" If its data is lost, delete the PVC {claim}." if member in lost else ""
         cause = f"{problem.rstrip('.')}.{deletion}"
         if member in agents.members:
             blocking.append(f"{member}: {cause}")
@@ -245,7 +239,7 @@ def _require_members(agents: StoppedAgents, survey: Survey, faulty: frozenset[st
             warn(f"the PVC {claim} of a former member is not archived, so a scale-up can revive its cluster: {cause}")
     if blocking:
         raise CannotContinue(
-            f"cannot reach the volume of {' '.join(blocking)} Remove the cause, and repeat the command (see {_GUIDE})"
+            f"cannot reach the volume of {' '.join(blocking)} Remove the cause, and repeat the command (see {GUIDE})"
         )
 
 
@@ -259,7 +253,7 @@ def _require_space(agents: StoppedAgents, survey: Survey, backup: Backup) -> Non
     if full:
         raise CannotContinue(
             f"a volume is too full: each needs {format_bytes(needed)} of free space beside its old data, but the PVC "
-            f"{', and '.join(full)}. Enlarge the volume or delete its archives, and repeat the command (see {_GUIDE})"
+            f"{', and '.join(full)}. Enlarge the volume or delete its archives, and repeat the command (see {GUIDE})"
         )
 
 
@@ -286,7 +280,7 @@ async def _switch_volumes(
             else:
                 say(f"archived {volume.member} in archive/{archive}")
     except VolumeFailed as error:
-        raise CannotContinue(f"cannot write to the volume of {volume.member}: {error} (see {_GUIDE})") from error
+        raise CannotContinue(f"cannot write to the volume of {volume.member}: {error} (see {GUIDE})") from error
 
 
 async def _wait_for_members(agents: StoppedAgents, cluster: ClusterId, first: str) -> SeenCluster:
@@ -296,7 +290,9 @@ async def _wait_for_members(agents: StoppedAgents, cluster: ClusterId, first: st
     waiting = Waiting()
     while True:
         seen = await ask_agent(agents.api, first)
-        if seen is None or seen.cluster != cluster or seen.leader is None:
+        if seen is None:
+            reason = f"there is no status from {first} yet"
+        elif seen.cluster != cluster or seen.leader is None:
             reason = f"{first} does not lead the new cluster {cluster} yet"
         elif absent := set(agents.members) - {each.name for each in seen.members if each.role != "away"}:
             reason = f"the new cluster has a leader, but lacks {', '.join(sorted(absent))}"

@@ -13,20 +13,13 @@ from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.output import Exit, print_result, warn
 from raftq_k8s.cli.rebuild.comparison import Copy, Verdict, compare_copies, count_missing_writes
 from raftq_k8s.cli.rebuild.installation import CannotContinue
+from raftq_k8s.cli.rebuild.key_differences import compare_documents, hash_values
 from raftq_k8s.cli.rebuild.note import Note, Phase
 from raftq_k8s.cli.rebuild.preflight import Situation, check_claims, confirm_stop
-from raftq_k8s.cli.rebuild.salvage_report import (
-    CopyRow,
-    SalvageReport,
-    SavedFile,
-    compare_documents,
-    draw_report,
-    hash_values,
-    rebuild_command,
-)
+from raftq_k8s.cli.rebuild.salvage_report import CopyRow, SalvageReport, SavedFile, draw_report, rebuild_command
 from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
 from raftq_k8s.cli.rebuild.survey import Download, Survey
-from raftq_k8s.node.offline_recovery import BackupHeader
+from raftq_k8s.node.offline_recovery import BackupHeader, read_backup
 from raftq_k8s.raft.types import ClusterId, Term
 from raftq_k8s.state.machine import StateMachine
 
@@ -126,7 +119,7 @@ def _rank_cluster(cluster: ClusterId, recorded: ClusterId | None, verdicts: list
 def _save_files(verdicts: list[Verdict], read: dict[str, _Read], folder: Path) -> list[SavedFile]:
     """Save the kept copies in `folder`. Only a file with the same document can have the same name."""
     kept = [read[each.copy.name] for each in verdicts if each.contained_in is None]
-    first = hash_values(kept[0].backup) if len(kept) > 1 else {}
+    first = _hash_file(kept[0].backup) if len(kept) > 1 else {}
     files = []
     for each in kept:
         copy = each.copy
@@ -141,11 +134,15 @@ def _save_files(verdicts: list[Verdict], read: dict[str, _Read], folder: Path) -
                 cluster=copy.cluster,
                 keys=each.keys,
                 lacks_writes={rival.name: count_missing_writes(copy, rival) for rival in rivals},
-                compared_with_first=None if each is kept[0] else compare_documents(first, hash_values(each.backup)),
+                compared_with_first=None if each is kept[0] else compare_documents(first, _hash_file(each.backup)),
                 rebuild=rebuild_command(path),
             )
         )
     return files
+
+
+def _hash_file(backup: Path) -> dict[str, int]:
+    return hash_values(read_backup(backup)[1].document)
 
 
 def _describe(verdict: Verdict, read: _Read) -> CopyRow:

@@ -1,11 +1,9 @@
 """The result of `raftq salvage`, as JSON and as text: all copies, the saved files, and the next command."""
 
-import json
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
-from typing import Final
 
 import msgspec
 from rich.console import Group, RenderableType
@@ -13,13 +11,9 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.cli.backups import count_keys
 from raftq_k8s.cli.common.output import format_count
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.node.offline_recovery import read_backup
-
-_EXAMPLES: Final = 3
-_EXAMPLE_LENGTH: Final = 40
+from raftq_k8s.cli.rebuild.key_differences import KeyDifference
 
 
 class CopyRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,19 +27,6 @@ class CopyRow(msgspec.Struct, frozen=True, kw_only=True):
     lacks_last_writes: bool
     contained_in: str | None
     """Name of the saved copy that has all writes of this one, or `None` if this copy was saved."""
-
-
-class KeyGroup(msgspec.Struct, frozen=True):
-    count: int
-    examples: list[str]
-
-
-class KeyDifference(msgspec.Struct, frozen=True):
-    """How a document differs from another one."""
-
-    added: KeyGroup
-    missing: KeyGroup
-    changed: KeyGroup
 
 
 class SavedFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,27 +58,6 @@ class SalvageReport(msgspec.Struct, frozen=True, kw_only=True):
 
 def rebuild_command(file: Path) -> str:
     return selected().raftq(f"rebuild {shlex.quote(str(file))}")
-
-
-def compare_documents(before: Mapping[str, int], after: Mapping[str, int]) -> KeyDifference:
-    """Return how the document `after` differs from `before`. Both are results of `hash_values`."""
-    return KeyDifference(
-        added=_group([key for key in after if key not in before]),
-        missing=_group([key for key in before if key not in after]),
-        changed=_group([key for key, value in after.items() if before.get(key, value) != value]),
-    )
-
-
-def hash_values(backup: Path) -> dict[str, int]:
-    """Return the hash of each value. A document that is not an object counts as the value of an empty key."""
-    document = read_backup(backup)[1].document
-    if count_keys(document) is None:
-        return {"": hash(document.whole()[0])}
-    return {key: hash(value) for key, (value, _) in document.items()}
-
-
-def _group(keys: list[str]) -> KeyGroup:
-    return KeyGroup(len(keys), keys[:_EXAMPLES])
 
 
 def draw_report(report: SalvageReport) -> RenderableType:
@@ -176,9 +136,7 @@ def _describe_differences(file: SavedFile, numbers: dict[str, int]) -> Iterator[
     )
     for group, sentence in sentences:
         if group.count:
-            examples = [json.dumps(key[:_EXAMPLE_LENGTH]) for key in group.examples]
-            more = ["…"] if group.count > len(examples) else []
-            yield f"{sentence.format(format_count(group.count, 'key'))}: {', '.join([*examples, *more])}"
+            yield f"{sentence.format(format_count(group.count, 'key'))}: {group.quote_examples()}"
     if not any(group.count for group, _ in sentences):
         yield "It has the same keys and values as file 1."
 

@@ -39,8 +39,10 @@ class Mounted(NamedTuple):
     volumes: list[RemoteVolume]
     problems: dict[str, str]
     """Why a volume could not be mounted, by the name of its member."""
-    faulty: frozenset[str] = frozenset()
-    """The members in `problems` whose PVC itself is the cause."""
+    lost: frozenset[str] = frozenset()
+    """The members whose PVCs have the phase `Lost`. No Event proves that a volume's data is gone: drivers, `mount` and
+    `fsck` report the same errors for volumes that are intact or can be repaired.
+    """
 
 
 class StoppedAgents:
@@ -172,13 +174,10 @@ class StoppedAgents:
         placed = {name for name, pod in pods.items() if _is_placed(pod) and name not in problems}
         spread = {name for name, pod in pods.items() if _waits_for_spread(pod)}
         unplaced = ", ".join(name for name in self.members if name in bound - placed - spread)
-        faulty = set()
         for name in owners:
             if name in pods:
                 if name not in problems and not pods[name].container(CONTAINER).state.running:
-                    obstacle = await explain_delay(self.api, pods[name], claims[installation.claim_of(name)])
-                    problems[name] = obstacle.cause
-                    faulty |= {name} if obstacle.is_fault_of_claim else set()
+                    problems[name] = await explain_delay(self.api, pods[name], claims[installation.claim_of(name)])
             elif name not in self.members and self._lacks_a_member(pods, owners):
                 problems[name] = "the members' pods come first"  # it must not take a member's share of a quota
             elif places_bound_first and unplaced and name not in bound:
@@ -186,7 +185,8 @@ class StoppedAgents:
             else:
                 problems[name] = await self._create_pod(name, claims)
         volumes = [RemoteVolume(self.api, name, installation.data) for name in owners if name not in problems]
-        return Mounted(volumes, problems, frozenset(faulty))
+        lost = frozenset(name for name in owners if claims[installation.claim_of(name)].status.phase == "Lost")
+        return Mounted(volumes, problems, lost)
 
     def _lacks_a_member(self, pods: Mapping[str, Pod], owners: list[str]) -> bool:
         return any(name not in pods or not _is_temporary(pods[name]) for name in self.members if name in owners)

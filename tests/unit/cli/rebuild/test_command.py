@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from raftq_k8s.cli.common.output import Exit
-from raftq_k8s.kube.errors import KubeUnreachable, KubeUpgradeRefused
+from raftq_k8s.kube.errors import KubeError, KubeUnreachable, KubeUpgradeRefused
 from tests.support.cli.volume_copies import backup_of
 from tests.support.cli.volume_world import VolumeWorld, plain_statefulset, sidecar_statefulset
 
@@ -192,33 +192,126 @@ def test_refused_exec_is_noticed_before_the_stop(refused, world, command):
     assert "kubectl --namespace shop exec raftq-0 " in message
 
 
-@pytest.mark.parametrize("error", [KubeUnreachable("status 500"), KubeUpgradeRefused("status 400")], ids=repr)
-def test_unreachable_pods_are_no_reason_to_refuse(raftq, world, error):
+def report_ready(world, *, lost=()):
+    """Make the running agents Ready. For the pods in `lost`, Kubernetes has noticed that their nodes are silent."""
+    for name in world.agents:
+        status = world.pods[name]["status"]
+        status["conditions"] = [{"type": "Ready", "status": str(name not in lost)}]
+        for container in status["containerStatuses"]:
+            container["ready"] = True
+
+
+def break_exec_until_the_stop(world, pods):
     async def recover(step):
         world.exec_errors = {}
 
-    failing = world.members if type(error) is KubeUnreachable else world.members[:2]
-    world.exec_errors = dict.fromkeys(failing, error)
+    world.exec_errors = dict.fromkeys(pods, KubeUnreachable("status 500"))
     world.after = recover
+
+
+@BOTH
+@pytest.mark.parametrize("failing", [1, 2, 3])
+@pytest.mark.parametrize(
+    "error",
+    [KubeUnreachable("status 500"), KubeUpgradeRefused("status 400"), KubeError("the runtime cannot exec")],
+    ids=repr,
+)
+def test_serving_cluster_is_not_stopped_if_exec_fails_in_any_pod(refused, world, command, failing, error):
+    report_ready(world)
+    world.exec_errors = dict.fromkeys(world.members[-failing:], error)
+    message = refused(f"{command} --yes")
+    assert str(error) in message
+    assert f"kubectl --namespace shop exec {world.members[-failing]} " in message
+
+
+@pytest.mark.parametrize(("lost", "timeout"), [([], "_TIMEOUT_S"), (["raftq-0"], "_LOST_NODE_TIMEOUT_S")])
+def test_serving_cluster_is_not_stopped_if_exec_hangs(refused, world, monkeypatch, lost, timeout):
+    async def hang(pod):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(f"raftq_k8s.cli.rebuild.agents.{timeout}", 0)
+    report_ready(world, lost=lost)
+    world.before_asking = lambda pod: hang(pod) if pod == "raftq-0" else asyncio.sleep(0)
+    assert "the pod raftq-0 has not responded for 0 s" in refused(f"{SALVAGE} --yes")
+
+
+def test_agents_are_not_stopped_if_the_control_plane_has_lost_all_their_nodes(refused, world):
+    report_ready(world, lost=world.members)
+    break_exec_until_the_stop(world, world.members)
+    assert "status 500" in refused(f"{SALVAGE} --yes")
+
+
+def test_unreachable_majority_may_be_serving_without_the_member_that_responds(refused, world):
+    report_ready(world)
+    world._status = lambda pod: {}
+    break_exec_until_the_stop(world, world.members[1:])
+    assert "raftq-1, raftq-2" in refused(f"{SALVAGE} --yes")
+
+
+def test_unreachable_member_of_another_cluster_may_be_serving_alone(refused, world):
+    report_ready(world)
+    world._status = lambda pod: {"members": [{"name": pod, "role": "follower", "other_clusters": {"raftq-0": "new"}}]}
+    break_exec_until_the_stop(world, ["raftq-0"])
+    assert "raftq-0" in refused(f"{SALVAGE} --yes")
+
+
+@BOTH
+@pytest.mark.parametrize(
+    ("unreachable", "lost", "crashing"),
+    [(1, 0, 0), (2, 2, 0), (1, 1, 2)],
+    ids=["the others have no leader", "two nodes are lost", "one node is lost and the other agents crash"],
+)
+def test_cluster_that_is_down_is_stopped_despite_unreachable_pods(raftq, world, command, unreachable, lost, crashing):
+    async def recover(step):
+        vars(world).pop("_status", None)
+        world.exec_errors, world.crashing = {}, set()
+
+    for name in world.members[3 - crashing :]:
+        world.pods[name]["status"]["containerStatuses"][0]["state"] = {"waiting": {"reason": "CrashLoopBackOff"}}
+    report_ready(world, lost=world.members[:lost])
+    world._status = lambda pod: {}
+    world.exec_errors = dict.fromkeys(world.members[:unreachable], KubeUnreachable("status 500"))
+    world.after = recover
+    outcome = raftq(world, f"{command} --yes")
+    assert outcome.code == 0
+    assert f" leader       unknown; no status from {', '.join(world.members[:unreachable])}\n" in outcome.err
+
+
+def test_unreachable_agents_that_are_not_ready_are_no_reason_to_refuse(raftq, world):
+    break_exec_until_the_stop(world, world.members)
     assert raftq(world, f"{SALVAGE} --yes").code == 0
 
 
-def test_prompt_does_not_wait_for_a_lost_node_once_an_agent_has_responded(raftq, world, typed, monkeypatch):
-    async def hang(pod):
-        if pod == "raftq-0":
-            await asyncio.Event().wait()
-
-    monkeypatch.setattr("raftq_k8s.cli.rebuild.agents._STRAGGLERS_S", 0)
-    world.before_asking = hang
-    typed("no\n")
-    assert "IS SERVING" in raftq(world, SALVAGE).err
+def test_agent_that_has_just_crashed_again_is_no_reason_to_refuse(raftq, world):
+    report_ready(world)
+    world.pods["raftq-2"]["status"]["containerStatuses"][0] |= {"ready": False, "restartCount": 4}
+    break_exec_until_the_stop(world, ["raftq-2"])
+    outcome = raftq(world, f"{SALVAGE} --yes")
+    assert (outcome.code, "IS SERVING" in outcome.err) == (0, True)
 
 
-def test_prompt_waits_for_the_others_after_a_lone_answer_without_a_leader(raftq, world, typed, monkeypatch):
+def test_agents_that_give_no_status_are_no_reason_to_refuse_if_exec_works(raftq, world):
+    report_ready(world)
+    world._status = lambda pod: "no status"
+    outcome = raftq(world, f"{SALVAGE} --yes")
+    assert outcome.code == 0
+    assert " leader       unknown;" in outcome.err
+
+
+def test_scaling_to_zero_overrules_the_refusal_while_the_pods_still_terminate(refused, raftq, world):
+    report_ready(world)
+    break_exec_until_the_stop(world, ["raftq-2"])
+    assert "scale statefulset raftq --replicas=0" in refused(f"{SALVAGE} --yes")
+    world.lost_pods = set(world.members)
+    world.scale(0)
+    world.before = lambda step: asyncio.sleep(0, world.lost_pods.clear())
+    assert raftq(world, f"{SALVAGE} --yes").code == 0
+
+
+def test_prompt_waits_for_the_others_after_a_lone_answer_without_a_leader(raftq, world, typed):
     async def delay(pod):
         await asyncio.sleep(0 if pod == "raftq-0" else 0.05)
 
-    monkeypatch.setattr("raftq_k8s.cli.rebuild.agents._STRAGGLERS_S", 0)
     world.lose_volume("raftq-0")
     world.settle()
     world.before_asking = delay
@@ -234,9 +327,17 @@ def roll_out(world, image, *pods):
 
 
 @BOTH
-def test_image_that_no_pod_could_start_is_refused(refused, world, command):
+@pytest.mark.parametrize(
+    "reason",
+    [
+        *("ErrImageNeverPull", "ErrImagePull", "ImageInspectError", "ImagePullBackOff", "InvalidImageName"),
+        *("RegistryUnavailable", "SignatureValidationFailed"),
+    ],
+)
+def test_image_that_no_pod_could_start_is_refused(refused, world, command, reason):
     world.missing_images = {"raftq:typo"}
     roll_out(world, "raftq:typo", "raftq-2")
+    world.pods["raftq-2"]["status"]["containerStatuses"][0]["state"] = {"waiting": {"reason": reason}}
     assert "raftq:typo" in refused(f"{command} --yes")
 
 
@@ -360,9 +461,10 @@ def test_only_yes_confirms(refused, typed, answer):
     assert "cancelled" in refused(REBUILD)
 
 
-@pytest.mark.parametrize(("crashing", "leader"), [(2, "none\n"), (3, "none; no agent responds\n")])
+@pytest.mark.parametrize(("crashing", "leader"), [(2, "none\n"), (3, "none; no agent runs\n")])
 def test_prompt_says_that_no_leader_serves(raftq, world, typed, crashing, leader):
-    world.crashing = set(world.members[:crashing])
+    for name in world.members[:crashing]:
+        world.pods[name]["status"]["containerStatuses"][0]["state"] = {"waiting": {"reason": "CrashLoopBackOff"}}
     typed("no\n")
     assert f" leader       {leader}" in raftq(world, SALVAGE).err
 

@@ -79,7 +79,7 @@ def test_progress_and_result(raftq, world, closed_address, snapshot, options):
         ("1:a 1:b", "old", ["raftq-1"]),
         ("1:a 1:b 2: 2: 2:", "old", ["raftq-1"]),
         ("1:a 1:b 1:other", "old", ["raftq-1"]),
-        ("1:a 1:b", "other", ["raftq-1", "raftq-2"]),
+        ("1:a 1:b", "other", ["raftq-1"]),
     ],
     ids=["same", "newer file", "older file", "older file with a longer log", "fork", "other cluster"],
 )
@@ -89,6 +89,45 @@ def test_volumes_with_data_that_the_file_lacks_are_named(raftq, world, log, clus
     assert (outcome.code, list(json.loads(outcome.out)["lacking"])) == (0, lacking)
     before_archiving = outcome.err.partition("writing the backup")[0]
     assert ("raftq --namespace shop salvage" in before_archiving) == bool(lacking)
+
+
+@pytest.mark.parametrize(
+    ("log", "cluster", "lack"),
+    [
+        ("1:a 1:b", "new", None),
+        ("1:a 1:b 1:c 2:d", "new", '1 key ("d")'),
+        ("1:a 1:b 2:a=2 2:d", "new", '1 key ("d"), and other values for 1 key ("a")'),
+        ("1:a 1:b 1:c | 2:-c", "new", 'the deletion of 1 key ("c")'),
+        ("1:a 1:b 1:c 2:-a |", "new", 'the deletion of 1 key ("a")'),
+        ("1:a | 2:-a", "new", 'the deletion of 1 key ("a")'),
+        ("1:a 1:b 1:c 2:-c |", "old", 'the deletion of 1 key ("c")'),
+        ("1:a 1:b 1:c 1:w 1:x 1:y 1:z", "old", '4 keys ("w", "x", "y", …)'),
+    ],
+)
+def test_warning_names_only_what_the_file_lacks(raftq, tmp_path, log, cluster, lack):
+    world = VolumeWorld(tmp_path / "single", plain_statefulset(), ["1:"])
+    shutil.rmtree(world.data("raftq-0"))
+    world.write_volume("raftq-0", log, cluster=cluster)
+    (world.machine / "backup.raftq").write_bytes(backup_of("1:a 1:b 1:c"))
+    assert json.loads(raftq(world, f"{REBUILD} --json").out)["lacking"].get("raftq-0") == lack
+
+
+@pytest.mark.parametrize(("text", "is_warned"), [(b"[1]", False), (b"[2]", True), (b'{"a":1}', True)])
+def test_document_that_is_no_object_is_compared_as_a_whole(raftq, world, text, is_warned):
+    (world.machine / "list.raftq").write_bytes(backup(text=b"[1]"))
+    assert raftq(world, "rebuild list.raftq --yes").code == 0
+    (world.machine / "backup.raftq").write_bytes(backup(text=text))
+    assert (LACKS in raftq(world, REBUILD).out) == is_warned
+
+
+def test_mistaken_rebuild_warns_but_undoing_it_does_not(raftq, tmp_path):
+    world = VolumeWorld(tmp_path / "undone", plain_statefulset(), ["1:a 1:b 1:late"] * 3)
+    (world.machine / "backup.raftq").write_bytes(backup_of("1:a 1:b"))
+    assert 'raftq-0, raftq-1, raftq-2: 1 key ("late").' in raftq(world, REBUILD).out
+    files = json.loads(raftq(world, "salvage saved --yes --json").out)["files"]
+    [earlier] = [each["file"] for each in files if each["cluster"] == "old"]
+    outcome = raftq(world, f"rebuild {earlier} --yes")
+    assert (outcome.code, LACKS in outcome.out + outcome.err) == (0, False)
 
 
 def test_elections_archives_and_empty_clusters_cause_no_warning(raftq, tmp_path):
@@ -251,7 +290,7 @@ def test_unmountable_pvc_of_a_member_is_named_and_deleting_it_helps(fails_unchan
     world.unmountable = {"data-raftq-2"}
     error = fails_unchanged(world)
     assert "data-raftq-2 yet: MountVolume.SetUp failed" in error
-    assert "delete the PVC data-raftq-2" in error
+    assert "docs/recovery.md#if-a-command-fails" in error
     world.lose_volume("raftq-2")
     world.unmountable = set()
     rebuild(world)
@@ -284,14 +323,32 @@ def test_intact_pvc_is_not_to_be_deleted(fails_unchanged, world, obstacle):
     assert "delete the PVC" not in error
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        "mount failed: exit status 32: wrong fs type, bad option, bad superblock on /dev/vde",
+        'path "/mnt/disks/1" does not exist',
+        "'fsck' found errors on device /dev/vde but could not correct them: RUN fsck MANUALLY",
+        "rpc error: code = NotFound desc = volume not found",
+        "input/output error",
+    ],
+)
+def test_failed_mount_is_no_evidence_that_the_data_is_gone(fails_unchanged, world, message):
+    world.scale(0)
+    world.unmountable, world.mount_failure = {"data-raftq-2"}, ("FailedMount", message)
+    error = fails_unchanged(world)
+    assert message in error
+    assert "delete the PVC" not in error
+
+
 @pytest.mark.parametrize("phase", ["Pending", "Lost"])
-def test_pvc_that_gets_no_volume_may_be_deleted(fails_unchanged, world, phase):
+def test_pvc_without_a_volume_may_be_deleted_only_if_it_has_lost_one(fails_unchanged, world, phase):
     world.scale(0)
     world.unschedulable = {"raftq-2"}
     world.claims["data-raftq-2"]["status"]["phase"] = phase
     if phase == "Pending":
-        world.warn(world.claims["data-raftq-2"], "ProvisioningFailed", "the snapshot does not exist")
-    assert "delete the PVC data-raftq-2" in fails_unchanged(world)
+        world.warn(world.claims["data-raftq-2"], "ProvisioningFailed", "context deadline exceeded")
+    assert ("delete the PVC data-raftq-2" in fails_unchanged(world)) == (phase == "Lost")
 
 
 def test_new_volume_is_placed_only_after_the_bound_ones(fails_unchanged, rebuild, world):

@@ -5,8 +5,8 @@ from unittest import mock
 import pytest
 
 from raftq_k8s.cli.common.output import Exit
+from raftq_k8s.cli.rebuild.key_differences import hash_values
 from raftq_k8s.cli.rebuild.note import Phase
-from raftq_k8s.cli.rebuild.salvage_report import hash_values
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.offline_recovery import read_backup
 from raftq_k8s.raft.messages import Entry, EntryKind
