@@ -22,7 +22,7 @@ from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
-from raftq_k8s.verdict.problems import find_cluster_conflict, find_routing_problems
+from raftq_k8s.verdict.problems import describe_replacement, find_cluster_conflict, find_routing_problems
 
 # --------------------------------------------------------------------------------------------------- what members tell
 
@@ -58,6 +58,8 @@ class StatusReport(NodeStatus, frozen=True):
     """Expiry of the TLS certificates that the member has loaded: `http` for its API, `members` for its Raft port."""
     rolled_back_archives: tuple[str, ...] = ()
     """Paths of the member's archives of rolled-back volumes. They may hold writes that the cluster lacks."""
+    replaced_by: ClusterId | None = None
+    """ID of the cluster with which a recovery has replaced the member's cluster, if any. It then serves no data."""
 
 
 class _MemberReports(msgspec.Struct, frozen=True):
@@ -130,6 +132,12 @@ def summarize(
         leader_health = replace(leader_health, direct_route=None)
     views = (answer.status.health.leader_endpoints for answer in (best, *current.values()))
     endpoints = next((view for view in views if view is not None), None)  # the leader may have lost the Kubernetes API
+    replaced_by = best.status.replaced_by or own.status.replaced_by
+    routing_problems = (
+        (describe_replacement(replaced_by),)
+        if replaced_by is not None
+        else tuple(find_routing_problems(leader, leader_health, endpoints))
+    )
     view = ClusterView(
         at=now_s,
         asked=asked,
@@ -153,7 +161,7 @@ def summarize(
         ),
         last_failover=next((each for each in reversed(failovers) if each.from_ is not None), None),
         failovers=failovers,
-        routing_problems=tuple(find_routing_problems(leader, leader_health, endpoints)),
+        routing_problems=routing_problems,
         label_holder=None if leader else next(holders, None),
         leader_endpoints=endpoints,
         outage=_longest_outage(current.values(), now) if endpoints == () else None,

@@ -2,6 +2,8 @@
 
 The server asks the gate before each route that returns or changes the document (`Route.is_gated`), and the streams of
 changes end when it closes. The member's own copy can still be backed up, because it may hold writes that no other has.
+
+Such a member also names no leader to clients, so that proxies and the programs beside it do not act on its word.
 """
 
 from raftq_k8s.api.parts import AgentParts
@@ -23,13 +25,10 @@ class DataGate:
         return self._refusal() is not None
 
     def _refusal(self) -> Problem | None:
+        """Return the error, if any. It closes the connection, so that a Service can route a retry to another member."""
         if self._replacement is not None and (replaced := self._replacement.replaced) is not None:
-            return _unavailable("cluster-replaced", "Cluster replaced", replaced.sentence)
-        if (sentence := self._raftq.document_differs) is not None:
-            return _unavailable("document-differs", "Document differs", sentence)
+            detail = replaced.sentence
+            return Problem(503, "cluster-replaced", "Cluster replaced", detail, headers=RETRY_AFTER, close=True)
+        if (difference := self._raftq.document_differs) is not None:
+            return Problem(503, "document-differs", "Document differs", difference, headers=RETRY_AFTER, close=True)
         return None
-
-
-def _unavailable(kind: str, title: str, detail: str) -> Problem:
-    """Return a 503 error that closes the connection, so that a Service can route a retry to another member."""
-    return Problem(503, kind, title, detail, headers=RETRY_AFTER, close=True)

@@ -36,6 +36,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 from raftq_k8s.verdict.exclusions import suspect_exclusion
 from raftq_k8s.verdict.facts import ClusterView, MemberView
+from raftq_k8s.verdict.problems import CLUSTER_REPLACED
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 
 _CALL_TIMEOUT_S = 3.0
@@ -67,9 +68,9 @@ async def status(
     fewer columns. If the agent that responds is cut off from the others, the
     output shows only that agent's view.
 
-    The exit code is 1 if the output shows no leader, no quorum, or separate
-    clusters. Other routing problems, such as a leader whose pod is not ready, do
-    not affect the exit code.
+    The exit code is 1 if the output shows no leader, no quorum, separate
+    clusters, or a cluster that a recovery has replaced. Other routing problems,
+    such as a leader whose pod is not ready, do not affect the exit code.
 
     When the output is piped, --watch prints the status again after important
     changes, such as a new leader or an unreachable member. With --json, it prints
@@ -80,7 +81,8 @@ async def status(
         return 0
     seen = await fetch_cluster(client)
     print_result(as_json, _json_fields(seen), draw(seen))
-    return 0 if seen.leader is not None and seen.tolerates >= 0 and not seen.other_clusters else Exit.FAILURE
+    is_only_cluster = not (seen.other_clusters or seen.has_problem(CLUSTER_REPLACED))
+    return 0 if seen.leader is not None and seen.tolerates >= 0 and is_only_cluster else Exit.FAILURE
 
 
 def _json_fields(view: ClusterView) -> dict[str, object]:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.controllers import auth_secret, members
 from raftq_k8s.controllers.bootstrap import controller as bootstrap
+from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_model import LEADER
@@ -95,7 +96,7 @@ CORE_CONTROLLERS: Final = (
     ),
     ControllerInfo(
         bootstrap.setup,
-        watches="The ConfigMap and the Raft role, which it polls",
+        watches="The ConfigMap, the Raft role and the leader's label, which it polls",
         writes="The ConfigMap `NAME-bootstrap`, and the Event `ClusterReplaced`",
         permissions="get, patch configmaps; list pods; get statefulsets; create events",
     ),
@@ -128,6 +129,13 @@ class Operator:
         self.bridge = manager.find(BridgeController)
         self.direct_route = manager.find(DirectRouteController)
         self.routed_ports = manager.find(RoutedPorts)
+
+    async def prepare(self) -> None:
+        """Try to remove a stale leader label, and to learn of a recovery. Await this before starting Raft.
+
+        Both steps have a timeout.
+        """
+        await all_completed((self.label.clear_own_label(), self.manager.get(BootstrapController).read_before_start()))
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
         """Return the names of the Ready pods with the leader label. Raise `KubeError` if they cannot be listed."""

@@ -14,6 +14,7 @@ const TONES = { ok: "good", unlabelled: "good", impaired: "warn", unknown: "warn
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {
   "several-clusters": "but another cluster exists",
+  "cluster-replaced": "but a recovery has replaced this cluster",
   "leader-pod-not-ready": "but the pod is not ready",
   "leader-application-unhealthy": "but its application is unhealthy",
   "no-leader-endpoint": "but no ready pod has it",

@@ -79,8 +79,8 @@ class RoutingProblem(msgspec.Struct, frozen=True):
     """A reason why traffic does not reach a healthy application on the leader."""
 
     code: str
-    """Kind of problem: `several-clusters`, `leader-pod-not-ready`, `leader-application-unhealthy`,
-    `no-leader-endpoint` or `direct-route-broken`.
+    """Kind of problem: `several-clusters`, `cluster-replaced`, `leader-pod-not-ready`,
+    `leader-application-unhealthy`, `no-leader-endpoint` or `direct-route-broken`.
     """
     message: str
     """Human-readable description of the problem."""

@@ -6,10 +6,11 @@ from typing import Final, NamedTuple
 from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.models.port_report import PortReport
 from raftq_k8s.models.stay_reason import StayReason
-from raftq_k8s.raft.types import MemberId
+from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.verdict.facts import ClusterView, HealthReport, Route, RoutingProblem
 
 SEVERAL_CLUSTERS: Final = "several-clusters"
+CLUSTER_REPLACED: Final = "cluster-replaced"
 POD_NOT_READY: Final = "leader-pod-not-ready"
 APPLICATION_UNHEALTHY: Final = "leader-application-unhealthy"
 NO_ENDPOINT: Final = "no-leader-endpoint"
@@ -90,6 +91,11 @@ def find_cluster_conflict(view: ClusterView) -> RoutingProblem | None:
         f"Clients may reach the clusters {view.cluster} and {others}, whose data may differ. "
         "A stopped cluster is reported for another 60 seconds.",
     )
+
+
+def describe_replacement(new: ClusterId) -> RoutingProblem:
+    """Return the problem that a recovery has replaced this cluster with `new`. It causes all other routing problems."""
+    return RoutingProblem(CLUSTER_REPLACED, f"A recovery has replaced this cluster with cluster {new}.")
 
 
 def find_routing_problems(

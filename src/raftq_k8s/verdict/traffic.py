@@ -18,6 +18,7 @@ from raftq_k8s.models.outage import Outage
 from raftq_k8s.verdict.facts import ClusterView, Installation, Route
 from raftq_k8s.verdict.problems import (
     APPLICATION_UNHEALTHY,
+    CLUSTER_REPLACED,
     describe_clusters,
     describe_silent_ports,
     find_direct_route_fault,
@@ -70,6 +71,8 @@ _UNREAD = Installation()
 
 def judge_traffic(view: ClusterView | None, installation: Installation = _UNREAD) -> TrafficVerdict:
     """Return whether traffic reaches a working leader, and if not, why. `view` is `None` if no agent has responded."""
+    if view is not None and view.has_problem(CLUSTER_REPLACED) and not view.other_clusters:
+        return TrafficVerdict(TrafficState.DOWN, "This cluster serves no data", "a recovery has replaced it")
     verdict = _judge_one_cluster(view, installation)
     if view is None or (clusters := describe_clusters(view)) is None:
         return verdict

@@ -62,7 +62,36 @@ def test_pods_without_the_role_wait_and_name_the_missing_right(release: Release)
     release.wait_settled()
 
 
-def test_members_join_the_cluster_that_was_recovered_without_them(release: Release) -> None:
+def run_ordinals(release: Release, start: int, replicas: int) -> None:
+    patch = {"spec": {"ordinals": {"start": start}, "replicas": replicas}}
+    release.kubectl("patch", "statefulset", NAME, "--type", "merge", "--patch", json.dumps(patch))
+
+
+def assert_old_members_serve_nothing(release: Release) -> None:
+    """Let the two old members elect a leader while the recovered member is stopped. Leaves no pods."""
+    release.stop()
+    run_ordinals(release, 1, 2)
+    statuses = set()
+
+    def has_refused_through_the_service() -> bool:
+        statuses.add(status := release.ask(release.services[NAME], "GET", "/v1/data?consistency=local").status)
+        return status == 503
+
+    eventually(has_refused_through_the_service, "an old member to be ready")
+    assert statuses == {503}
+    for name in MEMBERS[1:]:
+        eventually(lambda name=name: release.status(name)["caught_up"], f"{name} to follow a leader")
+        pod = release.place(release.pods[name])
+        for path in ("/v1/data", "/v1/leader", "/v1/snapshot"):
+            assert release.ask(pod, "GET", path).json()["type"] == "urn:raftq:problem:cluster-replaced"
+        assert release.ask(pod, "GET", "/v1/snapshot?consistency=local").status == 200
+        assert f"patch configmap {CONFIG_MAP}" in release.status(name)["waiting_for"]
+    assert not any(release.watch.lasting_endpoints(service) for service in release.leader_services)
+    release.stop()
+    run_ordinals(release, 0, 0)
+
+
+def test_old_members_serve_nothing_after_a_recovery_and_join_the_new_cluster(release: Release) -> None:
     old, term = wait_recorded(release), int(data(release)["term"])
     release.kubectl("scale", "statefulset", NAME, "--replicas=0")  # down to 1 at once, the others would leave
     release.kubectl(
@@ -73,7 +102,8 @@ def test_members_join_the_cluster_that_was_recovered_without_them(release: Relea
     eventually(recover, "the recovery", every_s=1)  # rejected until there was no leader for long enough
     eventually(lambda: data(release)["recovered-from"].split(",")[-1] == old, "the new cluster in the ConfigMap")
     assert int(data(release)["term"]) > term
-    for replicas in (2, 3):  # one by one: two old members together would be a quorum of the old cluster
+    assert_old_members_serve_nothing(release)
+    for replicas in (1, 2, 3):  # one by one: two old members together would be a quorum of the old cluster
         release.kubectl("scale", "statefulset", NAME, f"--replicas={replicas}")
         release.wait_rolled_out()
     release.wait_settled()

@@ -31,6 +31,10 @@ class FakeNode:
         self.members = SimpleNamespace(statuses=tuple)
         self.history = (Failover(0.0, "raftq-1", "raftq-0", 5, "connection-lost", 290.0),)
 
+    @property
+    def bootstrap_record(self):
+        return BootstrapRecord(self.cluster, (Member("raftq-0", "volume"),), 1)
+
     def leadership(self):
         return self._leadership
 

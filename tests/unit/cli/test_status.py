@@ -19,6 +19,7 @@ from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
 from raftq_k8s.verdict.facts import HealthReport, LabelReport, RoutingProblem
+from raftq_k8s.verdict.traffic import TrafficState, judge_traffic
 from tests.support.cli.cluster_views import cluster
 
 NOW_S = 1_700_000_000.0
@@ -293,6 +294,14 @@ def test_two_clusters_are_named_whichever_member_is_asked(monkeypatch, capsys, a
     (problem,) = msgspec.json.decode(text)["routing_problems"]
     assert (code, problem["code"]) == (1, "several-clusters")
     assert re.search("raftq-7f3c.*raftq-91ab", problem["message"])
+
+
+@pytest.mark.parametrize("asked", ["raftq-0", "raftq-1"])
+def test_replaced_cluster_is_a_failure_with_the_way_back(monkeypatch, capsys, asked):
+    view = view_from(asked, MEMBERS, leader={"replaced_by": "raftq-91ab", "waiting_for": "kubectl patch"})
+    code, text = run_status(monkeypatch, capsys, view)
+    assert (code, "raftq-91ab" in text, "kubectl patch" in text) == (1, True, True)
+    assert judge_traffic(view).state is TrafficState.DOWN
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """Checks that the bootstrap ConfigMap records the leader's cluster.
 
-A cluster keeps serving if the ConfigMap records another one, as after an abandoned recovery. But its term is no longer
-recorded, and if a recovery has replaced it, its members can archive their volumes when they meet the replacement.
+A cluster keeps serving if the ConfigMap records an unrelated one, but its term is no longer recorded. A cluster that a
+recovery has replaced serves no data.
 """
 
 from raftq_k8s.cli.common.findings import Finding
@@ -25,7 +25,8 @@ def check_recorded_cluster(found: BootstrapConfigMap, view: ClusterView) -> Find
         return None
     recorded = found.record.cluster
     conflict = f"ConfigMap {found.name} records cluster {recorded}, but {view.leader} leads cluster {view.cluster}"
-    if view.leader_for_s is not None and view.leader_for_s < _RECORDED_WITHIN_S:
+    is_replaced = view.cluster in found.recovered_from
+    if not is_replaced and view.leader_for_s is not None and view.leader_for_s < _RECORDED_WITHIN_S:
         return Finding.warning(CHECK, conflict, f"a new leader may have yet to record its cluster, so {WAIT_FOR_POD}")
     if running := [name for name, cluster in view.other_clusters.items() if cluster == recorded]:
         advice = (
@@ -33,7 +34,7 @@ def check_recorded_cluster(found: BootstrapConfigMap, view: ClusterView) -> Find
             f"cluster to keep. {_SAVE_BOTH}"
         )
         return Finding.error(CHECK, conflict, advice)
-    if view.cluster in found.recovered_from:
+    if is_replaced:
         conflict += ", which a recovery has replaced"
     advice = (
         f"cluster {recorded} may only be stopped, and may have newer data. {_SAVE_BOTH}. To keep cluster "

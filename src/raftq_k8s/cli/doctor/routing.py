@@ -42,6 +42,12 @@ def check_routing(
     `services` is `None` if the EndpointSlices were not read. `known` contains earlier findings about pods that are not
     ready. The caller prints those findings itself, unless `is_superseded` is true for them.
     """
+    if cluster.has_problem(problems.CLUSTER_REPLACED):  # it has given up its routes, so they are not at fault
+        if not cluster.other_clusters:  # otherwise the check `clusters` gives the same advice
+            reasons = (each.waiting_for for each in cluster.members if each.name == cluster.leader)
+            advice = next(reasons, None) or cluster.waiting_for or "see docs/recovery.md#two-clusters-exist"
+            yield Finding.error("routing", " ".join(each.message for each in cluster.routing_problems), advice)
+        return
     elsewhere = {problems.SEVERAL_CLUSTERS}  # the check `clusters` reports this
     if any(each.is_direct for each in services or ()):  # `check_endpoints` reports the direct route in more detail
         elsewhere.add(problems.DIRECT_ROUTE)

@@ -8,8 +8,10 @@ ConfigMap can be read and written. Once the cluster exists, the leader updates t
 it every 15 seconds, because `helm upgrade --force-replace` empties the ConfigMap, and an empty record would not prevent
 a second cluster. The leader polls, because the agents' Role allows no watch. Raft never waits for these updates.
 
-A member that meets another cluster reads the ConfigMap too, whatever its role. If a recovery has replaced its cluster,
-it then knows that before it is elected (see `replacement.py`).
+Every member must learn whether a recovery has replaced its cluster (see `replacement.py`), so it reads the ConfigMap
+before its node starts. After that, a follower reads only while it has no leader, meets another cluster, or follows a
+leader without the leader label. A leader of a replaced cluster gives up that label, so its followers learn the reason
+within seconds, and the followers of a healthy cluster send no requests.
 
 This controller is not a `Reconciler`. It must keep polling the local node while its requests back off or obey
 `Retry-After`, and its warning about a record of another cluster must outlast the successful request that found it. In
@@ -44,7 +46,8 @@ from raftq_k8s.controllers.bootstrap.record import (
 )
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.pod_model import PodSet
+from raftq_k8s.controllers.pod_model import LEADER, PodSet
+from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
 from raftq_k8s.kube.events import create_event
@@ -81,26 +84,26 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     shown it. This delay lets a new leader update the routing first. It does not apply beside another cluster.
     """
     lookup: float = 2.0
-    """Interval between reads of the ConfigMap while the node belongs to no cluster."""
+    """Interval between reads of the ConfigMap while the node belongs to no cluster, or to a replaced one."""
     check: float = 15.0
-    """Interval at which the leader checks the bootstrap record."""
-    leaderless_check: float = 60.0
-    """Seconds between reads of the bootstrap ConfigMap while the cluster has no leader.
-
-    From these reads, a member learns that an administrator has replaced its cluster through a recovery.
-    """
+    """Interval between all other reads, such as those with which the leader checks the bootstrap record."""
     retry: float = 1.0
-    """Initial retry delay when the bootstrap record cannot be checked. The delay doubles up to `leaderless_check`."""
+    """Initial retry delay when the bootstrap record cannot be checked. The delay doubles up to `max_retry`."""
+    max_retry: float = 60.0
+    start: float = 2.0
+    """Longest time for which the first read may delay the start of the node."""
 
 
 def setup(context: Context) -> None:
     settings = context.settings
+    pods = context.manager.get(PodReadiness)
     controller = BootstrapController(
         context.client,
         context.node,
         settings.pods,
         context.join_recovered,
         context.replacement,
+        has_leader_label=lambda name: (pod := pods.pod(name)) is not None and pod.metadata.role == LEADER,
         leaderless_ms=settings.leaderless_ms,
         metrics=context.manager.metrics["bootstrap"],
         recovered=settings.recovered,
@@ -118,6 +121,7 @@ class BootstrapController:
         join: Callable[[ClusterId], None],
         replacement_watch: ReplacementWatch,
         *,
+        has_leader_label: Callable[[MemberId], bool],
         leaderless_ms: Milliseconds,
         metrics: ReconcileMetrics,
         recovered: RecoveryRecord | None = None,
@@ -137,6 +141,7 @@ class BootstrapController:
         self._legacy_name = f"{pods.statefulset}-birth"
         self._join = join
         self._replacement_watch = replacement_watch
+        self._has_leader_label = has_leader_label
         self._leaderless_ms = leaderless_ms
         self._metrics = metrics
         self._recovered = recovered
@@ -153,6 +158,15 @@ class BootstrapController:
     def subscribe_to_missing_record(self, listener: Callable[[], object]) -> None:
         """Call `listener` whenever this node belongs to a cluster, and finds that the ConfigMap records none."""
         self._listeners.append(listener)
+
+    async def read_before_start(self) -> None:
+        """Try to learn which clusters were replaced. Await this before starting Raft.
+
+        If the Kubernetes API does not respond in time, the member serves, and a later read makes up for this one.
+        """
+        with contextlib.suppress(KubeError, TimeoutError):
+            async with asyncio.timeout(self._timings.start):
+                self._replacement_watch.observe(parse_config_map(await self._client.get(CONFIG_MAPS, self._name)))
 
     async def run(self) -> None:
         """Help the local Raft node to create or find its cluster.
@@ -315,21 +329,28 @@ class BootstrapController:
             node = self._cluster_node()
             is_steady = node == seen or bool(node.met)  # leaders that outbid each other never keep their terms
             seen = node
-            concerned = node.leading_term is not None or node.recovered_from is not None or node.leaderless or node.met
             is_due = is_steady and (node != last or loop_time() >= next_check)
-            if concerned and is_due and loop_time() >= self._next_request_at:
+            if is_due and self._is_concerned(node) and loop_time() >= self._next_request_at:
                 last = node
-                delay_s = self._timings.leaderless_check if node.leaderless else self._timings.check
                 try:
                     with self._metrics.measure():
                         await self._update(node)
                     self._loop.succeeded()
+                    delay_s = self._timings.lookup if self._replacement_watch.replaced else self._timings.check
                 except KubeError as error:
+                    if isinstance(error, KubeNotFound):
+                        self._replacement_watch.observe(None)
                     self._next_request_at = loop_time() + error.retry_after_s
-                    delay_s = self._loop.retry_delay(self._timings.retry, self._timings.leaderless_check)
+                    delay_s = self._loop.retry_delay(self._timings.retry, self._timings.max_retry)
                     self._loop.report(f"cannot read or update ConfigMap {self._name} (will retry)", error)
                 next_check = loop_time() + delay_s
             await asyncio.sleep(self._timings.upkeep)
+
+    def _is_concerned(self, node: ClusterNode) -> bool:
+        """Return whether the node may have to write the ConfigMap, or to learn of a recovery or its end."""
+        may_write = node.leading_term is not None or node.recovered_from is not None
+        may_be_replaced = node.leaderless or bool(node.met) or node.follows_unlabelled_leader
+        return may_write or may_be_replaced or self._replacement_watch.replaced is not None
 
     def _cluster_node(self) -> ClusterNode:
         record = self._node.bootstrap_record
@@ -339,6 +360,7 @@ class BootstrapController:
         if status.waiting_for is not None:
             recovered = None  # it is not yet decided whether the recovered cluster is the valid one
         records_members = self._new_cluster_if_empty and leads_for_sure(status)
+        followed = None if status.leader == status.member else status.leader
         return ClusterNode(
             record,
             leading_term=status.term if leads_for_sure(status) else None,
@@ -346,6 +368,7 @@ class BootstrapController:
             leaderless=status.leader is None and status.leaderless_ms >= self._leaderless_ms,
             members=frozenset(each.name for each in self._node.members.statuses()) if records_members else None,
             met=status.other_clusters,
+            follows_unlabelled_leader=followed is not None and not self._has_leader_label(followed),
         )
 
     async def _update(self, node: ClusterNode) -> None:

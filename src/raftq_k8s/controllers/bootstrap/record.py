@@ -24,9 +24,10 @@ Rules:
     every pod that may hold state (`possible_holders`) is connected to it and has an empty volume. A silent pod proves
     nothing. None of these volumes may be listed in the record, because its node could still adopt that record.
     Without the setting, the same proof is needed before the status offers the command that removes the record.
- 7. *A replaced cluster leaves the traffic to its replacement.* If the old cluster has a leader after all, the two
-    leaders would outbid each other's terms and take turns with the label. So the old leader routes nothing, and adopts
-    no term from a route, for as long as it keeps meeting the recorded cluster (`decide_replaced`).
+ 7. *A replaced cluster serves nothing.* If the old cluster has a leader after all, it would serve outdated data, and
+    the two leaders would outbid each other's terms. So its members refuse data, route nothing, and adopt no term from a
+    route, for as long as the ConfigMap lists it as replaced (`decide_replaced`). Nothing else in the ConfigMap stops a
+    cluster, because an unrelated cluster that is recorded there may be the empty one.
 
 The ConfigMap counts as empty if it has no `cluster` key. To start an empty cluster after all volumes are lost, an
 administrator removes that key. The `term` key remains, and the new cluster starts with a higher term.
@@ -120,6 +121,8 @@ class ClusterNode(msgspec.Struct, frozen=True):
     """The names of the cluster's members, or `None` if this node does not record them."""
     met: Mapping[MemberId, ClusterId] = msgspec.field(default_factory=dict)
     """The peers of other clusters that this node has met in the last 60 seconds."""
+    follows_unlabelled_leader: bool = False
+    """Whether another member leads, and its pod is not known to have the leader label. It may have been replaced."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
@@ -159,21 +162,25 @@ class UpToDate(msgspec.Struct, frozen=True):
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """The finding that the cluster `old` must give way to the cluster `new`, which runs in `pods`."""
+    """The finding that a recovery has replaced the cluster `old` with the cluster `new`."""
 
     old: ClusterId
     new: ClusterId
     pods: tuple[MemberId, ...]
+    """The members of `new` that this node has met."""
     namespace: str
+    way_back: str
+    """The command that abandons the recovery, so that `old` serves again."""
 
     @property
     def sentence(self) -> str:
+        where = f"which runs in {', '.join(self.pods)}" if self.pods else "whose pods are stopped or unreachable"
         return (
-            f"a recovery has replaced this cluster ({self.old}) with cluster {self.new}, so this cluster leaves the "
-            "leader label and the routes to the new one. Both can accept writes, so stop the clients and choose the "
-            f"cluster to keep. To save the data of both, run raftq --namespace {self.namespace} salvage DIR (see "
-            f"docs/recovery.md#two-clusters-exist). If cluster {self.old} should serve instead, stop these pods: "
-            f"{', '.join(self.pods)}"
+            f"this cluster ({self.old}) serves no data, because a recovery has replaced it with cluster {self.new}, "
+            f"{where}. Each may have writes that the other lacks. To save the data of both and keep one, run raftq "
+            f"--namespace {self.namespace} salvage DIR (see docs/recovery.md#two-clusters-exist). To abandon the "
+            f"recovery instead, make sure that no member of cluster {self.new} runs or can return, and then run: "
+            f"{self.way_back}"
         )
 
 
@@ -236,17 +243,16 @@ def decide_upkeep(
         return ReportProblem(_invalid_data(found))
     mine = node.record.cluster
     recorded = found.record.cluster if found.record is not None else None
-    replaced = decide_replaced(found, mine, node.met)
+    if (replaced := decide_replaced(found, mine, node.met)) is not None:
+        return JoinRecovered(replaced.new) if node.leaderless and replaced.pods else ReportProblem(replaced.sentence)
     if recorded is None:
         may_write = node.leading_term is not None
     elif recorded == mine:
         may_write = node.leading_term is not None or node.recovered_from is not None
     elif recorded == node.recovered_from:
         may_write = True
-    elif node.leaderless and replaced is not None:
-        return JoinRecovered(recorded)
     elif node.leading_term is not None:
-        return ReportProblem(replaced.sentence if replaced else _another_cluster(found, recorded, mine))
+        return ReportProblem(_another_cluster(found, recorded, mine))
     else:
         may_write = False
     wanted = RecordWrite(
@@ -261,15 +267,13 @@ def decide_upkeep(
     return wanted if may_write and not (is_current and has_members) else UpToDate()
 
 
-def decide_replaced(
-    found: BootstrapConfigMap, mine: ClusterId | None, met: Mapping[MemberId, ClusterId]
-) -> Replaced | None:
-    """Return the cluster that has replaced `mine`, if one of the peers in `met` belongs to it (rules 5 and 7)."""
-    if mine is None or found.record is None or mine not in found.recovered_from:
+def decide_replaced(found: BootstrapConfigMap, mine: ClusterId, met: Mapping[MemberId, ClusterId]) -> Replaced | None:
+    """Return the cluster that has replaced `mine`, with its members among the peers in `met` (rules 5 and 7)."""
+    if found.record is None or found.record.cluster == mine or mine not in found.recovered_from:
         return None
     recorded = found.record.cluster
     pods = tuple(sorted(name for name, cluster in met.items() if cluster == recorded))
-    return Replaced(mine, recorded, pods, found.namespace) if pods else None
+    return Replaced(mine, recorded, pods, found.namespace, _remove_cluster(found, mine))
 
 
 def _appended(clusters: tuple[ClusterId, ...], cluster: ClusterId | None) -> tuple[ClusterId, ...]:

@@ -1,4 +1,4 @@
-"""Tells the routing controllers whether a recovery has replaced this member's cluster (rule 7 in `record.py`)."""
+"""Tells the rest of the agent whether a recovery has replaced this member's cluster (rule 7 in `record.py`)."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,7 @@ from raftq_k8s.node.raftq import Raftq
 
 
 class ReplacementWatch:
-    """Combines the bootstrap controller's last read of the ConfigMap with the peers that the node meets."""
+    """Combines the bootstrap controller's last read of the ConfigMap with the node's cluster and its peers."""
 
     def __init__(self, node: Raftq) -> None:
         self._node = node
@@ -21,17 +21,18 @@ class ReplacementWatch:
 
     @property
     def replaced(self) -> Replaced | None:
-        """The replacement to which this member leaves the traffic, or `None` if there is none.
+        """The replacement of this member's cluster, or `None` if there is none.
 
-        This follows the node without delay, so a leader yields before it can find the replacement's term on a pod.
+        This follows the node without delay, so it is right from the moment at which the node has opened its volume.
+        Each request for data reads it, so the usual case must not build a status.
         """
-        if self._found is None or not self._found.recovered_from:
+        found, record = self._found, self._node.bootstrap_record
+        if found is None or record is None or record.cluster not in found.recovered_from:
             return None
-        status = self._node.status()
-        return decide_replaced(self._found, status.cluster, status.other_clusters)
+        return decide_replaced(found, record.cluster, self._node.status().other_clusters)
 
-    def observe(self, found: BootstrapConfigMap) -> None:
-        """Record the result of reading the ConfigMap."""
+    def observe(self, found: BootstrapConfigMap | None) -> None:
+        """Record the result of reading the ConfigMap. `None` means that it does not exist."""
         self._found = found
         self.look_for_changes()
 

@@ -224,11 +224,12 @@ class LabelHold(Reconciler):
         now, role = loop_time(), serving_role(self._node, None)
         state = self._recorded
         hold = copy.copy(state.hold)
+        is_serving = self._readiness.pod(self._member) is None or self._is_serving(self._member)
         hold.observe(
             now,
             leads=isinstance(role, Leading),
             knows_successor=self._node.leadership().leader not in (None, self._member),
-            is_serving=self._readiness.pod(self._member) is None or self._is_serving(self._member),
+            is_serving=is_serving and not self.is_replaced,
         )
         if isinstance(role, Leading) and role.term != state.term:
             others = (name for name in self._node.status().connected if name != self._member and self._may_defer)

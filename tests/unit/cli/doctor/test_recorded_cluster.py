@@ -47,6 +47,11 @@ def test_remedy_lets_the_leader_record_a_cluster_that_is_not_replaced(recovered_
     assert (write.record.cluster, write.recovered_from) == ("c", remaining)
 
 
+def test_new_leader_of_a_replaced_cluster_is_not_given_time():
+    found = parse_config_map(config_map(OTHER | {"recovered-from": "c"}))
+    assert check_recorded_cluster(found, cluster(leader_for_s=1.0)).state is Severity.ERROR
+
+
 def test_no_patch_is_offered_while_the_recorded_cluster_runs():
     seen = cluster(by_member={0: {"other_clusters": {"raftq-2": "new"}}, 2: {"role": "away"}})
     finding = check_recorded_cluster(parse_config_map(config_map(OTHER)), seen)

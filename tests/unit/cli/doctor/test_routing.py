@@ -10,7 +10,7 @@ from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.handover.decision import StayReason
 from raftq_k8s.verdict.facts import HealthReport, LabelReport, PortReport, RoutingProblem
-from raftq_k8s.verdict.problems import find_routing_problems
+from raftq_k8s.verdict.problems import describe_replacement, find_routing_problems
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.listed_routes import POD_LABELS, ListedRoutes, service
 from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, metadata, pod, seen, terminated
@@ -47,6 +47,13 @@ def test_unready_leader_is_one_error_that_names_the_services():
     assert all(each.message in finding.found for each in view.routing_problems)
     assert "shop-web" in finding.found
     assert "describe pod raftq-0" in finding.advice
+
+
+def test_replaced_cluster_is_one_error_with_the_way_back():
+    waiting = {number: {"waiting_for": "kubectl patch"} for number in range(3)}
+    view = cluster(by_member=waiting, routing_problems=(describe_replacement("new"),))
+    [finding] = check_routing(view, [routed("raftq-leader"), routed("shop-web")])
+    assert (finding.state, finding.advice) == (Severity.ERROR, "kubectl patch")
 
 
 def test_transfer_is_advised_only_to_a_healthy_follower():

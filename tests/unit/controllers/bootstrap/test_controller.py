@@ -5,16 +5,18 @@ import contextlib
 import itertools
 import json
 import math
+import shlex
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from raftq_k8s.controllers import auth_secret
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
-from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord, Replaced
+from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
@@ -104,6 +106,7 @@ class Controlled:
     ) -> None:
         self.node = FakeNode(name)
         self.joined: list[ClusterId] = []
+        self.is_leader_labelled = True
         self.client = KubeClient(KubeClientConfig(url, "test"), first_limit_s=1)
         self.metrics = ReconcileMetrics()
         self.watch = ReplacementWatch(cast(Raftq, self.node))
@@ -113,6 +116,7 @@ class Controlled:
             PodSet("raftq", "app=raftq"),
             self.joined.append,
             self.watch,
+            has_leader_label=lambda name: self.is_leader_labelled,
             leaderless_ms=LEADERLESS_MS,
             metrics=self.metrics,
             recovered=recovered,
@@ -640,7 +644,7 @@ async def test_another_recorded_cluster_is_reported_once_and_kept(
 async def test_recovered_cluster_is_recorded_and_leaderless_members_of_the_old_one_join_it(
     api: FakeKubeApi, create: Create
 ) -> None:
-    old = create("raftq-2", timings=BootstrapTimings(poll=0.002, upkeep=0.002, leaderless_check=0.01))
+    old = create("raftq-2", timings=BootstrapTimings(poll=0.002, upkeep=0.002, check=0.01))
     old.node.belong_to(record("old"))
     old.node.leading_term = Term(3)
     old.start()
@@ -670,7 +674,7 @@ def record_recovery(api: FakeKubeApi) -> None:
 async def test_member_joins_a_recovered_cluster_as_soon_as_it_meets_it(api: FakeKubeApi, create: Create) -> None:
     """The next regular read is never due, so only the meeting can cause one."""
     record_recovery(api)
-    old = create("raftq-1", timings=BootstrapTimings(upkeep=0.002, leaderless_check=math.inf))
+    old = create("raftq-1", timings=BootstrapTimings(upkeep=0.002, lookup=math.inf))
     old.node.belong_to(record())
     old.node.leaderless = True
     old.start()
@@ -680,22 +684,79 @@ async def test_member_joins_a_recovered_cluster_as_soon_as_it_meets_it(api: Fake
     await api.until(lambda: old.joined == ["new"])
 
 
-async def test_follower_learns_of_its_replacement_and_tells_the_routes_until_it_is_gone(
+def follower(create: Create, **options: Any) -> Controlled:
+    member = create("raftq-2", **options)
+    member.node.belong_to(record())
+    return member
+
+
+async def test_member_knows_of_its_replacement_as_soon_as_it_has_opened_its_volume(
     api: FakeKubeApi, create: Create
 ) -> None:
     record_recovery(api)
-    follower = create("raftq-1")
-    follower.node.belong_to(record())
+    member = create("raftq-2")
+    await member.controller.read_before_start()
+    assert member.watch.replaced is None
+    member.node.belong_to(record())
+    assert member.watch.replaced.new == "new"
+
+
+@pytest.mark.parametrize("status", [403, 404, 500])
+async def test_member_starts_if_it_cannot_read_the_config_map(api: FakeKubeApi, create: Create, status: int) -> None:
+    record_recovery(api)
+    api.refuse = lambda request: status
+    member = follower(create)
+    await member.controller.read_before_start()
+    assert member.watch.replaced is None
+
+
+async def test_member_starts_if_the_api_never_responds(create: Create, monkeypatch: pytest.MonkeyPatch) -> None:
+    member = follower(create, timings=BootstrapTimings(start=0.01))
+    monkeypatch.setattr(member.client, "get", lambda *_: asyncio.Event().wait())
+    await member.controller.read_before_start()
+    assert member.watch.replaced is None
+
+
+async def test_running_follower_reads_only_once_its_leader_has_given_up_the_label(
+    api: FakeKubeApi, create: Create, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record_recovery(api)
+    member = follower(create, timings=BootstrapTimings(upkeep=0.002, check=0.002))
+    monkeypatch.setattr(member.watch, "look_for_changes", looks := Mock(wraps=member.watch.look_for_changes))
+    member.start()
+    await api.until(lambda: looks.call_count > 10)
+    assert member.metrics.count == 0
+    member.is_leader_labelled = False
+    await api.until(lambda: member.watch.replaced)
+
+
+@pytest.mark.parametrize("way_back", ["the printed command", "deletion"])
+async def test_follower_tells_its_listeners_when_it_is_replaced_and_when_that_ends(
+    api: FakeKubeApi, create: Create, way_back: str
+) -> None:
+    record_recovery(api)
+    member = follower(create)
     told = []
-    follower.watch.subscribe(lambda: told.append(follower.watch.replaced))
-    api.config_maps[CONFIG_MAP]["metadata"]["namespace"] = "shop"
-    follower.start()
-    follower.node.other_clusters = {NAMES[0]: ClusterId("new")}
-    await api.until(lambda: told)
-    follower.node.other_clusters = {}
+    member.watch.subscribe(lambda: told.append(member.watch.replaced))
+    await member.controller.read_before_start()
+    member.start()
+    if way_back == "deletion":
+        del api.config_maps[CONFIG_MAP]
+    else:
+        patch = json.loads(shlex.split(told[0].way_back)[-1])
+        await member.client.patch(CONFIG_MAPS, CONFIG_MAP, {"metadata": {}, **patch})
     await api.until(lambda: len(told) == 2)
-    assert told == [Replaced(ClusterId("mine"), ClusterId("new"), (NAMES[0],), "shop"), None]
-    assert (api.statuses("GET"), follower.joined) == ([200], [])
+    assert (told[0].new, told[1], member.joined) == ("new", None, [])
+
+
+async def test_member_stays_replaced_while_the_api_fails(api: FakeKubeApi, create: Create) -> None:
+    record_recovery(api)
+    member = follower(create)
+    await member.controller.read_before_start()
+    api.refuse = lambda request: 500
+    member.start()
+    await api.until(lambda: member.metrics.errors >= 2)
+    assert member.watch.replaced is not None
 
 
 async def test_leader_that_is_outbid_at_every_check_learns_of_its_replacement(

@@ -15,7 +15,6 @@ from raftq_k8s.controllers.bootstrap.record import (
     InformNode,
     JoinRecovered,
     RecordWrite,
-    Replaced,
     ReportProblem,
     UpToDate,
     decide_bootstrap,
@@ -244,14 +243,14 @@ def test_oldest_previous_clusters_are_dropped() -> None:
 def test_leaderless_member_joins_the_cluster_recovered_from_its_own() -> None:
     found = recorded(NEW, 1001, (MINE,))
     assert decide_upkeep(found, ClusterNode(record(), leaderless=True, met=MET_NEW)) == JoinRecovered(NEW)
-    assert decide_upkeep(found, ClusterNode(record(), met=MET_NEW)) == UpToDate()
+    assert isinstance(decide_upkeep(found, ClusterNode(record(), met=MET_NEW)), ReportProblem)
     assert isinstance(decide_upkeep(found, LEADER), ReportProblem)
 
 
 @pytest.mark.parametrize("met", [(), (OLD,)], ids=["nobody", "a third cluster"])
 def test_member_does_not_join_a_recovered_cluster_that_it_has_not_met(met: tuple[ClusterId, ...]) -> None:
     silent = ClusterNode(record(), leaderless=True, met={MemberId("raftq-0"): each for each in met})
-    assert decide_upkeep(recorded(NEW, 1001, (MINE,)), silent) == UpToDate()
+    assert isinstance(decide_upkeep(recorded(NEW, 1001, (MINE,)), silent), ReportProblem)
 
 
 def test_leaderless_member_does_not_join_an_unrelated_cluster() -> None:
@@ -265,23 +264,37 @@ def test_leaderless_member_does_not_join_an_unrelated_cluster() -> None:
 def test_replaced_cluster_names_the_pods_of_its_replacement(snapshot: Callable[..., None]) -> None:
     met = {MemberId("raftq-4"): NEW, MemberId("raftq-3"): OLD, MemberId("raftq-0"): NEW}
     replaced = decide_replaced(recorded(NEW, 1001, (MINE, OLD)), MINE, met)
-    assert replaced == Replaced(MINE, NEW, (MemberId("raftq-0"), MemberId("raftq-4")), "shop")
+    assert (replaced.old, replaced.new, replaced.pods) == (MINE, NEW, ("raftq-0", "raftq-4"))
     snapshot(replaced.sentence)
     leader = msgspec.structs.replace(LEADER, met=met)
-    assert decide_upkeep(recorded(NEW, 1001, (MINE,)), leader) == ReportProblem(replaced.sentence)
+    assert decide_upkeep(recorded(NEW, 1001, (MINE, OLD)), leader) == ReportProblem(replaced.sentence)
+
+
+@pytest.mark.parametrize("met", [(), (OLD,)], ids=["nobody", "a third cluster"])
+def test_cluster_is_replaced_without_meeting_its_replacement(met: tuple[ClusterId, ...]) -> None:
+    found = recorded(NEW, 1001, (MINE,))
+    replaced = decide_replaced(found, MINE, {MemberId("raftq-0"): each for each in met})
+    assert (replaced.new, replaced.pods) == (NEW, ())
+    assert replaced.sentence.endswith(f"kubectl --namespace shop {removal_arguments(found, MINE)}")
+
+
+def test_replaced_cluster_does_not_record_itself_over_its_origin() -> None:
+    """OLD was recovered twice in a row, and then revived. The cluster in between must not stop it."""
+    returned = ClusterNode(record(), Term(1005), recovered_from=OLD)
+    assert isinstance(decide_upkeep(recorded(OLD, 2005, (MINE,)), returned), ReportProblem)
 
 
 @pytest.mark.parametrize(
     ("found", "met"),
     [
-        (recorded(NEW, 1001, (MINE,)), ()),
-        (recorded(NEW, 1001, (MINE,)), (OLD,)),
         (recorded(NEW, 1001, (OLD,)), (NEW,)),
         (recorded(MINE, 1001, (OLD,)), (OLD,)),
-        (recorded(MINE, 1001, (MINE,)), (NEW,)),
+        (recorded(MINE, 1001, (MINE,)), (NEW, MINE)),
         (parse_config_map(config_map({"recovered-from": MINE})), (NEW,)),
+        (parse_config_map(config_map({"cluster": NEW, "record": "?", "recovered-from": MINE})), (NEW,)),
+        (EMPTY, (NEW,)),
     ],
-    ids=["not met", "met a third", "unrelated", "the replacement itself", "recorded again", "record removed"],
+    ids=["unrelated", "the replacement itself", "recorded again", "record removed", "invalid", "empty"],
 )
 def test_other_clusters_keep_their_traffic(found: BootstrapConfigMap, met: tuple[ClusterId, ...]) -> None:
     assert decide_replaced(found, MINE, {MemberId("raftq-0"): each for each in met}) is None

@@ -54,6 +54,7 @@ class Nodes:
                 PodSet("raftq", "app=raftq"),
                 lambda cluster: None,
                 ReplacementWatch(node),
+                has_leader_label=lambda name: True,
                 leaderless_ms=4000.0,
                 metrics=ReconcileMetrics(),
                 new_cluster_if_empty=self.new_cluster_if_empty,

@@ -44,8 +44,7 @@ async def test_replaced_leader_neither_takes_the_routes_nor_adopts_their_term(ap
     assert published(api, DIRECT) == {"10.0.0.0", "fd00::0"}
 
 
-async def test_replaced_leader_serves_again_once_its_replacement_is_gone(api, members):
+async def test_replaced_leader_serves_again_once_the_recovery_is_abandoned(api, members):
     old = await replaced_leader(api, members)
-    old.node.other_clusters = {}
-    old.operator.replacement.look_for_changes()
+    old.operator.replacement.observe(None)
     await api.until(lambda: api.labelled() == {"raftq-1"} and "10.0.0.1" in published(api, DIRECT))

@@ -90,7 +90,7 @@ async def test_route_names_the_statefulset_in_the_namespace_of_the_agents(api, s
     assert api.slices["orders-leader-raftq-ipv4"]["metadata"]["annotations"]["raftq.io/release"] == "infra/raftq"
 
 
-async def test_replaced_leader_writes_no_slice_until_its_replacement_is_gone(api, running, services):
+async def test_replaced_leader_writes_no_slice_until_the_recovery_is_abandoned(api, running, services):
     watch = services._namespaces["test"]._replacement
     orphan = slice_of("gone", pod("a"), name="gone-raftq-ipv4")
     api.slices["gone-raftq-ipv4"] = orphaned = msgspec.to_builtins(orphan)
@@ -102,8 +102,7 @@ async def test_replaced_leader_writes_no_slice_until_its_replacement_is_gone(api
     await api.until(lambda: metrics["leader-service"].count and metrics["service-cache"].count > 10)
     assert api.statuses("POST") + api.statuses("PATCH") == []
 
-    services._node.other_clusters = {}
-    watch.look_for_changes()
+    watch.observe(None)
     await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
     await api.until(lambda: not api.slices["gone-raftq-ipv4"]["endpoints"])
 
