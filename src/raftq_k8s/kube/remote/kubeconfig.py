@@ -8,15 +8,15 @@ pod, the service account is used if no file selects a cluster and no user is req
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
-import yaml
 
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeconfigUnusable
-from raftq_k8s.kube.yaml_text import Unquoted, as_yaml
+from raftq_k8s.kube.yaml_reader import InvalidYaml, as_plain, read_first
+from raftq_k8s.kube.yaml_text import as_yaml
 from raftq_k8s.util.service_account import SERVICE_ACCOUNT
 
 _DEFAULT_FILE = "~/.kube/config"
@@ -174,12 +174,10 @@ def update_auth_provider(entry: UserEntry, changes: Mapping[str, str]) -> None:
     try:
         with entry.file.open("r+b") as file:
             original = file.read()
-            contents = yaml.load(original, _VerbatimLoader)
+            contents, further_documents = read_first(original)
             named = next(each for each in contents["users"] if each and each.get("name") == entry.name)
-            provider = named["user"]["auth-provider"]
-            # Change copies, because other users may share these objects through YAML aliases.
-            named["user"] = named["user"] | {"auth-provider": provider | {"config": provider["config"] | dict(changes)}}
-            text = f"{as_yaml(contents)}\n".encode()
+            named["user"]["auth-provider"]["config"] |= changes
+            text = f"{as_yaml(contents)}\n{further_documents}".encode()
             # Grow the file first, so that a full disk cannot end the write after a part of the entries.
             file.write(b"\n" * (len(text) - len(original)))
             file.flush()
@@ -188,7 +186,7 @@ def update_auth_provider(entry: UserEntry, changes: Mapping[str, str]) -> None:
             file.truncate()
     except OSError as error:
         raise KubeconfigUnusable(f"{problem}: {error.strerror}") from error
-    except (yaml.YAMLError, LookupError, TypeError, AttributeError, StopIteration):
+    except (ValueError, LookupError, TypeError, AttributeError, StopIteration):
         raise KubeconfigUnusable(f"{problem}: the file has changed in the meantime; log in again") from None
 
 
@@ -211,13 +209,12 @@ def _read_file(path: Path) -> _KubeconfigFile | None:
     Raises `KubeconfigUnusable`. The message never quotes the file's contents, which include secrets.
     """
     try:
-        contents = yaml.load(path.read_bytes(), _Loader)
-        file = None if contents is None else go_json.convert(contents, _KubeconfigFile)
+        contents, _ = read_first(path.read_bytes())
+        file = None if contents is None else go_json.convert(as_plain(contents), _KubeconfigFile)
     except OSError as error:
         raise KubeconfigUnusable(f"no usable kubeconfig: {path}: {error.strerror}") from error
-    except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        line = "" if mark is None else f", line {mark.line + 1}"
+    except InvalidYaml as error:
+        line = "" if error.line is None else f", line {error.line}"
         raise KubeconfigUnusable(f"no usable kubeconfig: {path}{line}: invalid YAML") from None
     except ValueError as error:  # includes msgspec errors, which show only the location and the types
         raise KubeconfigUnusable(f"no usable kubeconfig: {path}: {error}") from None
@@ -230,23 +227,6 @@ def _describe_missing_context(name: str, contexts: Iterable[str], files: Iterabl
         return f"no usable kubeconfig: {f'no contexts in {paths}' if paths else 'the file is empty or missing'}"
     what = f"context {name}" if name else "current context"
     return f"no {what} in the kubeconfig; use --context to select one of: {', '.join(contexts)}"
-
-
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]  # PyYAML may lack libyaml
-    """A YAML loader that leaves timestamps as strings, as they would be in JSON."""
-
-    yaml_constructors: ClassVar = {
-        **yaml.SafeLoader.yaml_constructors,
-        "tag:yaml.org,2002:timestamp": yaml.SafeLoader.construct_yaml_str,
-    }
-
-
-class _VerbatimLoader(_Loader):
-    """A YAML loader for a file that will be saved again. It does not interpret unquoted words, such as `y`."""
-
-    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        is_word = isinstance(node, yaml.ScalarNode) and not node.style and node.value
-        return Unquoted(node.value) if is_word else super().construct_object(node, deep)
 
 
 def _with_absolute_paths(file: _KubeconfigFile, folder: Path) -> _KubeconfigFile:

@@ -15,7 +15,8 @@ BOTH = [{"kind": "ConfigMap", "data": {"text": "größer\n---\n"}}, {"kind": "Se
 STREAM = f"{FIRST}---\n{SECOND}"
 WORDS = """on, 'on', Off, y, "n", 0755, '0755', 0o14, 1.10, "1.10", 1e3, 0x1F, 1_000, -0, +1, 12:30, 2026-01-02, =, ~,
   Null, True, yEs, NO, _1, 08, .5, 1e999, -0b1, 123456789012345678901, !!str 12, !!int "12", ! 12, !!binary eA==,
-  2026-01-02 03:04:05, a b, größer, "\\U0001F600", 3.0, 1.2096e+06, 1e30, 1e-7, nULL, <<, "it\\'s\""""
+  2026-01-02 03:04:05, a b, größer, "\\U0001F600", 3.0, 1.2096e+06, 1e30, 1e-7, nULL, <<, !own 12,
+  0x1ffffffffffffffff, "it\\'s\""""
 AMBIGUOUS = f"""\
 apiVersion: example.com/v1
 kind: Words

@@ -5,6 +5,8 @@ import pytest
 from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote import kubeconfig
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
+from tests.support import processes
+from tests.support.prerequisites import KUBECTL
 
 
 def contents(name, **more):
@@ -148,3 +150,67 @@ def test_context_without_a_cluster_is_explained(write, snapshot):
     with pytest.raises(KubeconfigUnusable) as raised:
         read_kubeconfig(ClusterOptions(kubeconfig=file))
     snapshot(str(raised.value))
+
+
+def as_text(user="token: a", cluster="", head=""):
+    return f"""{head}current-context: c
+contexts: [{{name: c, context: {{cluster: c, user: u}}}}]
+clusters: [{{name: c, cluster: {{server: "https://c", {cluster}}}}}]
+users:
+- name: u
+  user:
+    {user}
+"""
+
+
+FORMS = {
+    "closing separator": (as_text() + "---\n", "a"),
+    "second document": (as_text() + "---\n" + as_text("token: b"), "a"),
+    "broken second document": (as_text() + "---\n{{ a\n", "a"),
+    "text after the end": (as_text() + "...\nb: [\n", "a"),
+    "directive": (as_text(head="# comment\n%YAML 1.1\n--- # comment\n") + "---\n", "a"),
+    "empty first document": (as_text(head="---\n---\n"), None),
+    "joined files": (as_text() + as_text("token: b"), "b"),
+    "duplicate key": (as_text("token: a\n    token: b"), "b"),
+    "number as a key": (as_text(head="1: b\n"), "a"),
+    "repeated anchor": (as_text("token: *x", head="a: &x a\nb: &x b\n"), "b"),
+    "merge before a key": (as_text("<<: *x\n    token: a", head="b: &x {token: b}\n"), "a"),
+    "merge after a key": (as_text("token: a\n    <<: *x", head="b: &x {token: b}\n"), "b"),
+    "tag of a mapping": (as_text("!own {token: a}"), "a"),
+    "tag of a number": (as_text("token: !own 12"), "12"),
+    "binary": (as_text("token: !!binary YQ=="), "a"),
+    "boolean": (as_text(cluster="insecure-skip-tls-verify: y"), "a"),
+    "boolean as a string": (as_text("token: y"), None),
+    **{word: (as_text(f"token: {word}"), word) for word in ("1:20", "=", "<<", "2026-01-02", "0x1" + "f" * 16)},
+    "BOM and CRLF": (f"{as_text()}---\n".replace("\n", "\r\n").encode("utf-8-sig"), "a"),
+    "UTF-16": (f"{as_text()}---\n".encode("utf-16"), "a"),
+}
+"""Kubeconfigs, and the token that kubectl finds in each, or `None` if it refuses the file."""
+
+
+def token_in_raftq(file):
+    try:
+        return read_kubeconfig(ClusterOptions(kubeconfig=str(file))).user.token
+    except KubeconfigUnusable:
+        return None
+
+
+def token_in_kubectl(file):
+    command = ["kubectl", f"--kubeconfig={file}", "config", "view", "--raw", "--minify", "--output=json"]
+    done = processes.run(command, capture_output=True)
+    return None if done.returncode else json.loads(done.stdout)["users"][0]["user"]["token"]
+
+
+@pytest.mark.usefixtures("write")
+@pytest.mark.parametrize("token_in", [token_in_raftq, pytest.param(token_in_kubectl, marks=KUBECTL.mark)])
+@pytest.mark.parametrize("form", FORMS)
+def test_yaml_is_read_as_in_kubectl(tmp_path, form, token_in):
+    text, token = FORMS[form]
+    (tmp_path / "file").write_bytes(text if isinstance(text, bytes) else text.encode())
+    assert token_in(tmp_path / "file") == token
+
+
+def test_password_that_looks_like_an_alias_is_not_quoted(write):
+    with pytest.raises(KubeconfigUnusable, match="line 7") as raised:
+        read_kubeconfig(ClusterOptions(kubeconfig=write("file", as_text("password: *geheim"))))
+    assert "geheim" not in str(raised.value)
