@@ -1,7 +1,8 @@
 """Sends the requests of `verbs.py` for the CLI, and adds logs, port forwarding and commands in containers.
 
-Like kubectl, the client takes its server, credentials and proxy from a kubeconfig. It retries nothing. Each method
-raises a `KubeError` on failure, whose message is written for the user.
+Like kubectl, the client takes its server, credentials and proxy from a kubeconfig. If a connection breaks, it
+repeats a GET or a DELETE once, which is harmless because a DELETE names the object's uid. It retries nothing else. Each
+method raises a `KubeError` on failure, whose message is written for the user.
 """
 
 import asyncio
@@ -32,6 +33,7 @@ from raftq_k8s.kube.resources import PODS, Resource
 from raftq_k8s.kube.verbs import KubeApi, KubeRequest
 from raftq_k8s.util.connection_errors import describe_error
 from raftq_k8s.util.host_port import is_loopback
+from raftq_k8s.util.system_resolver import SystemResolver
 
 _TIMEOUT_S = 10.0
 _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}
@@ -69,7 +71,10 @@ class RemoteClient(KubeApi):
         self._tls_server_name = access.cluster.tls_server_name or None
         self._proxy = _choose_proxy(access.cluster, self._server)
         self._connector: Callable[[], aiohttp.TCPConnector] = partial(
-            aiohttp.TCPConnector, limit=0, socket_factory=partial(create_api_socket, probes=_PROBES)
+            aiohttp.TCPConnector,
+            limit=0,
+            resolver=SystemResolver(),
+            socket_factory=partial(create_api_socket, probes=_PROBES),
         )
         self._socks_errors: tuple[type[Exception], ...] = ()
         if self._proxy is not None and self._proxy.scheme.startswith("socks"):
@@ -85,7 +90,8 @@ class RemoteClient(KubeApi):
         self._credentials = UserCredentials(access if is_private else msgspec.structs.replace(access, user=User()))
 
     async def __aenter__(self) -> Self:
-        self._http = aiohttp.ClientSession(connector=self._connector(), middlewares=(self._notice_rejection,))
+        middlewares = (self._notice_rejection, self._put_at_most_once)
+        self._http = aiohttp.ClientSession(connector=self._connector(), middlewares=middlewares)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -246,6 +252,15 @@ class RemoteClient(KubeApi):
         if response.status == HTTPStatus.UNAUTHORIZED:
             self._credentials.reject()
         return response
+
+    async def _put_at_most_once(
+        self, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
+    ) -> aiohttp.ClientResponse:
+        """Hide a broken connection from aiohttp, whose second PUT would conflict with a successful first one."""
+        if request.method != "PUT":
+            return await handler(request)
+        async with self._explained():
+            return await handler(request)
 
     @asynccontextmanager
     async def _explained(self) -> AsyncIterator[None]:

@@ -13,7 +13,7 @@ import time
 from base64 import b64decode, urlsafe_b64decode
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 from urllib.parse import quote_plus
 
 import aiohttp
@@ -26,6 +26,7 @@ from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.kubeconfig import AuthProvider, UserEntry, read_user, update_auth_provider
 from raftq_k8s.kube.remote.proxy_variables import find_proxy
 from raftq_k8s.util.connection_errors import describe_error
+from raftq_k8s.util.system_resolver import SystemResolver
 
 _EXPIRY_MARGIN_S = 10.0
 _TIMEOUT_S = 30.0
@@ -148,7 +149,6 @@ class _Issuer:
     ) -> tuple[int, _Decoded]:
         """Return the response's status and its JSON body, which is empty if it is invalid. Raises `_RefreshFailed`."""
         errors: tuple[type[Exception], ...] = (aiohttp.ClientError, OSError)
-        session: dict[str, Any] = {"timeout": aiohttp.ClientTimeout(_TIMEOUT_S)}
         try:
             proxy = find_proxy(URL(url))
         except ValueError:
@@ -156,12 +156,14 @@ class _Issuer:
         if proxy is not None and proxy.scheme.startswith("socks"):
             from raftq_k8s.kube.remote import socks  # needs the pip extra `kubectl`
 
-            session["connector"] = socks.create_connector(proxy)
+            connector = socks.create_connector(proxy)
             errors = errors + socks.ERRORS
             proxy = None
+        else:
+            connector = aiohttp.TCPConnector(resolver=SystemResolver())
         try:
             async with (
-                aiohttp.ClientSession(**session) as http,
+                aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(_TIMEOUT_S)) as http,
                 # A redirect must not take the refresh token elsewhere.
                 http.request(
                     method, url, headers=headers, data=form, ssl=self._tls, proxy=proxy, allow_redirects=form is None

@@ -14,6 +14,7 @@ from raftq_k8s.cli.adopt.registry.logins import Login, applies_to
 from raftq_k8s.cli.adopt.registry.reference import parse_image
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_registry import REPOSITORY, basic, running_registry
+from tests.support.system_resolver import add_system_name
 
 DIGEST = "sha256:" + "a" * 64
 JOBS = {ImageConfig(cmd=("jobs",))}
@@ -249,3 +250,13 @@ async def test_silent_registry_times_out(registry, monkeypatch):
     registry.files["manifests/1"] = lambda request: asyncio.Event().wait()
     with pytest.raises(RegistryError):
         await read(registry.address)
+
+
+async def test_registry_is_resolved_as_the_system_does(tmp_path, monkeypatch):
+    name = add_system_name(monkeypatch)
+    certificate, tls = HttpCertificate(tmp_path, [name]), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate.certificate, certificate.key)
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate.ca))
+    async with running_registry(tls) as running:
+        running.push("1", Cmd=["jobs"])
+        assert await read(f"{name}:{running.address.rpartition(':')[2]}") == JOBS

@@ -16,8 +16,11 @@ from raftq_k8s.kube.errors import KubeconfigUnusable, KubeForbidden, KubeNotFoun
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.verbs import KubeRequest
+from tests.support.api.scripted_server import CloseConnection, Reply, ScriptedServer
 from tests.support.cli.fake_pods_api import FakePodsApi
 from tests.support.kube.cluster_authority import ClusterAuthority
+from tests.support.system_resolver import add_system_name
 
 SELECTOR = "app.kubernetes.io/name=raftq"
 
@@ -236,3 +239,24 @@ async def test_refused_access_review_denies_the_access_but_rejected_credentials_
     async with responding(401, b"{}") as kubernetes:
         with pytest.raises(KubeUnauthorized):
             await kubernetes.is_allowed("get", PODS)
+
+
+async def test_server_is_resolved_as_the_system_does(connect, api, monkeypatch):
+    server = f"https://{add_system_name(monkeypatch)}:{api.port}"
+    assert await exchange(connect(server=server, **{"tls-server-name": "127.0.0.1"})) == b"\0hello"
+
+
+@pytest.mark.parametrize("scheme", ["http", "socks5"])
+async def test_proxy_is_resolved_as_the_system_does(connect, proxy, monkeypatch, scheme):
+    address = proxy.address.replace("127.0.0.1", add_system_name(monkeypatch))
+    cluster = {"server": "https://api.example", "insecure-skip-tls-verify": True, "proxy-url": f"{scheme}://{address}"}
+    assert await exchange(connect(**cluster)) == b"\0hello"
+
+
+@pytest.mark.parametrize(("method", "attempts"), [("GET", 2), ("DELETE", 2), ("PUT", 1), ("PATCH", 1), ("POST", 1)])
+async def test_only_harmless_requests_are_repeated_if_the_connection_breaks(connect, method, attempts):
+    async with ScriptedServer(Reply(200), CloseConnection()) as server, connect(server=server.url) as kubernetes:
+        await kubernetes.call(KubeRequest("GET", "/first"), bytes)
+        with pytest.raises(KubeUnreachable):
+            await kubernetes.call(KubeRequest(method, "/second"), bytes)
+    assert server.requests == ["GET /first", *[f"{method} /second"] * attempts]

@@ -12,7 +12,9 @@ from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
 from tests.support import processes
+from tests.support.api.scripted_server import ScriptedServer, json_reply
 from tests.support.kube.login_servers import FRESH, id_token, login_server
+from tests.support.system_resolver import add_system_name
 
 
 @pytest.fixture
@@ -55,7 +57,9 @@ async def test_refreshed_tokens_are_saved_only_for_the_requested_user(server, fi
     """The user is defined in the second and the third file, and shares its definition with another user."""
     shared, real, last = server.oidc_user(), tmp_path / "real", tmp_path / "last"
     file.write_text(json.dumps(kubeconfig(admin=shared)))
-    real.write_text("# a long comment\n" * 500 + yaml.safe_dump(kubeconfig(twin=shared, viewer=shared)))
+    text = yaml.safe_dump(kubeconfig(twin=shared, viewer=shared)).replace(": y\n", ": 'y'\n")
+    further = "---\n# kubectl reads no further\nusers: []\n"
+    real.write_text("# a long comment\n" * 500 + f"---\n{text}preferences: {{colors: y}}\n{further}")
     real.chmod(0o640)
     (tmp_path / "link").symlink_to(real)
     last.write_text(json.dumps(kubeconfig(viewer=shared)))
@@ -64,8 +68,11 @@ async def test_refreshed_tokens_are_saved_only_for_the_requested_user(server, fi
 
     assert await token_of(as_viewer()) == FRESH
     refreshed = server.oidc_user(id_token=FRESH, refresh_token="geheim-next")
-    assert yaml.safe_load(real.read_text()) == kubeconfig(twin=shared, viewer=refreshed)
-    assert "current-context: y\n" in real.read_text()  # quotes would change what kubectl reads
+    saved = real.read_text()
+    assert saved.endswith(f"colors: y\n{further}")  # quotes would change what kubectl reads
+    expected = kubeconfig(twin=shared, viewer=refreshed) | {"preferences": {"colors": "y"}}
+    assert yaml.safe_load(saved.removesuffix(further)) == expected
+    assert "current-context: 'y'\n" in saved
     assert real.stat().st_mode & 0o777 == 0o640
     assert (file.read_text(), last.read_text()) == others
 
@@ -100,6 +107,13 @@ async def test_issuer_without_a_configured_authority_must_be_trusted_by_the_syst
     server.authority.replace(tmp_path / "system.crt")
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.crt"))
     assert await token_of(as_viewer()) == FRESH
+
+
+async def test_issuer_is_resolved_as_the_system_does(server, file, monkeypatch):
+    async with ScriptedServer(json_reply(200, {"token_endpoint": f"{server.url}/issuer/token"})) as issuer:
+        url = f"http://{add_system_name(monkeypatch)}:{issuer.port}"
+        file.write_text(json.dumps(kubeconfig(viewer=server.oidc_user(idp_issuer_url=url))))
+        assert await token_of(as_viewer()) == FRESH
 
 
 async def test_token_endpoint_is_verified_too(server, file, tmp_path):

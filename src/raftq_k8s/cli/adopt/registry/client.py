@@ -28,6 +28,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.remote.proxy_variables import find_proxy
 from raftq_k8s.util.connection_errors import describe_error
 from raftq_k8s.util.host_port import is_loopback
+from raftq_k8s.util.system_resolver import SystemResolver
 from raftq_k8s.util.tls_context import create_tls_context
 
 MAX_BYTES: Final = 4 * 1024 * 1024
@@ -96,7 +97,7 @@ class RegistryClient:
     async def __aenter__(self) -> Self:
         context = create_tls_context()
         context.load_default_certs()
-        connector = aiohttp.TCPConnector(ssl=context)
+        connector = aiohttp.TCPConnector(ssl=context, resolver=SystemResolver())
         self._http = aiohttp.ClientSession(connector=connector, timeout=TIMEOUT, cookie_jar=aiohttp.DummyCookieJar())
         return self
 
