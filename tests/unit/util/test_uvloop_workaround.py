@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.client import http
-from raftq_k8s.features.application import webhook
 from raftq_k8s.kube import client
 from raftq_k8s.transport import websocket
+from raftq_k8s.util import application_session
 from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 ADDRESS = (socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", 1))
@@ -33,7 +33,7 @@ def test_explicit_close():
         os.fstat(descriptor)
 
 
-@pytest.mark.parametrize("module", [websocket, client, http, webhook], ids=lambda module: module.__name__)
+@pytest.mark.parametrize("module", [websocket, client, http, application_session], ids=lambda module: module.__name__)
 def test_all_http_clients_use_such_sockets(module):
     text = Path(module.__file__).read_text()
     parts = ("ClientSession(", "TCPConnector(", "socket_factory=")

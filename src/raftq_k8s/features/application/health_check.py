@@ -7,8 +7,8 @@ from ipaddress import ip_address
 import aiohttp
 
 from raftq_k8s.run.probes import split_health_check
+from raftq_k8s.util.application_session import create_application_session
 from raftq_k8s.util.host_port import is_loopback, parse_ip
-from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 
 class ApplicationHealthCheck:
@@ -54,10 +54,5 @@ async def get_status(url: str) -> int:
 
     As with Kubernetes probes, certificates are not verified. Raise `aiohttp.ClientError` or `OSError` on failure.
     """
-    connector = aiohttp.TCPConnector(socket_factory=create_client_socket, ssl=False)
-    no_timeout = aiohttp.ClientTimeout(total=None)
-    async with (
-        aiohttp.ClientSession(connector=connector, timeout=no_timeout) as session,
-        session.get(url, allow_redirects=False) as response,
-    ):
+    async with create_application_session(tls=None) as session, session.get(url, allow_redirects=False) as response:
         return response.status

@@ -12,9 +12,9 @@ from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.kube.objects import Lease, Uid
 from raftq_k8s.state.commands import ElectionStarting
+from raftq_k8s.util.application_session import create_application_session
 from raftq_k8s.util.control_loop import all_completed
 from raftq_k8s.util.host_port import join_address
-from raftq_k8s.util.uvloop_workaround import create_client_socket
 
 CHECK_S: Final = 1.0
 """Seconds between the HTTP checks that ask each pod whether it is the workload's leader.
@@ -54,8 +54,7 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, CandidatePod]) -> se
         except (TimeoutError, aiohttp.ClientError, OSError):
             pass
 
-    connector = aiohttp.TCPConnector(socket_factory=create_client_socket, ssl=False)  # `ssl=False`: no verification
-    async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=CHECK_S)) as session:
+    async with create_application_session(tls=None, timeout_s=CHECK_S) as session:
         await all_completed(poll(session, uid, each) for uid, each in listed.items())
     return found
 
