@@ -21,12 +21,12 @@ _CHART_NAME = "raftq.here.svc"
 
 
 class Issued:
-    """A certificate and its key. Without `names`, it is a CA. Without `issuer`, it signs itself.
+    """A certificate and its key. By default, it is a CA unless it has `names`. Without `issuer`, it signs itself.
 
     `may_sign` is the key usage `keyCertSign`. With `None`, the certificate has no extension `keyUsage`.
     """
 
-    def __init__(self, subject, issuer=None, *, names=(), days=365, may_sign=True, key=None):
+    def __init__(self, subject, issuer=None, *, names=(), days=365, may_sign=True, key=None, is_ca=None):
         self.key = key or ec.generate_private_key(ec.SECP256R1())
         self.subject = x509.Name.from_rfc4514_string(f"CN={subject}")
         issuer, now = issuer or self, datetime.now(UTC)
@@ -34,12 +34,13 @@ class Issued:
             x509.CertificateBuilder(issuer.subject, self.subject, self.key.public_key(), x509.random_serial_number())
             .not_valid_before(now - timedelta(days=30))
             .not_valid_after(now + timedelta(days=days))
-            .add_extension(x509.BasicConstraints(not names, None), critical=True)
+            .add_extension(x509.BasicConstraints(not names if is_ca is None else is_ca, None), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(self.key.public_key()), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()), critical=False)
         )
         if names:
-            builder = builder.add_extension(x509.SubjectAlternativeName(map(x509.DNSName, names)), critical=False)
+            typed = [x509.DNSName(each) if isinstance(each, str) else each for each in names]
+            builder = builder.add_extension(x509.SubjectAlternativeName(typed), critical=False)
         if may_sign is not None:
             usage = x509.KeyUsage(True, False, False, False, False, may_sign, False, False, False)
             builder = builder.add_extension(usage, critical=True)

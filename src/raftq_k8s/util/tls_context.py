@@ -8,6 +8,8 @@ The rules follow those of Go, and therefore of kubectl and Prometheus, where Pyt
   certificates of EKS and MicroK8s. Extensions that are present are enforced. From Python 3.13,
   `ssl.create_default_context` rejects such certificates (`VERIFY_X509_STRICT`).
 
+Unlike Go, the contexts accept the common name of a certificate that has no DNS name in `subjectAltName`.
+
 `raftq run` imports this module, so it may use only the standard library. The pod of `helm test` repeats these rules,
 because the image can have another version than the chart.
 """

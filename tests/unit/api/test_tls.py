@@ -3,9 +3,11 @@
 import codecs
 import ssl
 import time
+from ipaddress import ip_address
 
 import pytest
 from aiohttp import ClientSession
+from cryptography.x509 import DNSName, IPAddress
 
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
@@ -14,6 +16,7 @@ from raftq_k8s.node.status import RaftRole
 from raftq_k8s.util.reloading_file import UnusableFile
 from raftq_k8s.util.tls_files import handshake_in_memory
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
+from tests.support.certificate_shapes import ROOT, Issued, write_secret
 
 DAY_S = 86_400
 
@@ -113,6 +116,30 @@ def test_expired_certificate_lets_the_agent_start_but_fails_verification(certifi
         served(tls, tls.client_context())
 
 
+@pytest.mark.parametrize(
+    ("names", "own_host", "is_reported"),
+    [
+        ([], SERVER_NAME, True),
+        ([IPAddress(ip_address("127.0.0.1"))], SERVER_NAME, True),
+        ([IPAddress(ip_address("127.0.0.1"))], "127.0.0.1", False),
+        ([DNSName(SERVER_NAME)], SERVER_NAME, False),
+    ],
+    ids=["no subjectAltName", "only an address", "reached by its address", "DNS name"],
+)
+def test_certificate_with_its_name_only_in_the_subject_is_used_and_reported_once_for_each_load(
+    tmp_path, caplog, names, own_host, is_reported
+):
+    def issue():
+        return write_secret(tmp_path, [Issued(SERVER_NAME, ROOT, names=names, may_sign=False, is_ca=False)], [ROOT])
+
+    tls = HttpTls(*issue(), own_host=own_host)
+    assert [tls.report().common_name_only for _ in range(2)] == [is_reported] * 2
+    assert [each.levelname for each in caplog.records] == ["WARNING"] * is_reported
+    issue()
+    tls.server_context()
+    assert [each.levelname for each in caplog.records].count("WARNING") == 2 * is_reported
+
+
 def test_files_may_have_a_byte_order_mark_and_windows_line_ends(certificate):
     pem = certificate.ca.read_text()
     for path in certificate.certificate, certificate.key, certificate.ca:
@@ -157,7 +184,7 @@ async def test_tls_only_serves_nothing_but_probes_and_its_description_in_plain_h
     }
     async with http.get("/v1/tls") as response:
         expected = {"enabled": True, "only": True, "server_name": SERVER_NAME, "ca": certificate.ca.read_text()}
-        assert await response.json() == expected | {"self_signed": False}
+        assert await response.json() == expected | {"self_signed": False, "common_name_only": False}
     async with http.get(f"https://localhost:{api.port}/v1/status", ssl=certificate.client_context()) as response:
         assert response.status == 200
 
@@ -167,7 +194,7 @@ async def test_agent_without_a_certificate_says_so(raftq):
     await api.start()
     async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/v1/tls") as response:
         expected = {"enabled": False, "only": False, "server_name": None, "ca": None, "self_signed": False}
-        assert await response.json() == expected
+        assert await response.json() == expected | {"common_name_only": False}
     await api.close()
 
 

@@ -37,6 +37,8 @@ class ReleaseTls(msgspec.Struct, frozen=True):
     """The CA certificates in PEM format, or `None` if the system's CAs verify the agents."""
     self_signed: bool = False
     """Whether the agents' certificate is its own CA."""
+    common_name_only: bool = False
+    """Whether the agents' certificate has `server_name` only as its common name."""
 
 
 def may_serve_tls(pod: Pod) -> bool:

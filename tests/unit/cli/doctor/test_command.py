@@ -118,8 +118,11 @@ def test_removed_member_is_not_checked(raftq, tmp_path, closed_address):
     assert (states["DNS"], states.get("peers")) == ("ok", None)
 
 
-@pytest.mark.parametrize(("body", "states"), [(b'{"self_signed": true}', ["warning"]), (b"{}", [])])
-def test_certificate_that_is_its_own_ca_gets_a_warning(raftq, monkeypatch, body, states):
+@pytest.mark.parametrize(
+    ("body", "states"),
+    [(b'{"self_signed": true}', ["warning"]), (b'{"common_name_only": true}', ["warning"]), (b"{}", [])],
+)
+def test_certificate_that_is_its_own_ca_or_lacks_dns_names_gets_a_warning(raftq, monkeypatch, body, states):
     send = Client.send
 
     async def report_tls(client, request, *arguments):
