@@ -108,7 +108,7 @@ def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool, untou
     """
     if is_confirmed:
         return None
-    if not sys.stdin.isatty():
+    if sys.stdin is None or not sys.stdin.isatty():
         return fail("cannot ask for confirmation without a terminal; pass --yes to confirm", Exit.USAGE)
     print("\n".join(f" {fact}" for fact in facts))
     print(f"\n {consequence}\n")

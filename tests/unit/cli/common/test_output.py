@@ -73,3 +73,8 @@ def test_terminal_without_utf8_gets_other_signs(monkeypatch, encoding, printed):
     allow_any_encoding()
     print("● a · b → 字", flush=True)
     assert terminal.getvalue() == printed
+
+
+def test_confirmation_is_refused_if_standard_input_is_closed(monkeypatch):
+    monkeypatch.setattr(sys, "stdin", None)
+    assert output.confirm([], "", is_confirmed=False) == output.Exit.USAGE
