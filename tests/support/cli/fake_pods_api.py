@@ -181,7 +181,7 @@ class FakePodsApi:
             aiohttp.ClientSession() as session,
             session.get(url, params=request.query, headers=sent, ssl=False) as response,
         ):
-            body, kept = await response.read(), ("Content-Type", "X-Raftq-Applied-Index")
+            body, kept = await response.read(), ("Content-Type", "ETag", "X-Raftq-Applied-Index")
             headers = {name: response.headers[name] for name in kept if name in response.headers}
             answer = web.StreamResponse(status=response.status, headers=headers)
             answer.content_length = len(body)
