@@ -14,6 +14,7 @@ from raftq_k8s.cli.adopt.probes import PROBES, failure_s, read_probes
 from raftq_k8s.cli.adopt.readiness import patience_s, trial_s_of
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.common.wrapper_options import options_of
+from raftq_k8s.cli.doctor.release.images import UNUSABLE_IMAGE
 from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.models.elections import ElectionStatus
@@ -26,10 +27,8 @@ _HOPELESS: Final = {
     "CrashLoopBackOff",
     "CreateContainerConfigError",
     "CreateContainerError",
-    "ErrImageNeverPull",
-    "ImagePullBackOff",
-    "InvalidImageName",
     "RunContainerError",
+    *UNUSABLE_IMAGE - {"ErrImagePull", "RegistryUnavailable"},  # the kubelet retries a first failed pull
 }
 """Values of a container's `state.waiting.reason` that count as a failure to start."""
 

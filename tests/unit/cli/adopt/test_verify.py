@@ -80,13 +80,14 @@ RESTARTED = {
             {"initContainerStatuses": [{"name": "raftq", **waiting("ImagePullBackOff")}]},
             "ImagePullBackOff.*pull access denied",
         ),
+        (of_program(**waiting("ImageInspectError")), "cannot start: ImageInspectError"),
         (CRASHING, "CrashLoopBackOff.*127.*raftq run: no answer from the agent"),
         (
             of_program(state={"terminated": {"exitCode": 128, "reason": "StartError", "message": "read-only"}}),
             "128.*read-only",
         ),
     ],
-    ids=["image", "crash", "runtime"],
+    ids=["image", "ambiguous image", "crash", "runtime"],
 )
 async def test_container_that_does_not_start_is_named(status, named):
     world = DeploymentWorld(deployment())
