@@ -30,6 +30,11 @@ def test_plain_manifests_create_a_cluster(release: Release) -> None:
     eventually(answers, "an answer of the leader")
 
 
+def test_claims_are_protected_from_argo_cd(release: Release) -> None:
+    annotations = release.get("pvc", "data-raftq-0")["metadata"]["annotations"]
+    assert annotations["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
+
+
 def test_documented_helm_command_rejects_only_an_unsafe_change(
     release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -179,6 +179,8 @@ def test_admin_of_a_namespace_may_install_the_chart_only_without_the_direct_rout
     with pytest.raises(CommandFailed, match="attempting to grant RBAC permissions not currently held"):
         helm("install", "direct", CHART, *as_installer, "--set", "replicaCount=0")
     helm("uninstall", "direct", *as_installer)
+    # Only an installation with pods lists the PVCs.
+    helm("install", "other", CHART, *as_installer, "--set", "directRoute.enabled=false", "--dry-run=server")
     helm("install", "other", CHART, *as_installer, "--set", "directRoute.enabled=false,replicaCount=0")
     helm("uninstall", "other", *as_installer)
 

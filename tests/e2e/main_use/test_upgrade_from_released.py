@@ -14,7 +14,7 @@ from tests.soak.checked_clients import CheckedClients
 from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.backup_manual import Manual
-from tests.support.cluster.cluster_access import Access, CommandFailed, Image, Object
+from tests.support.cluster.cluster_access import MANIFESTS, Access, CommandFailed, Image, Object, run
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import DIRECT, LOCAL, NAME, Release, namespace
 from tests.support.cluster.scraping import assert_prometheus_scrapes, generate_jobs
@@ -22,6 +22,7 @@ from tests.support.cluster.tls_access import TlsAccess
 from tests.support.cluster.tls_release import OWN_CERTIFICATE, HardenedRelease, issue_certificate, removing_cluster_role
 from tests.support.cluster.untuned_client import UntunedClient
 from tests.support.cluster.web_example import PORT, Visitors, WebExample
+from tests.support.documented_commands import blocks
 from tests.support.prerequisites import PROMETHEUS
 from tests.support.releases.released_main import RELEASE, RELEASE_VERSION, source_of
 from tests.support.waiting import eventually
@@ -119,6 +120,36 @@ def test_upgrade_and_rollback_lose_nothing_and_give_no_false_answer(
         assert isinstance(release.client_access, TlsAccess) == (values == "default")
         assert release.access.ask(service, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).status == 401
         assert policies(release) == before != {}
+
+
+@pytest.mark.long
+def test_manifests_upgrade_and_roll_back_with_the_documented_commands(
+    access: Access, extra_image: Image, image: Image, tmp_path: Path
+) -> None:
+    """Without access to the cluster, the chart cannot keep the claim templates, so the StatefulSet is replaced."""
+    released = source_of(RELEASE) / "deploy" / "manifests"
+    with namespace(f"manifests-{RELEASE}") as name, Release(access, name) as release:
+
+        def run_documented(start: str) -> None:
+            pods = ("get", "pods,pvc", "--output=jsonpath={.items[*].metadata['uid','deletionTimestamp']}")
+            before = release.kubectl(*pods)
+            [text] = [block.text for block in blocks() if block.matches(("docs/gitops.md", start))]
+            run("sh", "-c", text.replace("--namespace raftq", f"--namespace {name}"))
+            assert release.kubectl(*pods) == before
+
+        release.apply_manifests(extra_image, tmp_path, released)
+        release.wait_settled()
+        first = cluster(release)
+        with pytest.raises(CommandFailed, match="Forbidden"):
+            release.apply_manifests(image, tmp_path)
+        run_documented("kubectl --namespace raftq annotate pvc")
+        assert "Prune=false,Delete=false" in release.get("pvc", f"data-{NAME}-0")["metadata"]["annotations"].values()
+        for target, manifests, version in ((image, MANIFESTS, VERSION), (extra_image, released, RELEASE_VERSION)):
+            run_documented("kubectl --namespace raftq delete statefulset")
+            release.apply_manifests(target, tmp_path, manifests)
+            release.wait_settled()
+            assert {release.status(member)["version"] for member in release.members} == {version}
+            assert cluster(release) == first
 
 
 @pytest.mark.long

@@ -798,6 +798,9 @@ spec:
       labels:
         app.kubernetes.io/name: raftq
         app.kubernetes.io/instance: raftq
+      annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
     spec:
       accessModes:
       - ReadWriteOnce

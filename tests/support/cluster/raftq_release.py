@@ -165,11 +165,11 @@ class Release:
         except CommandFailed as error:
             raise AssertionError(f"{error}\n{self.evidence()}") from None
 
-    def apply_manifests(self, image: Image, overlay: Path) -> None:
+    def apply_manifests(self, image: Image, overlay: Path, manifests: Path = MANIFESTS) -> None:
         """Install the plain manifests instead of the chart, with a Kustomize overlay in the empty folder `overlay`."""
         replaced = {"name": "localhost/raftq", "newName": image.repository}
         replaced |= {"digest": image.digest} if image.digest else {"newTag": image.tag}
-        base = os.path.relpath(MANIFESTS.resolve(), overlay.resolve())
+        base = os.path.relpath(manifests.resolve(), overlay.resolve())
         (overlay / "kustomization.yaml").write_text(
             json.dumps({"namespace": self.namespace, "resources": [base], "images": [replaced]})
         )

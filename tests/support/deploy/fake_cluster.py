@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 Object = dict[str, Any]
 KINDS = {
-    "v1": ("Pod", "Secret", "ConfigMap", "Service", "ServiceAccount"),
+    "v1": ("Pod", "Secret", "ConfigMap", "Service", "ServiceAccount", "PersistentVolumeClaim"),
     "apps/v1": ("StatefulSet", "DaemonSet"),
     "batch/v1": ("CronJob",),
     "policy/v1": ("PodDisruptionBudget",),

@@ -222,3 +222,18 @@ def test_every_value_has_a_description() -> None:
 
     schema = json.loads((CHART / "values.schema.json").read_text())
     assert without(schema, "") == []
+
+
+@pytest.mark.parametrize("zone", ["zone-a,zone-b", "zone a", "zone-a ", "region/zone", "-a", "a" * 64])
+def test_leader_zone_that_no_node_can_have_is_rejected(deployment: Deployment, zone: str) -> None:
+    with pytest.raises(Refused) as refused:
+        deployment.template(leaderZone=zone)
+    assert "leaderZone" in refused.value.chart_message
+
+
+@pytest.mark.parametrize("zone", ["1", "eu-west-1a", "Uocm_PHX.AD-1", "a" * 63])
+def test_any_label_value_is_a_leader_zone_and_a_missing_pod_may_have_a_priority(
+    deployment: Deployment, zone: str
+) -> None:
+    agent = deployment.template(leaderZone=zone, leaderPriority={"3": 10}).agent()
+    assert {"name": "RAFTQ_LEADER_ZONE", "value": zone} in agent["env"]

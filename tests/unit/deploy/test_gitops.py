@@ -2,10 +2,7 @@
 
 import re
 
-import yaml
-
 from tests.support.deploy.rendered_chart import CHART, Deployment, template_code
-from tests.support.documented_commands import blocks
 from tests.support.paths import REPOSITORY
 
 DOCS = REPOSITORY / "docs"
@@ -20,6 +17,7 @@ SKIPPED_CHECKS = {
     "raftq.validateKeptPort": ["adds the proxy", "port name"],
     "raftq.validateKeptUser": ["keep the user 65532"],
     "raftq.validateLeaderPort": ["to a proxy port"],
+    "raftq.validateLeftClaims": ["PVCs of an earlier installation"],
     "raftq.validatePeersMethod": ["`peers.authentication`"],
     "raftq.validatePeersSecret": ["`peers.secretName`"],
     "raftq.validateProtocols": ["Helm 3"],
@@ -65,18 +63,9 @@ def test_every_section_that_deletes_the_statefulset_first_links_to_the_protectio
     assert [each.splitlines()[0] for each in introductions if not link.search(each)] == []
 
 
-def test_documented_application_does_not_track_the_volumes(deployment: Deployment) -> None:
-    [example] = [block.text for block in blocks() if block.matches(("docs/gitops.md", "apiVersion: argoproj.io"))]
-    application = yaml.safe_load(example)
-    statefulset = deployment.template(release=application["spec"]["source"]["helm"]["releaseName"]).one("StatefulSet")
-    labels = statefulset["spec"]["selector"]["matchLabels"]
-    assert application["metadata"]["name"] != labels["app.kubernetes.io/instance"]
-
-
-def test_pods_keep_argo_cd_from_pruning_without_a_change_of_the_claim_templates(deployment: Deployment) -> None:
-    """Argo CD prunes higher waves first, so the PVCs come last. An annotation in a claim template fails upgrades."""
+def test_pods_keep_argo_cd_from_pruning_while_the_statefulset_is_replaced(deployment: Deployment) -> None:
+    """Argo CD prunes higher waves first, so PVCs without annotations come last."""
     spec = deployment.template(podAnnotations={"team": "shop"}).one("StatefulSet")["spec"]
     annotations = spec["template"]["metadata"]["annotations"]
     assert annotations["argocd.argoproj.io/sync-options"] == "Prune=false"
     assert int(annotations["argocd.argoproj.io/sync-wave"]) > 0
-    assert "annotations" not in spec["volumeClaimTemplates"][0]["metadata"]

@@ -214,7 +214,7 @@ def test_helm_3_changes_the_protocols_of_a_port_only_by_removing_its_number(depl
     tcp, both = [8080, 53], [8080, 53, {"port": 53, "protocol": "UDP"}]
     for before, after in ((tcp, both), (both, tcp)):
         objects = running(install(deployment, leaderPorts=before), ready=0)
-        assert "Helm 4" in rejection(deployment, objects, leaderPorts=after)
+        assert "Helm 4 with --server-side=true" in rejection(deployment, objects, leaderPorts=after)
         upgrade(deployment, objects, leaderPorts=before[::-1])
         upgrade(deployment, running(upgrade(deployment, objects, leaderPorts=[8080])), leaderPorts=after)
 

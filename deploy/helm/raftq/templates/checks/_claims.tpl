@@ -1,4 +1,4 @@
-{{/* Checks the claim templates, which an upgrade cannot change. */}}
+{{/* Checks the volumes of a new installation, and the claim templates, which an upgrade cannot change. */}}
 
 {{/*
 Reject new volumes smaller than 64Mi, which would soon be permanently full: the agent reserves 16 MiB, and the Raft log
@@ -13,6 +13,45 @@ made them larger than requested.
 {{- end -}}
 
 {{/*
+Reject an installation in which no pod has a PVC, while the PVC of another ordinal exists. The bootstrap record was
+deleted with the earlier installation, so the agents would start a second, empty cluster.
+*/}}
+{{- define "raftq.validateLeftClaims" -}}
+{{- $start := int .Values.ordinalsStart -}}
+{{- $count := int .Values.replicaCount -}}
+{{- $prefix := printf "data-%s-" (include "raftq.name" .) -}}
+{{- $left := list -}}
+{{- $isAnyUsed := false -}}
+{{- range (include "raftq.lookUpClaims" . | fromJson).items -}}
+{{- if and (regexMatch (printf "^%s(0|[1-9][0-9]*)$" $prefix) .metadata.name) (not .metadata.deletionTimestamp) -}}
+{{- $left = append $left .metadata.name -}}
+{{- $index := sub (trimPrefix $prefix .metadata.name | atoi) $start -}}
+{{- if and (ge $index 0) (lt $index $count) }}{{ $isAnyUsed = true }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- if and $left (not $isAnyUsed) -}}
+{{- fail (printf (print
+  "an earlier installation has left PVCs that may hold its data (%s), but with replicaCount %d and ordinalsStart %d, no "
+  "pod would use them, so the agents would start a new, empty cluster. To keep the data, set these values so that the "
+  "earlier pods start again. To start empty, first delete those PVCs (docs/upgrade.md#uninstall)"
+) (join ", " $left) $count $start) -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Return the steps that replace the StatefulSet. Without it, Argo CD can prune the PVCs of a claim template that does not
+protect them. Arguments: context, running StatefulSet.
+*/}}
+{{- define "raftq.replacementSteps" -}}
+{{- $isProtected := true -}}
+{{- range (index . 1).spec.volumeClaimTemplates -}}
+{{- if not (dig "annotations" "argocd.argoproj.io/sync-options" "" .metadata | contains "Prune=false") }}{{ $isProtected = false }}{{ end -}}
+{{- end -}}
+{{- if not $isProtected }}protect the PVCs if you use Argo CD (docs/gitops.md#protect-the-volumes-from-argo-cd), then {{ end -}}
+{{- printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods" (index . 1).metadata.name (index . 0).Release.Namespace -}}
+{{- end -}}
+
+{{/*
 Reject a change of the agents' claim template. Kubernetes would reject it too, but only after Helm has changed other
 objects. Arguments: context, running StatefulSet.
 */}}
@@ -22,7 +61,7 @@ objects. Arguments: context, running StatefulSet.
 {{- $claim := first (index . 1).spec.volumeClaimTemplates -}}
 {{- $size := $claim.spec.resources.requests.storage -}}
 {{- $class := hasKey $claim.spec "storageClassName" | ternary ($claim.spec.storageClassName | default "-") "" -}}
-{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods" $name (index . 0).Release.Namespace -}}
+{{- $steps := include "raftq.replacementSteps" . -}}
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
@@ -34,7 +73,8 @@ objects. Arguments: context, running StatefulSet.
 {{- if ne $class ($values.storageClass | default "") -}}
 {{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, %s. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $steps) -}}
 {{- end -}}
-{{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
+{{- $annotations := include "raftq.claimAnnotations" (list (index . 0) "data" $values.annotations) -}}
+{{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) $annotations) -}}
 {{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. To change it for new volumes only, %s. Existing PVCs keep their access mode, and you can change their annotations with kubectl. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" $steps) -}}
 {{- end -}}
 {{- end -}}
@@ -46,7 +86,7 @@ Arguments: context, running StatefulSet.
 {{- define "raftq.validateExtraClaims" -}}
 {{- $root := index . 0 -}}
 {{- $name := (index . 1).metadata.name -}}
-{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade with replicaCount set to the current number of pods" $name $root.Release.Namespace -}}
+{{- $steps := include "raftq.replacementSteps" . -}}
 {{- $wanted := include "raftq.extraClaims" $root | fromYamlArray -}}
 {{- $wantedNames := list -}}
 {{- range $wanted }}{{ $wantedNames = append $wantedNames .metadata.name }}{{ end -}}

@@ -65,7 +65,8 @@ so it would remove both protocols instead of one, or add none.
 {{- if and $current (not (deepEqual $current $wanted)) (gt (max (len $current) (len $wanted)) 1) -}}
 {{- fail (printf (print
   "leaderPorts: the Service port %s would change from %s to %s, which Helm 3 cannot apply, because it merges ports by "
-  "number alone. Use Helm 4, or remove all entries for the port %[1]s in one upgrade, and add them in the next"
+  "number alone. Use Helm 4 with --server-side=true, or remove all entries for the port %[1]s in one upgrade, and add "
+  "them in the next"
 ) $number (join " and " $current) (join " and " $wanted)) -}}
 {{- end -}}
 {{- end -}}

@@ -9,9 +9,9 @@
 Render the pod annotations that keep Argo CD from pruning the pods and PVCs while the StatefulSet is replaced. If Argo CD
 tracks by label and the Application is named NAME, it prunes every pod and PVC that has no StatefulSet.
 
-The PVCs cannot be annotated here, because claim templates are immutable and do not affect existing PVCs. The pods' sync
-wave protects them instead. Argo CD prunes in the reverse order of the waves, so the PVCs move behind the wave that
-creates the StatefulSet, and by then they have an owner again. Argo CD ignores these annotations on pods with an owner.
+The sync wave is for PVCs that are older than their annotations (`raftq.claimAnnotations`). Argo CD prunes in the reverse
+order of the waves, so those PVCs move behind the wave that creates the StatefulSet, and by then they have an owner
+again. Argo CD ignores these annotations on pods with an owner.
 */}}
 {{- define "raftq.pruneProtection" -}}
 argocd.argoproj.io/sync-options: Prune=false
@@ -60,8 +60,42 @@ because claim templates are immutable.
 {{- range $claims -}}
 {{- $_ := merge . (dict "apiVersion" "v1" "kind" "PersistentVolumeClaim") -}}
 {{- $_ := set .metadata "labels" (set (.metadata.labels | default dict) "raftq.io/volume" "application") -}}
+{{- $metadata := .metadata -}}
+{{- with include "raftq.claimAnnotations" (list $ .metadata.name .metadata.annotations) | fromJson -}}
+{{- $_ := set $metadata "annotations" . -}}
+{{- end -}}
 {{- end -}}
 {{- toYaml $claims -}}
+{{- end -}}
+
+{{/*
+Return the annotations of a claim template as JSON: the user's, and the options that keep Argo CD from deleting the PVCs
+and from reporting them as out of sync. An option that the user has set keeps its value. A running claim template that
+lacks the options does not get them, because Kubernetes would reject the upgrade. Arguments: context, name of the claim
+template, the user's annotations.
+*/}}
+{{- define "raftq.claimAnnotations" -}}
+{{- $given := index . 2 | default dict -}}
+{{- $protection := dict -}}
+{{- range $key, $defaults := dict
+  "argocd.argoproj.io/sync-options" (list "Prune=false" "Delete=false")
+  "argocd.argoproj.io/compare-options" (list "IgnoreExtraneous")
+-}}
+{{- $options := get $given $key | default "" | toString | nospace | splitList "," | compact -}}
+{{- $names := list -}}
+{{- range $options }}{{ $names = append $names (splitList "=" . | first) }}{{ end -}}
+{{- range $defaults -}}
+{{- if not (has (splitList "=" . | first) $names) }}{{ $options = append $options . }}{{ end -}}
+{{- end -}}
+{{- $_ := set $protection $key (join "," $options) -}}
+{{- end -}}
+{{- $annotations := merge (deepCopy $protection) $given -}}
+{{- range $running := dig "spec" "volumeClaimTemplates" list (index . 0).Values.running.statefulSet -}}
+{{- range $key, $value := eq $running.metadata.name (index $ 1) | ternary $protection dict -}}
+{{- if ne $value (dig "annotations" $key "" $running.metadata) }}{{ $annotations = $given }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $annotations -}}
 {{- end -}}
 
 {{- /*
