@@ -109,12 +109,13 @@ async def ask_revision(api: RemoteClient, pod: str) -> int | None:
 async def _ask(
     api: RemoteClient, pod: str, command: Sequence[str], kind: type[_Printed], timeout_s: float
 ) -> _Printed | None:
-    """Return the JSON that a command prints, or `None`. Raises `KubeUnreachable` if the connection fails."""
+    """Return the JSON that a command prints, or `None`. Raises `KubeUnreachable` if exec does not connect."""
     printed = bytearray()
     try:
         await _run(api, pod, command, printed, timeout_s)
     except KubeUnreachable:
-        raise
+        if not printed:
+            raise
     except KubeError:
         pass  # without a leader, `raftq status` prints the status and fails
     try:

@@ -290,6 +290,17 @@ def test_agent_that_has_just_crashed_again_is_no_reason_to_refuse(raftq, world):
     assert (outcome.code, "IS SERVING" in outcome.err) == (0, True)
 
 
+def test_status_counts_although_its_exit_code_never_arrives(raftq, world):
+    async def lose_exit_code(pod, container, *others):
+        async for chunk in VolumeWorld.stream_command(world, pod, container, *others):
+            yield chunk
+        raise KubeUnreachable("closed early")
+
+    report_ready(world)
+    world.stream_command = lose_exit_code
+    assert raftq(world, f"{SALVAGE} --yes").code == 0
+
+
 def test_agents_that_give_no_status_are_no_reason_to_refuse_if_exec_works(raftq, world):
     report_ready(world)
     world._status = lambda pod: "no status"
