@@ -36,10 +36,11 @@ def compare_with_peers(chosen: AgentStatus, peers: Sequence[AgentStatus]) -> str
     if _log_position(newest) <= _log_position(chosen):
         return None
     excluded = f", which is excluded from the cluster ({newest.fenced})," if newest.fenced else ""
+    instead = "" if newest.fenced else f"Recover {newest.member} instead. "  # an excluded one may have another history
     return (
         f"cannot recover {chosen.member} (log {_describe_log(chosen)}), because {newest.member}{excluded} has a newer "
-        f"log ({_describe_log(newest)}); nothing was changed. Recover {newest.member} instead. To give up its writes, "
-        "stop it first, or on Kubernetes choose among the copies with raftq salvage (see "
+        f"log ({_describe_log(newest)}); nothing was changed. {instead}To give up the writes of {newest.member}, stop "
+        "it and repeat this command. On Kubernetes, raftq salvage lets you choose among the copies (see "
         "docs/recovery.md#you-have-only-volumes-or-archives)"
     )
 
