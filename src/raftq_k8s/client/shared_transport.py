@@ -13,7 +13,6 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver
 
 from raftq_k8s.client.http import BearerToken, HttpRequest, HttpResponse, HttpTransport
@@ -21,8 +20,6 @@ from raftq_k8s.client.running_call import refuse_bypassing_request
 from raftq_k8s.client.tls import ServerTrust
 
 LoopIdentity: TypeAlias = tuple[int, asyncio.AbstractEventLoop]
-
-_IMPORTING_PROCESS = os.getpid()
 
 
 def current_loop() -> LoopIdentity:
@@ -104,9 +101,4 @@ class SharedTransport:
                 yield part
 
     def _create_transport(self) -> HttpTransport:
-        resolver = self._resolver
-        if resolver is None and os.getpid() != _IMPORTING_PROCESS:
-            # The default resolver (pycares) cleans up in a thread that does not survive a fork. Without that thread,
-            # every pool would leak a thread and several file descriptors.
-            resolver = ThreadedResolver()
-        return HttpTransport(self._token.copy(), resolver, self._trust)
+        return HttpTransport(self._token.copy(), self._resolver, self._trust)
