@@ -31,9 +31,9 @@ deleted with the earlier installation, so the agents would start a second, empty
 {{- end -}}
 {{- if and $left (not $isAnyUsed) -}}
 {{- fail (printf (print
-  "an earlier installation has left PVCs that may hold its data (%s), but with replicaCount %d and ordinalsStart %d, no "
-  "pod would use them, so the agents would start a new, empty cluster. To keep the data, set these values so that the "
-  "earlier pods start again. To start empty, first delete those PVCs (docs/upgrade.md#uninstall)"
+  "an earlier installation has left PVCs that may hold its data (%s), but with replicaCount %d and ordinalsStart %d, "
+  "no pod would use them, so the agents would start a new, empty cluster. To keep the data, set these values so that "
+  "the earlier pods start again. To start empty, first delete those PVCs (docs/upgrade.md#uninstall)"
 ) (join ", " $left) $count $start) -}}
 {{- end -}}
 {{- end -}}

@@ -9,9 +9,9 @@
 Render the pod annotations that keep Argo CD from pruning the pods and PVCs while the StatefulSet is replaced. If Argo CD
 tracks by label and the Application is named NAME, it prunes every pod and PVC that has no StatefulSet.
 
-The sync wave is for PVCs that are older than their annotations (`raftq.claimAnnotations`). Argo CD prunes in the reverse
-order of the waves, so those PVCs move behind the wave that creates the StatefulSet, and by then they have an owner
-again. Argo CD ignores these annotations on pods with an owner.
+The sync wave is for PVCs without the annotations of `raftq.claimAnnotations`. Argo CD prunes in the reverse order of
+the waves, so those PVCs move behind the wave that creates the StatefulSet, and by then they have an owner again.
+Argo CD ignores these annotations on pods with an owner.
 */}}
 {{- define "raftq.pruneProtection" -}}
 argocd.argoproj.io/sync-options: Prune=false
