@@ -25,7 +25,7 @@ ANSWERS = {
     "kind": {"get kubeconfig*": f'[ "$4" = dev ] && echo "server: {SERVER}"'},
     "k3d": {"kubeconfig get*": f'[ "$3" = dev ] && echo "server: {SERVER}"'},
     "minikube": {"image ls*": f"echo docker.io/{NAMES[0]}; echo {NAMES[1]}"},
-    "helm": {"version*": "echo v4.2.0+g3e5ed4b", "get values*": 'printf %s "$VALUES"'},
+    "helm": {"version*": "echo v4.2.0+g3e5ed4b", "get values*": 'printf %s "$VALUES"', "history*": "exit 1"},
     "kubectl": {
         "config view*": 'printf %s "$KUBECONFIG_JSON"',
         "*get nodes*": 'printf %s "$NODES"',

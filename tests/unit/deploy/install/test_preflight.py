@@ -36,6 +36,7 @@ PROXIES = item("DaemonSet", "raftq-node-proxy", "apps/v1", spec={"template": PRO
 class Cluster:
     def __init__(self):
         self.chart, self.live, self.history, self.values = [AGENTS], [], [], {}
+        self.deployed_values, self.failed_values, self.given_values = {}, {}, {}
         self.namespace, self.forbidden = "namespace/raftq", {"StorageClass"}
         self.policies, self.may_list_policies = [], True
         self.also_allows = lambda asked: False
@@ -54,6 +55,10 @@ class Cluster:
         return SimpleNamespace(returncode=len(self.forbidden & {*words}), stdout=output, stderr="Forbidden")
 
     def answer(self, words, feed):
+        if "values" in words:
+            return (self.deployed_values if "--revision" in words else self.failed_values) or None
+        if "--reset-values" in words and str(helm_upgrade.CHART) not in words:
+            return {"config": self.given_values}
         if "upgrade" in words:
             optional = [] if OFF in words else DIRECT if NO_BRIDGE in words else DIRECT + BRIDGE
             manifest = "\n---\n".join(map(json.dumps, self.chart + optional))
@@ -61,7 +66,7 @@ class Cluster:
         if "networkpolicies" in words:
             return {"items": self.policies}
         if "history" in words:
-            return [{"status": each} for each in self.history]
+            return [{"revision": number, "status": each} for number, each in enumerate(self.history, 1)]
         if "create" in words:
             reviews = [json.loads(line)["spec"]["resourceAttributes"] for line in feed.splitlines()]
             return "\n".join(json.dumps(self.allows(each)) for each in reviews)
@@ -74,12 +79,12 @@ class Cluster:
 
 @pytest.fixture
 def plan(monkeypatch):
-    def plan_with(**state):
+    def plan_with(options="", **state):
         cluster = Cluster()
         vars(cluster).update(state)
         for module in (cluster_module, helm_upgrade):
             monkeypatch.setattr(module, "capture", cluster.capture)
-        return plan_installation(Context("team", "", None), Options.read({}), [])
+        return plan_installation(Context("team", "", None), Options.read({"ARGS": options}), [])
 
     return plan_with
 
@@ -202,3 +207,47 @@ def test_user_who_may_not_list_policies_installs_without_opening_a_port(plan):
 def test_policy_that_is_installed_is_never_turned_off(plan):
     with pytest.raises(Refused, match="networkpolicies"):
         plan(may_list_policies=False, history=["deployed"])
+
+
+AFTER_A_FAILURE = {
+    "history": ["superseded", "deployed", "failed"],
+    "also_allows": lambda asked: True,
+    "deployed_values": {"podLabels": {"version": "broken", "team": "a"}},
+    "failed_values": {"podLabels": {"version": "repaired", "team": "a"}},
+}
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        {},
+        {"options": "--set podLabels.team=b", "given_values": {"podLabels": {"team": "b"}}},
+        {"options": "--values -"},
+        {"may_list_policies": False},
+        {"namespace": ""},
+        {"deployed_values": {}, "failed_values": {"podLabels": {"version": "added"}}},
+        {"failed_values": {"podLabels": {"team": "a"}}},
+    ],
+    ids=str,
+)
+def test_value_of_a_failed_revision_is_not_undone_unasked(plan, state):
+    with pytest.raises(Refused, match=r"revision 3 .* podLabels\.version: .* revision 2"):
+        plan(**AFTER_A_FAILURE | state)
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        *(
+            {"options": "--values values.yaml", "given_values": {"podLabels": labels}}
+            for labels in ({"version": "repaired"}, {"version": "broken"}, {"version": None}, None)
+        ),
+        {"options": "--reset-values"},
+        {"deployed_values": {"image": {"tag": "1", "digest": "sha256:0"}}, "failed_values": {"image": {"tag": "2"}}},
+        {"history": ["failed", "failed"]},
+        {"history": ["superseded", "failed", "deployed"]},
+    ],
+    ids=str,
+)
+def test_failed_revision_does_not_stop_an_upgrade_that_undoes_nothing_unasked(plan, state):
+    assert plan(**AFTER_A_FAILURE | state).chosen_values == ()
