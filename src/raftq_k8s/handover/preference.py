@@ -125,7 +125,7 @@ class PreferenceWatch:
         """The member that has been preferred to this leader for as long as `stable_time` requires."""
 
     async def run(self) -> None:
-        """Call `reconcile` periodically, and `update_zones` also after each change, until cancelled."""
+        """Call `reconcile` and `update_zones` periodically until cancelled. A change calls `update_zones` at once."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, None, self._changes.enqueue))
             tasks.create_task(self._keep_updating_zones())

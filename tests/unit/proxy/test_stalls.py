@@ -14,7 +14,7 @@ from tests.support.waiting import until
 
 @pytest.fixture
 async def world(monkeypatch):
-    """A running `StallWatch`, whose clock stands still and whose questions the test answers."""
+    """A running `StallWatch`, whose clock the test advances, and whose questions it answers."""
 
     async def ask():
         world.questions.append(answer := asyncio.Event())

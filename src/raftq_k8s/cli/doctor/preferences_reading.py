@@ -28,6 +28,7 @@ async def examine_preferences(
     planned: ResolvedConfig | None, view: ClusterView | None, client: CommandClient
 ) -> list[Finding]:
     """Check the preferences in `planned`, or else those of a running agent, preferably the leader."""
+    settings: Mapping[str, Any]
     if planned is not None:
         member = planned.name
         settings = describe_settings(planned.config)
