@@ -63,7 +63,11 @@ class SimulatedNode:
         self.crashed_peers: list[Identity] = []
         self.rejections: list[tuple[Identity, Rejection]] = []
         self.failures: list[BaseException] = []
-        self.transport = WebsocketTransport(member, "127.0.0.1", 0, resolver=resolver)
+        self.http_address = ""
+        self.why_foreign: Callable[[str], str | None] = lambda _: None
+        self.transport = WebsocketTransport(
+            member, "127.0.0.1", 0, resolver=resolver, why_foreign=lambda address: self.why_foreign(address)
+        )
         self.tasks: set[asyncio.Task[Rejection | None]] = set()
 
     async def start(self) -> "SimulatedNode":
@@ -71,7 +75,7 @@ class SimulatedNode:
         return self
 
     def hello(self) -> Hello:
-        return Hello(1, 1, self.identity, None, "")
+        return Hello(1, 1, self.identity, None, self.http_address)
 
     def handshake(self, hello: Hello) -> "asyncio.Future[Rejection | None]":
         self.hellos.append(hello)
